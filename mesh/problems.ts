@@ -10,3 +10,9 @@ export const PEER_NAME_CONFLICT = defineWarning('peer-name-conflict', {
   meaning: "Another host has this host's peer name, for example because a disk was cloned.",
   advice: "let the newer host join again with a token from 'weave join-token'",
 });
+
+export const RECORD_UNREADABLE = defineWarning('record-unreadable', {
+  meaning:
+    'This version does not understand a rule, a route or a record, which therefore grants nothing.',
+  advice: 'upgrade Weave Net on this host',
+});

@@ -588,6 +588,7 @@ export class JoinService {
         label,
         removeAfterSeconds,
         firstKeyId,
+        unknown: returning?.unknown,
       });
       saveMembers();
       return grant;

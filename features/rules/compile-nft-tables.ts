@@ -218,7 +218,7 @@ export function compileAllowTables(
       ...namedTargets.flatMap(selected).filter(state.isOverlayAddress),
     ]),
   };
-  const chains = sharedChains(evaluator);
+  const chains = sharedChains(evaluator, state.routes);
   const routed = compileLanAntiSpoofingRules(state.routes, evaluator, sourceAddresses);
   return [
     { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
@@ -250,10 +250,10 @@ const matchNetwork = (network: Cidr): string =>
  * is one `allow-…` chain for each rule target. The `by-address` chain selects the `allow-…` chain
  * by destination address, for targets that don't have their own bridge port.
  */
-function sharedChains(evaluator: RuleEvaluator): Chains {
+function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): Chains {
   const allowChains = evaluator.targets.map((to) => {
     const rules = evaluator.rules
-      .filter((rule) => rule.to === to)
+      .filter((rule) => rule.to === to && !evaluator.deniesAll)
       .flatMap((rule) => compile(rule, evaluator))
       .map((rule) => renderRule(rule, 'ingress', 'accept'));
     return [`allow-${shortHash(to)}`, { rules }];
@@ -265,9 +265,14 @@ function sharedChains(evaluator: RuleEvaluator): Chains {
   const targetJumps = evaluator.targets.flatMap((to) =>
     matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
   );
+  const closedLans = routes.filter(({ isServedLocally }) => isServedLocally && evaluator.deniesAll);
+  const filtered = [
+    ...toTargets(evaluator),
+    ...closedLans.map(({ network }) => matchNetwork(network)),
+  ];
   return {
     ...Object.fromEntries(allowChains),
-    'by-address': { rules: toTargets(evaluator).map((match) => `${match} goto filter-by-address`) },
+    'by-address': { rules: filtered.map((match) => `${match} goto filter-by-address`) },
     'filter-by-address': { rules: ['jump always-allow', ...targetJumps, 'goto log-drop'] },
     // Don't log dropped broadcast or multicast packets, because they were not addressed
     // specifically to the protected workload.
@@ -355,7 +360,7 @@ function hostTable(
   const notFrom = `iifname != "${bridge}"`;
   const notTo = `oifname != "${bridge}"`;
   const targets = hostIdentity === null ? [] : evaluator.targetsOf(hostIdentity);
-  const isClosed = hostIdentity === null || targets.length > 0;
+  const isClosed = hostIdentity === null || targets.length > 0 || evaluator.deniesAll;
   const ownedAddresses = hostIdentity?.addresses ?? [];
   const isSource = evaluator.rules.some(
     (rule) =>
@@ -462,7 +467,7 @@ function portTable(
   const verdictOf = (port: BridgePort): string => {
     const targets = evaluator.targetsOf(port);
     if (hostIdentity === null) return 'goto closed';
-    if (targets.length === 0 && port.hasLostNames) return 'goto closed';
+    if (targets.length === 0 && (port.hasLostNames || evaluator.deniesAll)) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
     // The rules of one NIC must not open the address of another NIC on the same port.
     const byAddress = port.isShared ? ['jump by-address'] : [];

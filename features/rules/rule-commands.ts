@@ -14,6 +14,8 @@ import { listIncomingTcpConnections } from './incoming-tcp-connections.js';
 import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
 import {
   type AllowRule,
+  DENY_ALL_SOURCE_KEYWORD,
+  EVERY_TARGET,
   formatAllowRule,
   formatCanonicalRule,
   MAX_RULES,
@@ -62,9 +64,7 @@ export class RuleCommands {
     const { identities, source } = this.#deps;
     source.check();
     const rule =
-      action === 'add'
-        ? this.#createRuleParser()(from, to)
-        : parseRule(from, to, identities.names.domain);
+      action === 'add' ? this.#createRuleParser()(from, to) : this.#parseRuleToRemove(from, to);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
     const others = this.#deps.enforcement.rules.filter(
       (other) => formatAllowRule(other) !== formatAllowRule(rule),
@@ -138,6 +138,12 @@ export class RuleCommands {
   #assertAllRulesParsed(): void {
     if (!this.#deps.source.hasUnparsableRules) return;
     throw new RequestError('rules-too-new', createRuleFault('version').text, 409);
+  }
+
+  /** Also accepts `nobody any`, which stands for unreadable rules and cannot be added. */
+  #parseRuleToRemove(from: string, to: string): AllowRule {
+    if (from === DENY_ALL_SOURCE_KEYWORD && to === EVERY_TARGET) return { from, to, ports: null };
+    return parseRule(from, to, this.#deps.identities.names.domain);
   }
 
   /** Returns a function that parses the rules to be added, and refuses external targets. */

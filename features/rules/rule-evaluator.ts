@@ -19,6 +19,7 @@ import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,
   DENY_ALL_SOURCE_KEYWORD,
+  EVERY_TARGET,
   isNamedEndpoint,
   parseEndpointCidr,
   stripDnsDomain,
@@ -97,6 +98,8 @@ const MAX_ALIASES = 4;
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
+  /** Whether an unreadable rule could restrict anything, so that no connection is allowed. */
+  readonly deniesAll: boolean;
   readonly #names: DnsNameLookup;
   readonly #derivedIpv6: Ipv4ToIpv6Mapping;
   /**
@@ -119,6 +122,7 @@ export class RuleEvaluator {
     this.#policy = policy;
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
+    this.deniesAll = this.targets.includes(EVERY_TARGET);
     this.#names = names;
     this.#derivedIpv6 = ipv6Mapping;
     this.#subnetTargets = this.targets.flatMap((target) =>
@@ -352,6 +356,7 @@ export class RuleEvaluator {
   ) {
     const targets = this.targetsOf(destination);
     const rules = this.rules.filter(({ to }) => targets.includes(to));
+    if (this.deniesAll) return { rules, allowing: undefined, isAllowed: false };
     const allowing = rules.find(
       ({ from: source, ports }) =>
         this.has(source, from) &&

@@ -36,8 +36,11 @@ const noticeSchema = z.object({
    * A saved DNS record that no trusted host publishes any more, relayed for hosts that missed it.
    */
   saved: savedRecordSchema.omit({ relay: true, isLocalOnly: true }).optional(),
-  /** A DNS record that an operator removed with `weave dns-remove` on the sending host. */
-  deleted: staticRecordSchema.optional(),
+  /**
+   * A DNS record that an operator removed with `weave dns-remove` on the sending host. This ends
+   * a protection, so it counts only if every field is known.
+   */
+  deleted: staticRecordSchema.strict().optional().catch(undefined),
   /** A name that protects the sending host or one of its workloads, but is not in DNS. */
   former: formerNameSchema.optional(),
   /** A warning for the user. An unknown or invalid one does not invalidate the other notices. */

@@ -12,9 +12,17 @@ import {
   isEnforcedPolicy,
   type PolicyAuthority,
   type PolicyFormat,
+  type SavedPolicy,
 } from '../../mesh/members/enforced-policies.js';
+import { RECORD_UNREADABLE } from '../../mesh/problems.js';
 import { RULE_UNSIGNED } from './problems.js';
-import { type AllowRule, formatAllowRule, parseCanonicalRule } from './rule.js';
+import {
+  EVERY_TARGET,
+  formatAllowRule,
+  formatCanonicalRule,
+  parseCanonicalRule,
+  toEnforcedRule,
+} from './rule.js';
 import { formatRuleFileLine } from './rule-file.js';
 import type { AllowRulesState } from './state.js';
 
@@ -56,9 +64,11 @@ export interface RuleSourceDeps {
   readonly onChange: () => void;
 }
 
+const toEnforcedText = (entry: SavedPolicy): string => formatCanonicalRule(toEnforcedRule(entry));
+
 /** Returns the saved access rules that this host must enforce, in canonical text form. */
 export const listSavedRules = ({ signedRules }: AllowRulesState): Set<string> =>
-  new Set(signedRules.entries.filter(isEnforcedPolicy).map(({ text }) => text));
+  new Set(signedRules.entries.filter(isEnforcedPolicy).map(toEnforcedText));
 
 export function createRuleSource(deps: RuleSourceDeps): RuleSource {
   const { authority, store, env, domain, onChange } = deps;
@@ -72,23 +82,31 @@ export function createRuleSource(deps: RuleSourceDeps): RuleSource {
     },
   });
   env.health.watch(() => policies.warnings);
-  const find = (text: string) => policies.entries.find((entry) => entry.text === text);
+  /** Finds the entries that a change affects. An unreadable rule is removed as it is listed. */
+  const find = ({ text, isActive }: RuleChange): SavedPolicy[] => {
+    const same = policies.entries.filter((entry) => entry.text === text);
+    if (isActive || same.length > 0) return same;
+    return [...policies.unreadable].filter((entry) => toEnforcedText(entry) === text);
+  };
   return {
     get hasUnparsableRules() {
-      return policies.hasIgnoredEntries;
+      return policies.unreadable.size > 0;
     },
     check: () => policies.update(),
     isNeeded: ({ text, isActive }) => {
-      const status = find(text)?.status;
+      const { status, hasUnknownFields = false } = find({ text, isActive })[0] ?? {};
       // Changing a rule requires an admin host, with one exception: a worker may discard an
       // unsigned rule that exists only in its local state.
       if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
-      if (isActive) return status !== 'signed';
+      if (isActive) return status !== 'signed' || hasUnknownFields;
       if (status !== undefined) return true;
       if (members.policies('rule').some((policy) => policy.text === text)) return false;
       throw unknownRuleError();
     },
-    set: (changes) => {
+    set: (requested) => {
+      const changes = requested.flatMap((change) =>
+        change.isActive ? change : find(change).map(({ text }) => ({ ...change, text })),
+      );
       if (members.isAdmin || changes.some(({ isActive }) => isActive))
         policies.signChanges(changes);
       else policies.discard(changes.map(({ text }) => text));
@@ -109,10 +127,10 @@ export function createRuleSource(deps: RuleSourceDeps): RuleSource {
       Object.fromEntries(
         policies.entries
           .filter(isEnforcedPolicy)
-          .map(({ text, status, author }) => [
-            formatAllowRule(parseCanonicalRule(text) as AllowRule),
-            status === 'signed'
-              ? `added by ${authority.nicknameOf(author as PeerName)}`
+          .map((entry) => [
+            formatAllowRule(toEnforcedRule(entry)),
+            entry.status === 'signed'
+              ? `${policies.unreadable.has(entry) ? "in place of a newer version's rule, " : ''}added by ${authority.nicknameOf(entry.author as PeerName)}`
               : "unsigned, but still enforced by this host; see 'weave status'",
           ]),
       ),
@@ -121,9 +139,19 @@ export function createRuleSource(deps: RuleSourceDeps): RuleSource {
 
 const createRuleFormat = (domain: string): PolicyFormat => ({
   type: 'rule',
-  subjectOf: (text) => parseCanonicalRule(text)?.to ?? null,
+  subjectOf: (text) => toEnforcedRule({ text }).to,
+  isReadable: ({ text, hasUnknownFields }) =>
+    !hasUnknownFields && parseCanonicalRule(text) !== null,
+  describeUnreadable: (entry) => {
+    const { to } = toEnforcedRule(entry);
+    const problem =
+      to === EVERY_TARGET
+        ? 'a rule needs a newer version and could restrict anything, so hosts that enforce rules with this version refuse all connections from the overlay'
+        : `a rule for ${to} needs a newer version; with this version, it protects ${to} but allows nothing`;
+    return RECORD_UNREADABLE.create(`rules/${to}`, problem);
+  },
   describeUnsigned: ({ text, status }) => {
-    const rule = parseCanonicalRule(text) as AllowRule;
+    const rule = toEnforcedRule({ text });
     const shown = formatAllowRule(rule);
     // The advice puts each command in single quotes, which cannot be nested.
     const args = formatRuleFileLine(rule, domain);

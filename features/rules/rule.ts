@@ -19,9 +19,12 @@ import {
   createValidatorFromParser,
   truncateForErrorMessage,
 } from '../../lib/core/truncate-and-escape.js';
+import type { PolicyEntry } from '../../mesh/members/trust-record.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';
+/** The target of `nobody any`, which closes everything and suspends all other rules. */
+export const EVERY_TARGET = 'any';
 export const MAX_RULES = 1000;
 /**
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
@@ -147,10 +150,26 @@ export function parseCanonicalRule(text: string): AllowRule | null {
   return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
 }
 
-/** Parses canonical rule texts, skips the invalid ones, and sorts the rules by target. */
+/**
+ * Returns the rule that this version enforces for a signed entry. An entry that it does not
+ * understand allows nothing, but still protects its target. If even the target is unreadable, the
+ * entry could restrict anything. Source: docs/protocol.md 5.2.
+ */
+export function toEnforcedRule({
+  text,
+  hasUnknownFields,
+}: Pick<PolicyEntry, 'text' | 'hasUnknownFields'>): AllowRule {
+  const rule = hasUnknownFields ? null : parseCanonicalRule(text);
+  if (rule !== null) return rule;
+  const [, target = ''] = /^[^ [\]]+ (\[[^ [\]]+\])(?:[: ][^[\]]*)?$/.exec(text) ?? [];
+  const from = DENY_ALL_SOURCE_KEYWORD;
+  return parseCanonicalRule(`${from} ${target}`) ?? { from, to: EVERY_TARGET, ports: null };
+}
+
+/** Parses rule texts, and sorts the rules by target. */
 export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
   [...texts]
-    .flatMap((text) => parseCanonicalRule(text) ?? [])
+    .map((text) => toEnforcedRule({ text }))
     .sort((a, b) =>
       `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
     );

@@ -7,7 +7,7 @@ import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, cidrsOverlap } from '../../lib/core/ip.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
-import { type AllowRule, formatAllowRule, isNamedEndpoint } from './rule.js';
+import { type AllowRule, EVERY_TARGET, formatAllowRule, isNamedEndpoint } from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { isDottedName } from './rule-file.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
@@ -42,7 +42,7 @@ export interface KnownTargets {
 
 export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
   if (isNamedEndpoint(to) && evaluator.targetEntriesOf(to).length > 0) return true;
-  if (known.names().has(to)) return true;
+  if (to === EVERY_TARGET || known.names().has(to)) return true;
   return evaluator
     .networksOf(to)
     .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));

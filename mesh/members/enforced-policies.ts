@@ -48,6 +48,8 @@ const entrySchema = z.object({
    */
   version: z.number(),
   status: z.enum(['signed', 'pending', 'kept', 'lost']),
+  /** See `PolicyEntry.hasUnknownFields`. */
+  hasUnknownFields: z.literal(true).optional(),
 });
 
 export const savedPoliciesSchema = z
@@ -87,10 +89,13 @@ export interface PolicyFormat {
   readonly type: PolicyEntry['type'];
   /**
    * Parses a policy entry and returns its subject, such as the destination that an access rule
-   * protects. Returns null if the entry must be ignored, for example because this version of Weave
-   * Net cannot parse it.
+   * protects. Returns null if the entry is void, such as the approval of a removed gateway.
    */
   readonly subjectOf: (text: string) => string | null;
+  /** Returns whether this version understands the entry. If not, the entry must grant nothing. */
+  readonly isReadable: (entry: SavedPolicy) => boolean;
+  /** Returns the health warning for a policy entry that this version does not understand. */
+  readonly describeUnreadable: (entry: SavedPolicy) => Problem;
   /** Returns the health warning for a policy entry that is not signed with the current CA key. */
   readonly describeUnsigned: (entry: SavedPolicy) => Problem;
 }
@@ -107,7 +112,7 @@ export class EnforcedPolicies {
   #state: SavedPolicies;
   /** The text of each policy entry that existed before the last restart or CA key change. */
   #previousEntryTexts: ReadonlySet<string>;
-  #hasIgnoredEntries = false;
+  #unreadable: ReadonlySet<SavedPolicy> | null = null;
   #isStale = true;
   #wasSynced = false;
 
@@ -129,23 +134,33 @@ export class EnforcedPolicies {
     return this.#state.entries;
   }
 
-  /**
-   * Whether the trust store contains an active policy entry that this host ignores, for example
-   * because it cannot parse the entry. See `PolicyFormat.subjectOf`.
-   */
-  get hasIgnoredEntries(): boolean {
-    return this.#hasIgnoredEntries;
+  /** The entries that this version does not understand. None of them is `lost`. */
+  get unreadable(): ReadonlySet<SavedPolicy> {
+    this.#unreadable ??= new Set(
+      this.entries.filter((entry) => isEnforcedPolicy(entry) && !this.#format.isReadable(entry)),
+    );
+    return this.#unreadable;
   }
 
-  /** The health warnings for policy entries that are not signed with the current CA key. */
+  /** The health warnings for entries that are unreadable, or not signed with the current CA key. */
   get warnings(): Problem[] {
-    const unsigned = this.entries.filter(({ status }) => status !== 'signed');
+    const unsigned = this.entries.filter(
+      (entry) => entry.status !== 'signed' && this.#format.isReadable(entry),
+    );
     const more = `; ${unsigned.length - MAX_WARNINGS} more ${this.#format.type}s are affected, which the log lists`;
-    return unsigned.slice(0, MAX_WARNINGS).map((entry, at) => {
+    const warnings = unsigned.slice(0, MAX_WARNINGS).map((entry, at) => {
       const warning = this.#format.describeUnsigned(entry);
       const hasCount = at === 0 && unsigned.length > MAX_WARNINGS;
       return hasCount ? { ...warning, message: warning.message + more } : warning;
     });
+    // Entries with the same subject have the same effect, so they share a warning.
+    const bySubject = new Map(
+      [...this.unreadable].map((entry) => [this.#format.subjectOf(entry.text), entry]),
+    );
+    return [
+      ...[...bySubject.values()].slice(0, MAX_WARNINGS).map(this.#format.describeUnreadable),
+      ...warnings,
+    ];
   }
 
   /** Updates the policy entries from the trust store. Returns early if nothing has changed. */
@@ -158,11 +173,9 @@ export class EnforcedPolicies {
     this.#wasSynced = isSynced;
 
     const records = new Map(members.policies(type).map((policy) => [policy.text, policy]));
-    const allActive = [...records.values()].filter(({ isActive }) => isActive);
-    const active = allActive
-      .filter(({ text }) => subjectOf(text) !== null)
+    const active = [...records.values()]
+      .filter(({ text, isActive }) => isActive && subjectOf(text) !== null)
       .sort((a, b) => (a.text < b.text ? -1 : 1));
-    this.#hasIgnoredEntries = active.length < allActive.length;
     const isSameKey = this.#state.caKey === members.caKey;
     const isRotated = !isSameKey && this.#isRotatedFrom(this.#state.caKey);
     if (!isSameKey) this.#previousEntryTexts = new Set(this.entries.map(({ text }) => text));
@@ -194,12 +207,21 @@ export class EnforcedPolicies {
       if (status !== entry.status) log.warn(STATUS_MESSAGES[status], { [type]: text });
       return [{ ...entry, version, status }];
     });
-    const versions = new Map(
-      isSameKey ? this.entries.map((entry) => [entry.text, entry.version]) : [],
+    const savedByText = new Map(
+      isSameKey && !isSynced ? this.entries.map((entry) => [entry.text, entry]) : [],
     );
-    const signed = active.map(({ text, author, version }): SavedPolicy => {
-      const highest = isSynced ? version : Math.max(version, versions.get(text) ?? 0);
-      return { text, author, version: highest, status: 'signed' };
+    const signed = active.map((record): SavedPolicy => {
+      const { text, author } = record;
+      const saved = savedByText.get(text);
+      const { version, hasUnknownFields } =
+        saved && saved.version > record.version ? saved : record;
+      return {
+        text,
+        author,
+        version,
+        status: 'signed',
+        ...(hasUnknownFields && { hasUnknownFields }),
+      };
     });
     const lost = carried.filter((entry) => !isEnforcedPolicy(entry)).slice(-MAX_LOST_ENTRIES);
     this.#save([...signed, ...carried.filter(isEnforcedPolicy), ...lost]);
@@ -257,6 +279,7 @@ export class EnforcedPolicies {
     const state = { caKey: this.#deps.members.caKey, entries };
     if (JSON.stringify(state) === JSON.stringify(this.#state)) return;
     this.#state = state;
+    this.#unreadable = null;
     this.#deps.onChange(state);
   }
 }

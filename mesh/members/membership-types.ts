@@ -1,11 +1,12 @@
 /** Defines the types of the API for reading and changing the network's membership. */
+
 import type { HostKey } from '../../lib/core/crypto/host-key.js';
 import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
 import type { SignatureVerifier } from './keyring.js';
 import type { SerialRange } from './serial-ranges.js';
-import type { PolicyEntry, TrustRecord } from './trust-record.js';
+import type { PolicyEntry, TrustRecord, UnknownCertificateFields } from './trust-record.js';
 
 /** The peer name and public key of a host that has proved that it has the matching private key. */
 export interface AuthenticatedHost {
@@ -53,6 +54,8 @@ export interface ReturningHost {
   readonly label: string | undefined;
   /** Whether `label` is known to be the host's last name, rather than one that it has lost. */
   readonly isLastLabel: boolean;
+  /** The restrictions of a later version, which an expiry must not lift. */
+  readonly unknown: UnknownCertificateFields | undefined;
 }
 
 /** What the certificates reveal about a join token. Only its issuer knows its limits. */

@@ -101,7 +101,10 @@ const MAX_NAME_TIME_MS = 2 ** 48 - 1;
 /** The host name for a nickname that has no letters or digits. */
 const FALLBACK_HOST_NAME = 'host';
 
-type IssuedFields = Pick<HostCertificate, 'isAdmin' | 'tokenId' | 'hostName' | 'ephemeral'>;
+type IssuedFields = Pick<
+  HostCertificate,
+  'isAdmin' | 'tokenId' | 'hostName' | 'ephemeral' | 'unknown'
+>;
 
 /** A password together with the CA key that it yields. */
 interface CaCredentials extends Pick<NetworkPassword, 'text' | 'caSeed'> {
@@ -513,7 +516,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const expiry = this.revocations().findLast(({ name }) => name === former.name);
     const last = expiry && store.findRevokedCertificate(expiry);
     const isLastLabel = !!last && firstKeyIdOf(last) === firstKeyId;
-    return { firstKeyId, label: (isLastLabel ? last : former).hostName?.label, isLastLabel };
+    const label = (isLastLabel ? last : former).hostName?.label;
+    return { firstKeyId, label, isLastLabel, unknown: last?.unknown ?? former.unknown };
   }
 
   /**
@@ -555,7 +559,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    */
   admit(
     host: AuthenticatedHost,
-    options: Pick<HostCertificate, 'isAdmin' | 'tokenId'> & {
+    options: Pick<HostCertificate, 'isAdmin' | 'tokenId' | 'unknown'> & {
       readonly label?: string;
       readonly removeAfterSeconds?: number | undefined;
       readonly firstKeyId?: string | undefined;
@@ -917,7 +921,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   #certify(
     { name, publicKey }: AuthenticatedHost,
-    { isAdmin, tokenId, hostName, ephemeral }: IssuedFields,
+    { isAdmin, tokenId, hostName, ephemeral, unknown }: IssuedFields,
     knownKeys: readonly CertifiedHostKey[],
   ): TrustRecord {
     const keyId = computeHostKeyId(publicKey);
@@ -929,7 +933,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     ];
     const inherited = {
       hostName: previous.map((key) => key?.hostName).find(isConfirmedName) ?? hostName,
-      unknown: previous.find((key) => key?.unknown !== undefined)?.unknown,
+      unknown: previous.find((key) => key?.unknown !== undefined)?.unknown ?? unknown,
     };
     return this.#sign([
       {

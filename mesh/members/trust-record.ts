@@ -71,6 +71,11 @@ const ENTRY_TYPE = {
   void: 7,
 } as const;
 
+/** An unknown entry type below this one is critical, which means that it may restrict access. */
+const FIRST_OPTIONAL_ENTRY_TYPE = 128;
+const SNAPSHOT_FLAG = 0x01;
+/** `incomplete` marks a copy that lacks fields which the copying admin did not know. */
+const POLICY_FLAG = { active: 0x01, incomplete: 0x80 } as const;
 const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02, ephemeral: 0x04 } as const;
 const KNOWN_FLAGS = CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named | CERTIFICATE_FLAG.ephemeral;
 const REVOCATION_REASONS = ['removed', 'replaced', 'expired'] as const;
@@ -173,6 +178,8 @@ export interface PolicyEntry {
    */
   readonly version: number;
   readonly isActive: boolean;
+  /** Marks unknown flags or trailing bytes. The entry is then active, but grants nothing. */
+  readonly hasUnknownFields?: true | undefined;
   readonly author: PeerName;
 }
 
@@ -221,6 +228,8 @@ export interface TrustRecord extends TrustRecordContent {
   readonly id: string;
   /** The public key of the CA that the record names as its signer, in hex. */
   readonly caKey: string;
+  /** The number of entries in `bytes`. */
+  readonly entryCount: number;
   /** The number of entries that are missing from `entries` because their type is unknown. */
   readonly unknownEntryCount: number;
   readonly bytes: Uint8Array;
@@ -278,26 +287,26 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
   const bytes = new Uint8Array(input);
   const reader = new ByteReader(bytes.subarray(0, Math.max(0, bytes.length - SIGNATURE_BYTES)));
   const caKey = toHex(reader.bytes(SIGNING_KEY_BYTES));
-  const isSnapshot = readFlag(reader);
+  const flags = reader.u8();
   const author = readName(reader);
   const entries: TrustEntry[] = [];
   let count = 0;
+  let isUnreadable = (flags & ~SNAPSHOT_FLAG) !== 0;
   while (reader.remainingBytes > 0) {
     if (++count > MAX_ENTRIES) throw invalid('a record has too many entries');
     const type = reader.u8();
     const entry = decodeEntry(type, new ByteReader(reader.bytes(reader.u16be())));
     if (entry !== null) entries.push(entry);
+    else isUnreadable ||= type < FIRST_OPTIONAL_ENTRY_TYPE;
   }
   const id = hash('sha256', bytes).slice(0, 2 * RECORD_ID_BYTES);
-  return {
-    id,
-    caKey,
-    isSnapshot,
-    author,
-    entries,
-    unknownEntryCount: count - entries.length,
-    bytes,
-  };
+  const unknownEntryCount = count - entries.length;
+  // As a rule that no version can parse, the unknown restriction denies all access, is reported,
+  // survives a rotation, and can be removed by an admin.
+  if (isUnreadable)
+    entries.push({ type: 'rule', text: `record:${id}`, version: 0, isActive: true, author });
+  const isSnapshot = (flags & SNAPSHOT_FLAG) !== 0;
+  return { id, caKey, isSnapshot, author, entries, entryCount: count, unknownEntryCount, bytes };
 }
 
 /** Concatenates records, each prefixed with its length as a 32-bit big-endian integer. */
@@ -320,7 +329,7 @@ export function decodeTrustRecordList(payload: Uint8Array): TrustRecord[] {
       throw invalid('a message has too many records or entries');
     }
     const record = decodeTrustRecord(reader.bytes(reader.u32be()));
-    entries += record.entries.length + record.unknownEntryCount;
+    entries += record.entryCount;
     records.push(record);
   }
   return records;
@@ -340,7 +349,7 @@ export function* batchTrustRecords(
   for (const record of records) {
     batch.push(record);
     bytes += record.bytes.length;
-    entries += record.entries.length + record.unknownEntryCount;
+    entries += record.entryCount;
     const isFull = batch.length === MAX_TRUST_RECORDS_PER_MESSAGE || entries > MAX_ENTRIES;
     if (!isFull && bytes < maxBytes) continue;
     yield batch;
@@ -375,17 +384,15 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
     default: {
       const text = encodeUtf8(entry.text);
       if (text.length > 255) throw new RangeError('a rule or route is longer than 255 bytes');
-      writer.u48be(entry.version).u8(Number(entry.isActive)).u48be(entry.author);
+      const flags = Number(entry.isActive) | (entry.hasUnknownFields ? POLICY_FLAG.incomplete : 0);
+      writer.u48be(entry.version).u8(flags).u48be(entry.author);
       writer.u8(text.length).bytes(text);
     }
   }
   return writer.finish();
 }
 
-/**
- * Decodes one entry of a trust record, or returns null if its type is unknown. Trailing bytes are
- * ignored, so that later versions can add fields.
- */
+/** Decodes one entry of a trust record, or returns null if its type is unknown. */
 function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
   switch (type) {
     case ENTRY_TYPE.certificate:
@@ -410,13 +417,21 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     case ENTRY_TYPE.rule:
     case ENTRY_TYPE.route: {
       const version = reader.u48be();
-      const isActive = readFlag(reader);
+      const flags = reader.u8();
       const author = readName(reader);
       const text = decodeUtf8(reader.bytes(reader.u8()));
       // Decoding replaces invalid UTF-8 bytes with three-byte replacement characters. The text
       // could then be too long to encode again during a password rotation.
       if (Buffer.byteLength(text) > 255) throw invalid('a rule or route is not valid UTF-8');
-      return { type: type === ENTRY_TYPE.rule ? 'rule' : 'route', text, version, isActive, author };
+      const hasUnknownFields = (flags & ~POLICY_FLAG.active) !== 0 || reader.remainingBytes > 0;
+      return {
+        type: type === ENTRY_TYPE.rule ? 'rule' : 'route',
+        text,
+        version,
+        isActive: flags === POLICY_FLAG.active || hasUnknownFields,
+        author,
+        ...(hasUnknownFields && { hasUnknownFields }),
+      };
     }
     case ENTRY_TYPE.link: {
       const from = toHex(reader.bytes(SIGNING_KEY_BYTES));

@@ -478,6 +478,7 @@ export class TrustStore {
       known === undefined ||
       (entry.version - known.version ||
         Number(known.isActive) - Number(entry.isActive) ||
+        Number(entry.hasUnknownFields ?? false) - Number(known.hasUnknownFields ?? false) ||
         known.author - entry.author) > 0;
     if (wins) this.policies.set(key, entry);
   }

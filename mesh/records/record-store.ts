@@ -180,6 +180,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
+  /** The stored records that their subscribers could not decode completely. */
+  readonly #unreadableSlots = new Set<RecordSlot>();
   readonly #deps: RecordStoreDeps;
   /** The subscriber for each record type. */
   readonly #subscribers = new Map<number, RecordSubscriber<unknown>>();
@@ -227,7 +229,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#subscribers.set(recordType, subscriber as RecordSubscriber<unknown>);
     for (const name of this.#origins.keys()) {
       const slots = this.#slotsOf(name).filter(({ record }) => record.recordType === recordType);
-      for (const slot of slots) slot.decodedContent = this.#decode(slot.record);
+      for (const slot of slots) this.#decode(slot);
       if (slots.length > 0) this.#notifySubscriber(name, recordType);
     }
   }
@@ -237,6 +239,12 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return (
       host === localPeer || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null)
     );
+  }
+
+  /** Lists the other hosts that have published a record which this version does not understand. */
+  listUnreadableOrigins(): PeerName[] {
+    const origins = new Set([...this.#unreadableSlots].map(({ record }) => record.origin));
+    return [...origins].filter((name) => name !== this.#deps.localPeer);
   }
 
   recordsFrom(origin: PeerName, recordType: number): SignedRecord[] {
@@ -443,7 +451,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#toggleDigest(record.origin, slot.digest ^ digest);
     slot.record = record;
     slot.digest = digest;
-    slot.decodedContent = this.#decode(record);
+    this.#decode(slot);
     origin.slots.set(at, slot);
     origin.bytes += sizeOf(record) - before;
     this.#totalBytes += sizeOf(record) - before;
@@ -473,16 +481,20 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return origin;
   }
 
-  #decode(record: SignedRecord): unknown {
+  #decode(slot: RecordSlot): void {
+    const { record } = slot;
+    slot.decodedContent = null;
+    this.#unreadableSlots.delete(slot);
     const subscriber = this.#subscribers.get(record.recordType);
-    if (subscriber === undefined || record.content.length === 0) return null;
+    if (subscriber === undefined || record.content.length === 0) return;
     try {
-      return subscriber.decode(record.content, record);
+      slot.decodedContent = subscriber.decode(record.content, record);
+      if (!subscriber.isPartial?.(slot.decodedContent)) return;
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
-      this.#deps.countEvent('records-unreadable');
-      return null;
     }
+    this.#deps.countEvent('records-unreadable');
+    this.#unreadableSlots.add(slot);
   }
 
   #isAdmin(name: PeerName): boolean {
@@ -569,6 +581,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     for (const slot of slots) {
       const { record, digest } = slot;
       this.#unrelayedSlots.delete(slot);
+      this.#unreadableSlots.delete(slot);
       origin.slots.delete(slotKey(record.recordType, record.number));
       this.#toggleDigest(name, digest);
       origin.bytes -= sizeOf(record);

@@ -96,6 +96,8 @@ export interface RecordSubscriber<T> {
    * @throws {DecodeError} If the content is malformed. The record is then treated as empty.
    */
   readonly decode: (content: Uint8Array, record: SignedRecord) => T;
+  /** Returns whether `decode` understood only a part of the record, which is then reported. */
+  readonly isPartial?: (decoded: T) => boolean;
   /**
    * Called when a host's records of this type change or expire. `records` contains all of that
    * host's remaining non-empty records of this type, oldest first.

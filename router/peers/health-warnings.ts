@@ -5,9 +5,12 @@
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable, joinLabels } from '../../lib/core/truncate-and-escape.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
+import { RECORD_UNREADABLE } from '../../mesh/problems.js';
 import { FORWARDING_LOOP, IPV6_RANGES_DIFFER } from './problems.js';
 import type { RouterInfo } from './router-info-exchange.js';
 
@@ -58,5 +61,17 @@ export function findForwardingLoopWarning(
     'bridge',
     `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second`,
     `unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`,
+  );
+}
+
+/** Any member can cause this warning, but its unreadable records affect only what it offers. */
+export function findUnreadableRecordWarning(mesh: Mesh): Problem | null {
+  const hosts = mesh.records
+    .listUnreadableOrigins()
+    .map((name) => mesh.displayName(name, formatPeerName(name)));
+  if (hosts.length === 0) return null;
+  return RECORD_UNREADABLE.create(
+    'records',
+    `this version does not understand some records from ${joinLabels(hosts.sort(), 3)}, and does not use the names or routes in them`,
   );
 }

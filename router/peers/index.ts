@@ -15,7 +15,11 @@ import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import { findForwardingLoopWarning, findIpv6RangeWarning } from './health-warnings.js';
+import {
+  findForwardingLoopWarning,
+  findIpv6RangeWarning,
+  findUnreadableRecordWarning,
+} from './health-warnings.js';
 import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
 import { registerPeerMetrics } from './metrics.js';
 import { collectNetworkOptions } from './network-wide-options.js';
@@ -102,6 +106,7 @@ export function createPeerManagementFeature(
       findPeerNameChangeWarning(store.state, env.clock.wallMs()),
       ...status.warnings,
       findForkWarning(status),
+      findUnreadableRecordWarning(mesh),
       findIpv6RangeWarning(hostDeps.ipv6Mapping.range, status),
       findForwardingLoopWarning(routerInfo.all, status),
     ].filter((problem) => problem !== null);

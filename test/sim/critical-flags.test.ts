@@ -5,6 +5,7 @@ import { test } from 'node:test';
 import { listMembershipWarnings } from '../../features/membership/membership-warnings.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { SigningKey } from '../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import { signTrustRecord } from '../../mesh/members/trust-record.js';
 import { networkPassword } from '../support/members.js';
@@ -66,5 +67,28 @@ test('unknown fields survive a rename, a new key and a rotation', () => {
   members.rename(name, 'renamed');
   members.admit({ name, publicKey: world.newKey().publicKey }, { isAdmin: false, tokenId: null });
   members.prepareRotation().apply();
+  assert.deepEqual(members.store.holderOf(name)?.unknown, unknown);
+});
+
+test('an ephemeral host that returns with its older certificate keeps its critical flag', () => {
+  const {
+    world,
+    admin: { members },
+    unknown,
+  } = setUp(0x10);
+  const name = 99 as PeerName;
+  const terms = { isAdmin: false, tokenId: null, removeAfterSeconds: 60 };
+  members.admit({ name, publicKey: world.newKey().publicKey }, terms);
+  const former = members.store.holderOf(name);
+  assert.ok(former);
+  const caKey = new SigningKey(networkPassword(encodeUtf8(world.firstPassword)).caSeed);
+  const entries = [{ ...former, unknown }];
+  members.receive([signTrustRecord(caKey, { isSnapshot: false, author: name, entries })], 'local');
+  members.expire([former]);
+  const returning = members.checkReturningHost(former);
+  members.admit(
+    { name, publicKey: world.newKey().publicKey },
+    { ...terms, ...returning, label: 'back' },
+  );
   assert.deepEqual(members.store.holderOf(name)?.unknown, unknown);
 });

@@ -199,7 +199,10 @@ scenario(
       const text = 'web [b] on Mondays';
       h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive }]));
       run(5);
-      assert.deepEqual([h2.source.hasUnparsableRules, h2.rules], [isActive, BOTH]);
+      assert.deepEqual(
+        [h2.source.hasUnparsableRules, h2.rules],
+        [isActive, isActive ? 'app [db], nobody [b], web [db]' : BOTH],
+      );
     }
   },
 );

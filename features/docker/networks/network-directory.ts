@@ -8,11 +8,12 @@ import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { RecordStore } from '../../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
 import {
-  decodeNetworkEntries,
+  decodeNetworkRecord,
   encodeNetworkEntries,
   MAX_NETWORK_RECORDS,
   type NetworkEntry,
   type NetworkKind,
+  withoutNames,
 } from './network-entry.js';
 
 export interface ListedNetworkEntry extends NetworkEntry {
@@ -47,6 +48,8 @@ export class NetworkDirectory {
   readonly #deps: NetworkDirectoryDeps;
   /** The record store limits the number of hosts. */
   readonly #entriesByHost = new Map<PeerName, readonly ListedNetworkEntry[]>();
+  /** The last complete entries of each host that has an unreadable record. */
+  readonly #keptByHost = new Map<PeerName, readonly NetworkEntry[]>();
   /** The contents of this host's records, by record number. */
   #localRecords: readonly Uint8Array[] = [];
   #cachedIndex: Index | null = null;
@@ -60,11 +63,21 @@ export class NetworkDirectory {
     const { localPeer, records, onRemoteChange } = this.#deps;
     records.subscribe(HOST_RECORD_TYPE.dockerNetworks, {
       decode: (content, { number }) =>
-        number < MAX_NETWORK_RECORDS ? decodeNetworkEntries(content) : [],
-      onRecords: (host, lists) => {
+        decodeNetworkRecord(number < MAX_NETWORK_RECORDS ? content : new Uint8Array(0)),
+      isPartial: ({ hasUnknownKind, hasUnreadableEnd }) => hasUnknownKind || hasUnreadableEnd,
+      onRecords: (host, decoded) => {
         // Peers send back the records of this router's previous run, which may need withdrawing.
         if (host === localPeer) return this.#publishChangedRecords();
-        this.#store(host, lists.flat());
+        const isComplete = !decoded.some(({ hasUnreadableEnd }) => hasUnreadableEnd);
+        const kept = isComplete
+          ? []
+          : (this.#keptByHost.get(host) ?? this.#entriesByHost.get(host) ?? []);
+        if (isComplete) this.#keptByHost.delete(host);
+        else this.#keptByHost.set(host, kept);
+        this.#store(host, [
+          ...kept.map(withoutNames),
+          ...decoded.flatMap(({ entries }) => entries),
+        ]);
         onRemoteChange();
       },
     });
@@ -90,7 +103,10 @@ export class NetworkDirectory {
     if (equalBytes(Buffer.concat(records), Buffer.concat(this.#localRecords))) return;
     this.#localRecords = records;
     // Decoding gives this host the same sanitised text as its peers.
-    this.#store(this.#deps.localPeer, records.flatMap(decodeNetworkEntries));
+    this.#store(
+      this.#deps.localPeer,
+      records.flatMap((content) => decodeNetworkRecord(content).entries),
+    );
     this.#publishChangedRecords();
   }
 

@@ -82,26 +82,53 @@ function encodeEntry(entry: NetworkEntry): Uint8Array {
   return writer.finish();
 }
 
-/** @throws {DecodeError} `truncated` or `record-invalid`. */
-export function decodeNetworkEntries(content: Uint8Array): NetworkEntry[] {
+export interface NetworkRecord {
+  readonly entries: readonly NetworkEntry[];
+  /** Whether an entry has an unknown kind. Its subnet is closed, and its names are left out. */
+  readonly hasUnknownKind: boolean;
+  /** Whether the bytes after the last entry are unreadable. */
+  readonly hasUnreadableEnd: boolean;
+}
+
+/** Decodes as much as possible, because ignoring an entry would leave its subnet unprotected. */
+export function decodeNetworkRecord(content: Uint8Array): NetworkRecord {
   const reader = new ByteReader(content);
-  const readText = (): string => toPublishedName(decodeUtf8(reader.bytes(reader.u8())));
   const entries: NetworkEntry[] = [];
-  while (reader.remainingBytes > 0) {
-    const kind = NETWORK_KINDS[reader.u8()] ?? 'explicit';
-    const subnet = { address: ipFromBytes(reader.bytes(4)), prefixLength: reader.u8() };
-    if (subnet.prefixLength > 32)
-      throw new DecodeError('record-invalid', 'prefix length is above 32');
-    const network = readText();
-    const address = ipFromBytes(reader.bytes(4));
-    entries.push({
-      network,
-      kind,
-      subnet: networkOf(subnet),
-      address: address === '0.0.0.0' ? null : address,
-      containerId: readText(),
-      names: Array.from({ length: reader.u8() }, readText),
-    });
+  let hasUnknownKind = false;
+  try {
+    while (reader.remainingBytes > 0) {
+      const kind = NETWORK_KINDS[reader.u8()];
+      const entry = readEntry(reader, kind ?? 'explicit');
+      entries.push(kind === undefined ? withoutNames(entry) : entry);
+      hasUnknownKind ||= kind === undefined;
+    }
+  } catch (error) {
+    if (!(error instanceof DecodeError)) throw error;
+    return { entries, hasUnknownKind, hasUnreadableEnd: true };
   }
-  return entries;
+  return { entries, hasUnknownKind, hasUnreadableEnd: false };
+}
+
+/** Returns an entry that still closes its subnet, but that no name resolves to. */
+export const withoutNames = (entry: NetworkEntry): NetworkEntry => ({
+  ...entry,
+  containerId: '',
+  names: [],
+});
+
+function readEntry(reader: ByteReader, kind: NetworkKind): NetworkEntry {
+  const readText = (): string => toPublishedName(decodeUtf8(reader.bytes(reader.u8())));
+  const subnet = { address: ipFromBytes(reader.bytes(4)), prefixLength: reader.u8() };
+  if (subnet.prefixLength > 32)
+    throw new DecodeError('record-invalid', 'prefix length is above 32');
+  const network = readText();
+  const address = ipFromBytes(reader.bytes(4));
+  return {
+    network,
+    kind,
+    subnet: networkOf(subnet),
+    address: address === '0.0.0.0' ? null : address,
+    containerId: readText(),
+    names: Array.from({ length: reader.u8() }, readText),
+  };
 }

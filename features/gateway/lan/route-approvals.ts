@@ -6,7 +6,8 @@
  *   NETWORK PEER-NAME KEY-ID
  *
  * The key ID ties the approval to one host key, so that another host cannot inherit the approval by
- * reusing the peer name.
+ * reusing the peer name. An entry that this version does not understand approves no gateway. Its
+ * network stays blocked, so that the traffic does not take the default route unencrypted.
  */
 
 import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.js';
@@ -27,8 +28,10 @@ import {
   type PolicyFormat,
   type SavedPolicy,
 } from '../../../mesh/members/enforced-policies.js';
+import { RECORD_UNREADABLE } from '../../../mesh/problems.js';
 import { ROUTE_UNSIGNED } from '../problems.js';
 import { parseRoutedNetwork } from './parse-routed-network.js';
+import { networkSchema } from './route-record.js';
 import type { LanGatewayState } from './state.js';
 
 interface Approval {
@@ -48,7 +51,7 @@ export interface RouteApprovalsDeps {
 export class RouteApprovals {
   readonly #deps: RouteApprovalsDeps;
   readonly #policies: EnforcedPolicies;
-  /** The parsed form of the entries in `#policies`. */
+  /** The parsed form of the readable entries in `#policies`. */
   #approvals: readonly (Approval & SavedPolicy)[] = [];
 
   constructor(deps: RouteApprovalsDeps) {
@@ -58,9 +61,11 @@ export class RouteApprovals {
       type: 'route',
       subjectOf: (text) => {
         const approval = parseApproval(text);
-        const isVoid = approval === null || authority.members.store.denylist.has(approval.keyId);
-        return isVoid ? null : approval.network;
+        if (approval === null) return parseNetwork(text) ?? '';
+        return authority.members.store.denylist.has(approval.keyId) ? null : approval.network;
       },
+      isReadable: ({ text, hasUnknownFields }) => !hasUnknownFields && parseApproval(text) !== null,
+      describeUnreadable,
       describeUnsigned,
     };
     this.#policies = new EnforcedPolicies(store.state.routeApprovals, format, {
@@ -82,10 +87,14 @@ export class RouteApprovals {
 
   /**
    * Returns the subnets that have an approved route. This includes approvals that were signed with
-   * a previous CA key and are still enforced.
+   * a previous CA key and are still enforced, and unreadable ones.
    */
   networks(): string[] {
-    return [...new Set(this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network))];
+    const approved = this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network);
+    const unreadable = [...this.#policies.unreadable].flatMap(
+      ({ text }) => parseNetwork(text) ?? [],
+    );
+    return [...new Set([...approved, ...unreadable])];
   }
 
   /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
@@ -141,10 +150,17 @@ export class RouteApprovals {
   revoke(network: string, host: string): boolean {
     const { members, assertAdmin } = this.#deps.authority;
     const gateway = this.#resolve(host);
-    const found = this.#find(network, gateway);
+    const prefix = `${network} ${formatPeerName(gateway)} `;
+    // An unreadable approval may name its gateway in another way, and then any host selects it.
+    const isMeant = ({ text }: SavedPolicy): boolean =>
+      text.startsWith(prefix) ||
+      (parseNetwork(text) === network && !/^\S+ [\da-f:]{17} /.test(text));
+    const found = [
+      ...this.#find(network, gateway),
+      ...[...this.#policies.unreadable].filter(isMeant),
+    ];
     if (found.length === 0 || found.some(({ status }) => status === 'signed')) assertAdmin();
     if (found.length === 0) {
-      const prefix = `${network} ${formatPeerName(gateway)} `;
       if (members.policies('route').some(({ text }) => text.startsWith(prefix))) return false;
       throw refusal(`${host} is not approved for ${network}; run 'weave route' to list the routes`);
     }
@@ -207,7 +223,9 @@ export class RouteApprovals {
   #parseEntries(): void {
     this.#approvals = this.#policies.entries.flatMap((entry) => {
       const approval = parseApproval(entry.text);
-      return approval === null ? [] : { ...entry, ...approval };
+      return approval === null || this.#policies.unreadable.has(entry)
+        ? []
+        : { ...entry, ...approval };
     });
   }
 }
@@ -221,6 +239,20 @@ function parseApproval(text: string): Approval | null {
   const gateway = parsePeerName(name);
   const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
   return isCanonical ? { network, cidr, gateway, keyId } : null;
+}
+
+/** Returns the network with which the text of an approval starts, or null if there is none. */
+function parseNetwork(text: string): string | null {
+  const [network = ''] = text.split(' ');
+  return networkSchema.safeParse(network).data ?? null;
+}
+
+function describeUnreadable({ text }: SavedPolicy): Problem {
+  const network = parseNetwork(text) ?? 'an unknown network';
+  return RECORD_UNREADABLE.create(
+    `routes/${network}`,
+    `an approval of the route to ${network} needs a newer version, so this host does not use its gateway`,
+  );
 }
 
 function describeUnsigned({ text, status }: SavedPolicy): Problem {

@@ -1,6 +1,6 @@
 /**
  * Tests that root on a worker cannot change rules or rename another host's workload, and that rules
- * survive a password rotation and the loss of the membership records.
+ * survive a password rotation, the loss of the membership records, and a later version's syntax.
  *
  *   web, evil ── [h1, admin] ── [h2] ── db, cache
  *                       └─ [h3] ─┘
@@ -8,10 +8,12 @@
  * @safety
  * @suite ci
  */
+
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
+import { Attacker } from '../../support/lab/attacker.js';
 import type { Host } from '../../support/lab/host.js';
 import {
   changeRule,
@@ -138,3 +140,40 @@ e2e(
     assert.deepEqual([...db.heard], []);
   },
 );
+
+e2e("a later version's rule allows nothing, and opens nothing", [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
+  const [h1, h2] = hosts as [Host, Host];
+  await startNamed(hosts, { password: PASSWORD });
+  const web = await Member.attach(h2, ['web']);
+  const evil = await Member.attach(h2, ['evil'], [PORT]);
+  const db = await Member.attach(h2, ['db'], [PORT]);
+  const cache = await Member.attach(h2, ['cache'], [PORT]);
+  await changeRule(h2, 'web cache');
+  await changeRule(h2, 'web db');
+  await waitForRefusal(evil, db);
+  const stopProbing = startProbing(evil, [db, cache]);
+  await h1.stopRouter();
+  const laterAdmin = new Attacker(h1);
+  const session = await laterAdmin.present(h2);
+  assert.equal(await session.outcome(), 'admitted');
+  const rule = (text: string, isActive = true) =>
+    ({ type: 'rule', text, version: 2, isActive, author: laterAdmin.identity.name }) as const;
+  const waitForOthers = async (): Promise<void> => {
+    for (const { ipv4 } of [evil, cache])
+      await waitFor('an unaffected workload', 10_000, () => web.reaches(ipv4, PORT));
+  };
+
+  session.publish(laterAdmin.sign([rule('web [db]', false), rule('web@host2 [db]')]));
+  await waitForRefusal(web, db);
+  await waitForOthers();
+  assert.match((await h2.weave('status')).stdout, /a rule for db needs a newer version/);
+
+  session.publish(laterAdmin.sign([rule('deny web [tag:secret]')]));
+  await Promise.all([evil, cache].map((target) => waitForRefusal(web, target)));
+  assert.match(await h2.weaveOk('allow'), /^nobody -> any \(in place of a newer version's rule/m);
+  await h2.weaveOk('allow', '--yes', '--remove', 'nobody', 'any');
+  await waitForOthers();
+  stopProbing();
+  assert.deepEqual([...db.heard, ...cache.heard], []);
+});

@@ -68,12 +68,12 @@ test('a signed CA key rollover is invalid if its new key is altered or its old a
   assert.ok(!isCaKeyLinkValid({ ...link, from: link.to, to: link.from }, isSignedBy));
 });
 
-test('the trust record decoder counts entries of unknown types, and ignores trailing bytes in known entries', () => {
+test('the trust record decoder counts optional entries of unknown types, and marks a rule with trailing bytes', () => {
   const rule = [3, 0, 17, ...new Uint8Array(13), 1, 0x61, 0xff, 0xff];
-  const decoded = decodeWithEntries(Uint8Array.of(99, 0, 1, 7, ...rule));
+  const decoded = decodeWithEntries(Uint8Array.of(199, 0, 1, 7, ...rule));
   assert.equal(decoded.unknownEntryCount, 1);
   assert.deepEqual(decoded.entries, [
-    { type: 'rule', text: 'a', version: 0, isActive: false, author: 0 },
+    { type: 'rule', text: 'a', version: 0, isActive: true, author: 0, hasUnknownFields: true },
   ]);
 });
 

@@ -274,6 +274,10 @@ test('the record store keeps records even if their type is unknown or their cont
   assert.deepEqual(bob.pages(), alice.pages());
   assert.equal(bob.of(ALICE), '');
   assert.deepEqual(bob.counts, ['records-unreadable']);
+  assert.deepEqual(bob.book.listUnreadableOrigins(), [ALICE]);
+  alice.write('readable');
+  bob.receive(...alice.sent);
+  assert.deepEqual(bob.book.listUnreadableOrigins(), []);
 });
 
 test('in a network without a password, a forged record with the maximum version number does not block genuine updates', () => {

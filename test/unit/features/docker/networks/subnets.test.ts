@@ -12,7 +12,7 @@ import {
 } from '../../../../../features/docker/networks/network-conflicts.js';
 import type { SubnetClaim } from '../../../../../features/docker/networks/network-directory.js';
 import {
-  decodeNetworkEntries,
+  decodeNetworkRecord,
   encodeNetworkEntries,
   type NetworkEntry,
   type NetworkKind,
@@ -139,5 +139,8 @@ test('a full bridge of containers with the longest names fits in records and dec
   });
   const records = encodeNetworkEntries(entries);
   assert.ok(records.every(({ length }) => length <= MAX_RECORD_CONTENT_BYTES));
-  assert.deepEqual(records.flatMap(decodeNetworkEntries), entries);
+  assert.deepEqual(
+    records.flatMap((content) => decodeNetworkRecord(content).entries),
+    entries,
+  );
 });
