@@ -166,6 +166,8 @@ export class HostNetwork {
         exposures: () => this.#exposures.list(),
         onRepaired: () => {
           this.#counters.ruleRepairs += 1;
+          // A reloaded firewall has lost the accept rules too. `reconcile` retries after a failure.
+          this.#queue.run(() => this.#firewall.apply()).catch(() => {});
         },
       },
     );

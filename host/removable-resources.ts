@@ -19,6 +19,7 @@ import {
 import {
   ALLOW_RULES_NFT_TABLE,
   BRIDGE_PORT_NFT_TABLE,
+  CANARY_NFT_TABLE,
   DOCKER_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
   EXIT_NFT_TABLE,
@@ -86,6 +87,9 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip6', name: NFT_TABLE },
   { family: 'arp', name: NFT_TABLE },
   ...TRANSIT_TABLES,
+  { family: 'ip', name: CANARY_NFT_TABLE },
+  { family: 'ip6', name: CANARY_NFT_TABLE },
+  { family: 'bridge', name: CANARY_NFT_TABLE },
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.

@@ -15,6 +15,7 @@ import type { HostDeps } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import {
+  buildHostGuardRules,
   buildHostTables,
   type DnsRedirect,
   type HostRulesetInput,
@@ -108,7 +109,9 @@ export class HostFirewall {
     this.#deps = deps;
     this.#thirdPartyChains = new ThirdPartyChainManager(options, deps);
     const compile = (): NftTableSpec[] => {
-      this.#rulesetInput = this.#inputFor(links());
+      const current = links();
+      this.#rulesetInput = this.#inputFor(current);
+      nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, current));
       return buildHostTables(this.#rulesetInput);
     };
     this.#managedTables = nftTables.manage({
@@ -155,6 +158,7 @@ export class HostFirewall {
     await this.#arpTable.settle().catch((error: unknown) => {
       this.#deps.env.log.warn('failed to filter ARP on bridge ports', { error: errorText(error) });
     });
+    await this.#deps.nftTables.flushGuard.start();
   }
 
   /**

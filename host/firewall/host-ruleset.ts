@@ -7,13 +7,28 @@
  * Source: docs/weave-net-2/host-network.md 4, 6, 7; nft(8).
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
-import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  type Family,
+  getAddressBitLength,
+  type Ip,
+  isIpv6,
+  parseCidr,
+} from '../../lib/core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
+import {
+  matchDestinationPort,
+  matchInterface,
+  matchNetwork,
+  matchProtocol,
+} from '../../lib/sys/netlink/nftables-batch.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';
+import type { FlushGuardRule } from './flush-guard.js';
 import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
 import {
   buildIsolationRules,
@@ -137,6 +152,79 @@ type FamilySyntax = (typeof FAMILIES)[Family];
 export function buildHostTables(input: HostRulesetInput): NftTableSpec[] {
   const families = input.hasIpv6 === true ? ([4, 6] as const) : ([4] as const);
   return families.map((family) => buildTable(family, filterByFamily(family, input)));
+}
+
+/**
+ * Returns the rules that cut off all workloads while nftables is flushed. They stand in for every
+ * table that filters workloads' traffic. The host's own underlay traffic, such as SSH, still passes.
+ */
+export function buildHostGuardRules(
+  input: HostRulesetInput,
+  links: readonly LinkState[],
+): FlushGuardRule[] {
+  const lanPorts = links
+    .filter(({ name, index }) => name !== input.bridge && input.lanBridgeIndexes?.includes(index))
+    .flatMap(({ name }) => links.filter(({ master }) => master === name));
+  // Not every kernel can match a port's bridge, and a port that is not known yet must be covered.
+  const onBridges = (
+    hook: FlushGuardRule['hook'],
+    port: 'iifname' | 'oifname',
+  ): FlushGuardRule[] => [
+    ...lanPorts.map(
+      ({ name }): FlushGuardRule => ({
+        family: 'bridge',
+        hook,
+        match: matchInterface(port, name),
+        isExempt: true,
+      }),
+    ),
+    { family: 'bridge', hook, match: [] },
+  ];
+  return [
+    ...onBridges('prerouting', 'iifname'),
+    ...onBridges('input', 'iifname'),
+    ...onBridges('postrouting', 'oifname'),
+    ...buildIpGuardRules('ip', filterByFamily(4, input)),
+    ...buildIpGuardRules('ip6', filterByFamily(6, input)),
+  ];
+}
+
+const UDP = 17;
+
+function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): FlushGuardRule[] {
+  const { bridge, meshPort, exposures, trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const ports = [`${WEAVE_INTERFACE_NAME_PREFIX}*`, `${DOCKER_VETH_NAME_PREFIXES[1]}*`];
+  const fromWorkloads = [bridge, ...DOCKER_BRIDGES, ...ports].map((name) =>
+    matchInterface('iifname', name),
+  );
+  const internalAddresses = [
+    ...exposures.map(({ cidr: { address } }) => ({
+      address,
+      prefixLength: getAddressBitLength(address),
+    })),
+    ...(family === 'ip' ? [parseCidr('127.0.0.0/8')] : []),
+  ];
+  const inbound = [
+    ...fromWorkloads,
+    ...internalAddresses.map((to) => [
+      ...matchNetwork('destination', to),
+      ...matchInterface('iifname', 'lo', '!='),
+    ]),
+  ];
+  const isGateway = lans.offeredLans.length > 0 || lans.isExitNode === true;
+  const forwarded = isGateway ? [[]] : [...fromWorkloads, matchInterface('oifname', bridge)];
+  const outbound = trustedSubnets.flatMap((subnet) =>
+    [meshPort, meshPort + 1].map((port) => [
+      ...matchNetwork('destination', subnet),
+      ...matchProtocol(UDP),
+      ...matchDestinationPort(port),
+    ]),
+  );
+  return [
+    ...inbound.map((match) => ({ family, hook: 'input' as const, match })),
+    ...forwarded.map((match) => ({ family, hook: 'forward' as const, match })),
+    ...outbound.map((match) => ({ family, hook: 'postrouting' as const, match })),
+  ];
 }
 
 /** Returns the input with only the addresses of the given family. */

@@ -147,6 +147,8 @@ export class NftRuleEnforcer<State> {
    */
   #externalChangeAtMs: number | null = null;
   #damagedAtMs: number | null = null;
+  /** Whether the kernel has had the tables, and whether another program has touched them since. */
+  #integrity: 'never-installed' | 'intact' | 'suspect' = 'never-installed';
   #inFlight: InFlightApply<State> | InFlightRead | null = null;
   readonly #waiters = new Set<NftWaiter>();
   #lastError: unknown = null;
@@ -180,6 +182,11 @@ export class NftRuleEnforcer<State> {
     );
   }
 
+  /** Whether another program may have removed rules that have not been restored yet. */
+  get awaitsRepair(): boolean {
+    return this.#integrity === 'suspect';
+  }
+
   /**
    * The reason why the rules could not be applied, or null if the last attempt succeeded. A failed
    * transaction that has an immediate fallback does not count.
@@ -201,7 +208,8 @@ export class NftRuleEnforcer<State> {
     if (this.#phase !== 'starting') return;
     this.#phase = 'waiting';
     this.#nextCheckAtMs = nowMs + CHECK_INTERVAL_MS;
-    if (!present) this.#changedAtMs = nowMs;
+    if (present) this.#integrity = 'intact';
+    else this.#changedAtMs = nowMs;
   }
 
   /**
@@ -239,6 +247,7 @@ export class NftRuleEnforcer<State> {
   /** Records that another process changed the tables, or that change notifications were lost. */
   handleExternalChange(nowMs: number): void {
     this.#externalChangeAtMs ??= nowMs;
+    if (this.#integrity === 'intact') this.#integrity = 'suspect';
   }
 
   handleApplied(nowMs: number): void {
@@ -250,6 +259,7 @@ export class NftRuleEnforcer<State> {
     this.#lastError = null;
     this.#readError = null;
     this.#backoffMs = 0;
+    if (full) this.#noteIntact();
     if (run.isComplete) for (const { resolve } of this.#takeWaiters(run.waiters)) resolve();
     this.#observer.onApplied?.({ state, full, waitedMs: nowMs - sinceMs });
     if (damagedMs !== null) this.#observer.onRepaired?.({ sinceMs: nowMs - damagedMs });
@@ -276,6 +286,8 @@ export class NftRuleEnforcer<State> {
     this.#readError = null;
     this.#nextCheckAtMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
+      const isFromPreviousRun = this.#stateInKernel === null && this.#changedAtMs === null;
+      if (isFromPreviousRun || fingerprint === this.#fingerprint) this.#noteIntact();
       // Skip the repair if the tables' fingerprint is unchanged, or if the enforcer does not know
       // what the tables should currently contain.
       if (this.#stateInKernel === null || fingerprint === this.#fingerprint) return;
@@ -343,6 +355,11 @@ export class NftRuleEnforcer<State> {
       return { kind: 'read' };
     }
     return this.#apply(nowMs);
+  }
+
+  /** Records that the tables are complete, unless another program has changed them meanwhile. */
+  #noteIntact(): void {
+    this.#integrity = this.#externalChangeAtMs === null ? 'intact' : 'suspect';
   }
 
   #noteDamage(noticedMs: number, nowMs: number): void {

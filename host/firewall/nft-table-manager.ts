@@ -8,6 +8,7 @@ import { errorText, WeaveError } from '../../lib/core/errors.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED, PROTECTION_FAILED } from '../../lib/core/problems.js';
 import type { HostDeps, NftTableName } from '../linux/host-deps.js';
+import { FlushGuard, type GuardedTables } from './flush-guard.js';
 import {
   type NftEnforcerAction,
   type NftRuleCompiler,
@@ -24,14 +25,17 @@ export interface ManagedNftTablesSpec<State> {
   readonly debounceMs?: number;
 }
 
-type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
+type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env' | 'hasIpv6'>;
 
 export class NftTableManager {
   readonly #deps: FilterDeps;
-  readonly #managedTables = new Set<{ stop(): Promise<void> }>();
+  readonly #managedTables = new Set<GuardedTables & { stop(): Promise<void> }>();
+  /** Blocks traffic after a flush, until every managed table has been restored. */
+  readonly flushGuard: FlushGuard;
 
   constructor(deps: FilterDeps) {
     this.#deps = deps;
+    this.flushGuard = new FlushGuard(this.#managedTables, deps);
   }
 
   /**
@@ -39,7 +43,7 @@ export class NftTableManager {
    * until the caller calls `start` on the returned object.
    */
   manage<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
-    const kept = new ManagedNftTables(tables, this.#deps);
+    const kept = new ManagedNftTables(tables, this.flushGuard, this.#deps);
     this.#managedTables.add(kept);
     return kept;
   }
@@ -54,7 +58,7 @@ export class NftTableManager {
 
   /** Stops maintaining all tables, and leaves their rules in place. */
   async stop(): Promise<void> {
-    await Promise.all([...this.#managedTables].map((kept) => kept.stop()));
+    await Promise.all([this.flushGuard, ...this.#managedTables].map((kept) => kept.stop()));
   }
 }
 
@@ -63,8 +67,9 @@ const stopping = (): WeaveError =>
 
 /** Keeps a feature's nftables tables in sync with the feature's desired state. */
 export class ManagedNftTables<State> {
-  readonly #tables: readonly NftTableName[];
+  readonly tables: readonly NftTableName[];
   readonly #deps: FilterDeps;
+  readonly #flushGuard: FlushGuard;
   readonly #clock: Clock;
   readonly #enforcer: NftRuleEnforcer<State>;
   readonly #scriptApplier: NftScriptApplier;
@@ -77,9 +82,11 @@ export class ManagedNftTables<State> {
 
   constructor(
     { tables, rules, observer = {}, debounceMs = 3 }: ManagedNftTablesSpec<State>,
+    flushGuard: FlushGuard,
     deps: FilterDeps,
   ) {
-    this.#tables = tables;
+    this.#flushGuard = flushGuard;
+    this.tables = tables;
     this.#deps = deps;
     this.#clock = deps.env.clock;
     this.#enforcer = new NftRuleEnforcer(rules, observer, debounceMs);
@@ -98,6 +105,10 @@ export class ManagedNftTables<State> {
   /** Whether the kernel's tables match the desired state. */
   get isSettled(): boolean {
     return this.#enforcer.isSettled;
+  }
+
+  get awaitsRepair(): boolean {
+    return this.#isRunning && this.#enforcer.awaitsRepair;
   }
 
   /** The reason why the rules could not be applied, or null if the last attempt succeeded. */
@@ -122,9 +133,10 @@ export class ManagedNftTables<State> {
   start(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
+    this.#flushGuard.handleTablesStarted();
     const { nft, netns, env } = this.#deps;
     this.#stopReporting = env.health.watch(() => this.#findReadFailure());
-    this.#stopWatch = nft.watch(netns.host, this.#tables, () => {
+    this.#stopWatch = nft.watch(netns.host, this.tables, () => {
       this.#enforcer.handleExternalChange(this.#clock.nowMs());
       this.#drive();
     });
@@ -167,6 +179,7 @@ export class ManagedNftTables<State> {
     this.#isRunning = false;
     clearTimeout(this.#timer);
     this.#stopReporting();
+    this.#flushGuard.handleTablesChanged();
     this.#enforcer.rejectWaiters(stopping());
     // `start` may replace the watch while the script finishes.
     const endWatch = this.#stopWatch;
@@ -177,7 +190,7 @@ export class ManagedNftTables<State> {
   #findReadFailure(): Problem | null {
     const { readError } = this.#enforcer;
     if (readError === null) return null;
-    const name = this.#tables[0]?.name;
+    const name = this.tables[0]?.name;
     const text = `failed to check the nftables table ${name} for changes: ${errorText(readError)}`;
     return OPERATION_FAILED.create(`firewall/${name}`, text);
   }
@@ -195,7 +208,7 @@ export class ManagedNftTables<State> {
 
   #read(): string {
     const { nft, netns } = this.#deps;
-    return nft.fingerprint(netns.host, this.#tables);
+    return nft.fingerprint(netns.host, this.tables);
   }
 
   /**
@@ -212,6 +225,7 @@ export class ManagedNftTables<State> {
     ) {
       this.#perform(action);
     }
+    this.#flushGuard.handleTablesChanged();
     const atMs = this.#enforcer.nextTimeoutMs();
     if (atMs === Infinity) return;
     const waitMs = Math.max(0, atMs - this.#clock.nowMs());

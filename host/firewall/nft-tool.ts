@@ -7,16 +7,16 @@
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { parseCidr } from '../../lib/core/ip.js';
-import { toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
 } from '../../lib/sys/netlink/netlink-event-socket.js';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
 import {
   acceptVerdict,
   counterExpression,
   dropVerdict,
-  matchInputInterface,
+  matchInterface,
   matchNetwork,
   matchProtocol,
   NftablesBatch,
@@ -35,10 +35,6 @@ import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;
-const NFPROTO_IPV4 = 2;
-const NFPROTO_BRIDGE = 7;
-/** Address family numbers. Source: linux/netfilter.h. */
-const FAMILIES = { inet: 1, ip: NFPROTO_IPV4, arp: 3, bridge: NFPROTO_BRIDGE, ip6: 10 } as const;
 
 /**
  * The netlink socket for updating nftables sets, and the inode of the network namespace in which it
@@ -50,7 +46,7 @@ function elementSocket({ path, inode }: NetnsHandle): NftablesSetClient {
   if (elements !== null && elements.inode === inode) return elements.socket;
   if (elements !== null) ownPorts.delete(elements.socket.portId);
   elements?.socket.close();
-  const open = (): NftablesSetClient => new NftablesSetClient(NFPROTO_BRIDGE);
+  const open = (): NftablesSetClient => new NftablesSetClient(NFT_FAMILIES.bridge);
   elements = { inode, socket: path === null ? open() : withNetns(path, open) };
   ownPorts.add(elements.socket.portId);
   return elements.socket;
@@ -114,7 +110,7 @@ class ExternalChangeWatcher {
     const isAffected = ({ tables }: TableChangeListener): boolean =>
       foreign === undefined ||
       tables.some(({ family, name }) =>
-        foreign.some((change) => change.table === name && change.family === FAMILIES[family]),
+        foreign.some((change) => change.table === name && change.family === NFT_FAMILIES[family]),
       );
     for (const listener of [...this.#listeners].filter(isAffected)) listener.onChanged();
   }
@@ -127,13 +123,15 @@ class ExternalChangeWatcher {
 const REPLY_BUFFER_BYTES = 8192;
 const GUARD_HOOK = { hook: 1, priority: 0 } as const;
 
+const openBatchSocket = (netns: NetnsHandle): NetlinkEventSocket =>
+  runInsideNetns(netns, () => NetlinkEventSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES));
+
 /**
  * Commits an nftables batch in a workload's network namespace. A temporary socket is used, because
  * a host can have too many workloads to keep a socket open for each.
  */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
-  const open = () => NetlinkEventSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
-  const socket = runInsideNetns(netns, open);
+  const socket = openBatchSocket(netns);
   try {
     batch.commit(socket, what);
   } catch (error) {
@@ -146,21 +144,17 @@ function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
 export const nftTool: NftTool = {
   guardMulticast(netns, { table, chain: name, interfaceName, networks }): void {
     const chain = { table, name };
-    const batch = new NftablesBatch(NFPROTO_IPV4).addTable(table);
+    const batch = new NftablesBatch(NFT_FAMILIES.ip).addTable(table);
     batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
     // Accept IGMP from any source. IGMP queries come from 0.0.0.0, and the workload's group
     // memberships would expire if the queries were dropped.
     batch.addRule(chain, [...matchProtocol(IGMP), acceptVerdict]);
     const multicast = [
-      ...matchNetwork('destination', toIpv4Cidr(MULTICAST)),
-      ...matchInputInterface(interfaceName),
+      ...matchNetwork('destination', MULTICAST),
+      ...matchInterface('iifname', interfaceName),
     ];
     for (const network of networks) {
-      batch.addRule(chain, [
-        ...multicast,
-        ...matchNetwork('source', toIpv4Cidr(network)),
-        acceptVerdict,
-      ]);
+      batch.addRule(chain, [...multicast, ...matchNetwork('source', network), acceptVerdict]);
     }
     commit(
       netns,
@@ -171,11 +165,11 @@ export const nftTool: NftTool = {
 
   removeChain(netns, table, name): void {
     const chains = runInsideNetns(netns, listNftablesChains).filter(
-      (chain) => chain.family === NFPROTO_IPV4 && chain.table === table,
+      (chain) => chain.family === NFT_FAMILIES.ip && chain.table === table,
     );
     const isThere = name === null || chains.some((chain) => chain.name === name);
     if (chains.length === 0 || !isThere) return;
-    const batch = new NftablesBatch(NFPROTO_IPV4);
+    const batch = new NftablesBatch(NFT_FAMILIES.ip);
     // Add the table before deleting it, so that the batch succeeds even if another process has
     // already deleted the table.
     if (name === null || chains.length === 1) batch.addTable(table).deleteTable(table);
@@ -183,11 +177,27 @@ export const nftTool: NftTool = {
     commit(netns, batch, `cleanup of table ${table}`);
   },
 
+  openSocket(netns) {
+    const socket = openBatchSocket(netns);
+    const { portId } = socket;
+    ownPorts.add(portId);
+    return {
+      commit(batch): void {
+        batch.commit(socket, 'update rules');
+        watched.get(netns.inode)?.dispatchEvents();
+      },
+      close(): void {
+        ownPorts.delete(portId);
+        socket.close();
+      },
+    };
+  },
+
   changeElements: (netns, { removed, added, hooks }) =>
     elementSocket(netns).changeElements(removed, added, hooks),
 
   listElements: (netns, table, set, family = 'bridge') =>
-    elementSocket(netns).listElements(set, table, FAMILIES[family]),
+    elementSocket(netns).listElements(set, table, NFT_FAMILIES[family]),
 
   async apply(netns, script): Promise<void> {
     const result = await run(netns, ['-f', '-'], script);
@@ -196,7 +206,7 @@ export const nftTool: NftTool = {
 
   fingerprint: (netns, tables) =>
     runInsideNetns(netns, () =>
-      tables.map(({ family, name }) => hashNftablesTable(FAMILIES[family], name)),
+      tables.map(({ family, name }) => hashNftablesTable(NFT_FAMILIES[family], name)),
     ).join(''),
 
   watch: (netns, tables, onChanged) => {
@@ -212,7 +222,7 @@ export const nftTool: NftTool = {
 
   async describeRule(netns, { family: number, table, chain, handle }) {
     const family =
-      Object.entries(FAMILIES).find(([, value]) => value === number)?.[0] ?? `${number}`;
+      Object.entries(NFT_FAMILIES).find(([, value]) => value === number)?.[0] ?? `${number}`;
     const place = `${family} ${table} ${chain}`;
     if (handle === null) return { chain: place, rule: null };
     // List the whole ruleset with `--terse`, which omits set elements. This is faster than listing
@@ -227,7 +237,7 @@ export const nftTool: NftTool = {
 
   readRules: (netns, { family, table, name }) =>
     runInsideNetns(netns, () =>
-      readNftablesRules(FAMILIES[family as keyof typeof FAMILIES], table, name),
+      readNftablesRules(NFT_FAMILIES[family as keyof typeof NFT_FAMILIES], table, name),
     ),
 };
 

@@ -17,6 +17,7 @@ import type {
   NftSetElementInfo,
   NftTraceEvent,
 } from '../../lib/core/nftables-types.js';
+import type { NftablesBatch } from '../../lib/sys/netlink/nftables-batch.js';
 import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import type { KernelTableUsage } from './kernel-table-monitor.js';
 import type { LinkState, RouteState } from './link-state.js';
@@ -201,7 +202,18 @@ export interface MulticastSourceFilter {
   readonly networks: readonly Cidr[];
 }
 
+/** A netlink socket for nftables. Closing it deletes the tables that it owns. */
+export interface NftSocket {
+  /**
+   * Applies a transaction, and then reports all earlier changes to the callers of `NftTool.watch`.
+   * @throws {SysError} If the kernel rejects it.
+   */
+  commit(batch: NftablesBatch): void;
+  close(): void;
+}
+
 export interface NftTool {
+  openSocket(netns: NetnsHandle): NftSocket;
   /**
    * Replaces an interface's multicast filter, using netlink.
    * @throws {WeaveError} `nft-failed` if the kernel rejects it.

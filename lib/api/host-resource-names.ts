@@ -37,6 +37,9 @@ export const OVERSIZED_NFLOG_GROUP = 22351;
 export const ALLOW_RULES_NFT_TABLE = 'weave-rules';
 /** The nftables table that closes Docker networks to each other (family bridge). */
 export const DOCKER_NFT_TABLE = 'weave-docker';
+/** The nftables tables that block traffic after a flush. See host/firewall/flush-guard.ts. */
+export const GUARD_NFT_TABLE = 'weave-guard';
+export const CANARY_NFT_TABLE = 'weave-canary';
 
 /**
  * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.

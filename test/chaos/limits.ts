@@ -31,7 +31,6 @@ export const LIMITS = {
     'docs/guides/routes.md',
     'After `weave expose`, machines with public addresses get no',
   ],
-  flushedFirewall: ['docs/concepts/security.md', 'While nftables is flushed'],
   operatorFirewall: ['docs/guides/hosts.md', 'that block particular addresses or ports'],
   udpBlocked: ['docs/guides/difficult-networks.md', '`weave doctor` names the port to open'],
   narrowPath: ['docs/guides/performance.md', 'If a path between hosts is too narrow for that MTU'],

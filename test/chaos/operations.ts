@@ -35,8 +35,6 @@ export interface Step {
   readonly mayNeedAbsentOwner?: string;
   /** Updates the model if the last command succeeded. */
   readonly apply?: () => void;
-  /** Whether the step removes protection until the router has restored it. */
-  readonly suspendsProtection?: boolean;
 }
 
 /**
@@ -1091,7 +1089,6 @@ const HOST_FAULTS: Record<string, Operation> = {
   'flush-firewall': onAnyHost((host) => ({
     commands: [on(host, 'nft flush ruleset')],
     apply: () => Object.assign(host, { blocksInternet: false }),
-    suspendsProtection: true,
   })),
   'flush-routing-rules': onAnyHost((host) => ({
     commands: [

@@ -35,7 +35,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
     // The router has to notice a change on its own host.
     timers: ['reconcile', 'gossip'],
     operations: [
-      ...['flush-firewall', 'flush-routing-rules', 'delete-bridge', 'set-bridge-down'],
+      ...['flush-routing-rules', 'delete-bridge', 'set-bridge-down'],
       ...['set-port-down', 'set-port-up', 'fill-disk', 'free-disk', 'block-internet'],
       ...['delete-workload', 'recreate-workload', 'flap-workload-link'],
       ...['create-vm', 'start-vm', 'stop-vm'],

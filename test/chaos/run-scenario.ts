@@ -251,7 +251,7 @@ class ScenarioRun {
     const sandbox = this.#sandbox;
     const model = this.#model;
     const before = structuredClone(model);
-    if (!step.suspendsProtection) await startBeacons(sandbox, [before, next], this.#seen);
+    await startBeacons(sandbox, [before, next], this.#seen);
     for (const command of step.commands.slice(0, -1)) await this.#execute(command);
     if (await this.#execute(step.commands.at(-1) ?? 'true', step)) step.apply?.();
     gossip(model);

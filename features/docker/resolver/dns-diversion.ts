@@ -12,7 +12,6 @@ import type { NetnsHandle } from '../../../host/linux/host-deps.js';
 import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { parseIp } from '../../../lib/core/ip.js';
-import { parseIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
@@ -118,7 +117,7 @@ function buildDiversion({
 }
 
 const matchAddress = (side: Side, address: string): NftExpression[] =>
-  matchNetwork(side, { address: parseIpv4(address), prefixLength: 32 });
+  matchNetwork(side, { address: parseIp(address), prefixLength: 32 });
 
 const acceptForwardedQueries = (): NftExpression[] => [
   ...matchAddress('source', FORWARDING_SOURCE.ip),

@@ -4,6 +4,7 @@
  * overlay address.
  */
 
+import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
 import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import type { NftTableName } from '../../../host/linux/host-deps.js';
@@ -12,6 +13,15 @@ import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import {
+  matchDestinationPort,
+  matchForwarded,
+  matchInitialSyn,
+  matchInterface,
+  matchNetwork,
+  matchProtocol,
+  matchSourcePortAbove,
+} from '../../../lib/sys/netlink/nftables-batch.js';
 import {
   EXIT_NODE_BYPASS_NETWORKS,
   type ExitPlan,
@@ -38,7 +48,9 @@ export const EXIT_TABLES: readonly NftTableName[] = [
 ];
 
 const KEYWORDS = { 4: 'ip', 6: 'ip6' } as const;
-const TCP_OR_UDP = 'meta l4proto { 6, 17 }';
+const TCP = 6;
+const UDP = 17;
+const TCP_OR_UDP = `meta l4proto { ${TCP}, ${UDP} }`;
 
 export const buildExitTables = (input: ExitRulesInput): NftTableSpec[] =>
   input.families.map((family) => ({
@@ -51,6 +63,31 @@ export const buildExitTables = (input: ExitRulesInput): NftTableSpec[] =>
       ...(family === 4 && natChains(input)),
     },
   }));
+
+/**
+ * Returns the rules that stand in for the `leaks` chain while nftables is flushed. They drop DNS
+ * queries and all Internet traffic, except the replies of this host's TCP servers, such as SSH.
+ */
+export const buildExitGuardRules = (input: ExitRulesInput): FlushGuardRule[] =>
+  input.families.flatMap((family) => {
+    const toInternet = EXIT_NODE_BYPASS_NETWORKS.filter(
+      ({ address }) => ipFamily(address) === family,
+    ).flatMap((network) => matchNetwork('destination', network, '!='));
+    const leaks = [
+      ...[TCP, UDP].flatMap((protocol) =>
+        [53, 853].map((port) => [...matchProtocol(protocol), ...matchDestinationPort(port)]),
+      ),
+      [...toInternet, ...matchForwarded()],
+      [...toInternet, ...matchProtocol(TCP, '!=')],
+      [...toInternet, ...matchProtocol(TCP), ...matchInitialSyn()],
+      [...toInternet, ...matchProtocol(TCP), ...matchSourcePortAbove(input.firstEphemeralPort - 1)],
+    ];
+    return leaks.map((match) => ({
+      family: KEYWORDS[family],
+      hook: 'postrouting',
+      match: [...matchInterface('oifname', 'lo', '!='), ...match],
+    }));
+  });
 
 /**
  * Returns one nftables rule for each network in the given address family. A single rule with a set

@@ -15,7 +15,7 @@ import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import type { HostRouteManager } from '../../../host/routes/host-route-manager.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import { RouteChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
-import { buildExitTables, EXIT_TABLES } from './exit-nft-tables.js';
+import { buildExitGuardRules, buildExitTables, EXIT_TABLES } from './exit-nft-tables.js';
 import { readExitPlan } from './exit-plan.js';
 import { syncExitRoutes } from './exit-routes.js';
 import { readListeningPorts } from './listening-tcp-ports.js';
@@ -86,17 +86,17 @@ export class ExitNodeRouteInstaller {
     const plan = readExitPlan(via, this.#config, this.#deps);
     const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
     this.#listeningPorts ??= readListeningPorts();
-    this.#setTables(
-      buildExitTables({
-        ...plan,
-        exitAddresses,
-        listeningPorts: this.#listeningPorts,
-        meshPort: this.#config.port,
-        peerEndpoints,
-        routerUid: process.geteuid?.() ?? 0,
-        firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
-      }),
-    );
+    const rules = {
+      ...plan,
+      exitAddresses,
+      listeningPorts: this.#listeningPorts,
+      meshPort: this.#config.port,
+      peerEndpoints,
+      routerUid: process.geteuid?.() ?? 0,
+      firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
+    };
+    this.#setTables(buildExitTables(rules));
+    this.#host.nftTables.flushGuard.setRules(this, buildExitGuardRules(rules));
     try {
       syncExitRoutes(netns.host, plan, () => routes.check());
     } finally {
@@ -114,6 +114,7 @@ export class ExitNodeRouteInstaller {
     this.uplinks = [];
     removePolicyRouting(this.#deps.netns.host, ['exit']);
     this.#host.routes.check();
+    this.#host.nftTables.flushGuard.setRules(this, []);
     const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || this.#deps.hasIpv6);
     this.#setTables(tables.map((table) => ({ ...table, sets: {}, chains: {} })));
     await this.#tables.settle();

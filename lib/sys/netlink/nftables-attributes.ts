@@ -2,6 +2,8 @@
 
 /** The nfnetlink subsystem ID of nftables. */
 export const NFNL_SUBSYS_NFTABLES = 10;
+/** Address family numbers. Source: linux/netfilter.h. */
+export const NFT_FAMILIES = { inet: 1, ip: 2, arp: 3, bridge: 7, ip6: 10 } as const;
 /** Size of `struct nfgenmsg`, which precedes the attributes. */
 export const NFGENMSG_BYTES = 4;
 /** The table name attribute, which has the same number in all message types. */
@@ -18,7 +20,7 @@ export const NFT_RULE_ATTRIBUTES = {
 export const NFTA_LIST_ELEM = 1;
 export const NFT_EXPRESSION_ATTRIBUTES = { name: 1, data: 2 } as const;
 export const NFT_IMMEDIATE_ATTRIBUTES = { register: 1, data: 2 } as const;
-export const NFT_META_ATTRIBUTES = { register: 1, key: 2 } as const;
+export const NFT_META_ATTRIBUTES = { register: 1, key: 2, source: 3 } as const;
 export const NFT_CMP_ATTRIBUTES = { register: 1, operation: 2, data: 3 } as const;
 export const NFT_CMP_EQ = 0;
 export const NFT_DATA_ATTRIBUTES = { value: 1, verdict: 2 } as const;

@@ -7,6 +7,7 @@
  * `struct nfgenmsg` (family, version and resource ID), and attributes.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
+import { type Cidr, ipBytes, ipFromBytes, isIpv6, networkOf } from '../../core/ip.js';
 import { Errno, sysError } from '../libc.js';
 import type { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
@@ -44,8 +45,8 @@ const MESSAGE = {
   deleteRules: (NFNL_SUBSYS_NFTABLES << 8) | 8,
 } as const;
 const POLICY_ACCEPT = 1;
-const META_IIFNAME = 6;
-const META_TIME_NS = 30;
+const META = { priority: 2, iif: 4, iifname: 6, oifname: 7, l4proto: 16, timeNs: 30 } as const;
+const CMP_NOT_EQUAL = 1;
 const CMP_GREATER = 4;
 const BYTE_ORDER = { source: 1, target: 2, operation: 3, bytes: 4, wordBytes: 5 } as const;
 const HOST_TO_NETWORK = 1;
@@ -166,15 +167,19 @@ export class NftablesBatch {
     return this;
   }
 
+  encode(): Buffer {
+    const end = (type: number): NetlinkWriter =>
+      new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFNL_SUBSYS_NFTABLES);
+    const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
+    return Buffer.concat(all.map((writer, index) => writer.finish(index + 1)));
+  }
+
   /**
    * Applies the batch atomically.
    * @throws {SysError} With the first error, in which case nothing has changed.
    */
   commit(socket: Pick<NetlinkEventSocket, 'send' | 'receive'>, what: string): void {
-    const end = (type: number): NetlinkWriter =>
-      new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFNL_SUBSYS_NFTABLES);
-    const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
-    socket.send(Buffer.concat(all.map((writer, index) => writer.finish(index + 1))));
+    socket.send(this.encode());
     // The kernel has already processed the batch when `send` returns. It sends a response only if
     // there was an error, so an empty socket means success.
     let error = 0;
@@ -228,7 +233,27 @@ const compare = (operation: number, value: Uint8Array): NftExpression => ({
   },
 });
 
-const equals = (value: Uint8Array): NftExpression => compare(NFT_CMP_EQ, value);
+type Relation = '==' | '!=';
+
+const equals = (value: Uint8Array, relation: Relation = '=='): NftExpression =>
+  compare(relation === '==' ? NFT_CMP_EQ : CMP_NOT_EQUAL, value);
+
+/** Replaces the loaded value with `(value & mask) ^ xor`. */
+const bitwise = (mask: Uint8Array, xor: Uint8Array = Buffer.alloc(mask.length)): NftExpression => ({
+  name: 'bitwise',
+  write: (inner) => {
+    inner
+      .attribute(BITWISE.source, u32(REGISTER))
+      .attribute(BITWISE.target, u32(REGISTER))
+      .attribute(BITWISE.bytes, u32(mask.length))
+      .nest(BITWISE.mask, (data) => {
+        data.attribute(NFT_DATA_ATTRIBUTES.value, mask);
+      })
+      .nest(BITWISE.xor, (data) => {
+        data.attribute(NFT_DATA_ATTRIBUTES.value, xor);
+      });
+  },
+});
 
 const loadMeta = (key: number): NftExpression => ({
   name: 'meta',
@@ -255,21 +280,46 @@ export function matchAfter(wallMs: number): NftExpression[] {
         .attribute(BYTE_ORDER.wordBytes, u32(8));
     },
   };
-  return [loadMeta(META_TIME_NS), toBigEndian, compare(CMP_GREATER, nanoseconds)];
+  return [loadMeta(META.timeNs), toBigEndian, compare(CMP_GREATER, nanoseconds)];
 }
 
 /**
- * Returns expressions that match the input interface by name. The interface does not have to exist
- * yet.
+ * Returns expressions that match an interface by name, or by prefix if the name ends in `*`. The
+ * interface does not have to exist yet.
  */
-export function matchInputInterface(interfaceName: string): NftExpression[] {
-  const name = Buffer.alloc(INTERFACE_NAME_BYTES);
-  name.write(interfaceName, 'latin1');
-  return [loadMeta(META_IIFNAME), equals(name)];
+export function matchInterface(
+  key: 'iifname' | 'oifname',
+  name: string,
+  relation?: Relation,
+): NftExpression[] {
+  const bytes = Buffer.alloc(name.endsWith('*') ? name.length - 1 : INTERFACE_NAME_BYTES);
+  bytes.write(name);
+  return [loadMeta(META[key]), equals(bytes, relation)];
 }
 
-/** Field offsets in the IPv4 header. */
-const FIELDS = { protocol: 9, source: 12, destination: 16 } as const;
+/** Returns expressions that match routed packets, but not local ones, at the postrouting hook. */
+export const matchForwarded = (): NftExpression[] => [loadMeta(META.iif), equals(u32(0), '!=')];
+
+export const matchPriorityBitClear = (bit: number): NftExpression[] => [
+  loadMeta(META.priority),
+  bitwise(hostU32(bit)),
+  equals(u32(0)),
+];
+
+export function setPriorityBit(bit: number, isSet: boolean): NftExpression[] {
+  const store: NftExpression = {
+    name: 'meta',
+    write: (inner) => {
+      inner
+        .attribute(NFT_META_ATTRIBUTES.key, u32(META.priority))
+        .attribute(NFT_META_ATTRIBUTES.source, u32(REGISTER));
+    },
+  };
+  return [loadMeta(META.priority), bitwise(hostU32(~bit), hostU32(isSet ? bit : 0)), store];
+}
+
+const IPV4_OFFSETS = { source: 12, destination: 16 } as const;
+const IPV6_OFFSETS = { source: 8, destination: 24 } as const;
 
 const loadPayload = (base: number, offset: number, bytes: number): NftExpression => ({
   name: 'payload',
@@ -281,9 +331,6 @@ const loadPayload = (base: number, offset: number, bytes: number): NftExpression
       .attribute(PAYLOAD.bytes, u32(bytes));
   },
 });
-
-const loadField = (field: keyof typeof FIELDS, bytes: number): NftExpression =>
-  loadPayload(NETWORK_HEADER, FIELDS[field], bytes);
 
 /** Returns expressions that match bytes at an offset from the start of the UDP or TCP header. */
 export const matchTransportBytes = (offset: number, value: Uint8Array): NftExpression[] => [
@@ -322,37 +369,49 @@ export function setTransportBytes(
   return [load, store];
 }
 
-/** Returns expressions that match an IPv4 protocol number. */
-export const matchProtocol = (protocol: number): NftExpression[] => [
-  loadField('protocol', 1),
-  equals(Buffer.from([protocol])),
+/** Returns expressions that match an IP protocol number. */
+export const matchProtocol = (protocol: number, relation?: Relation): NftExpression[] => [
+  loadMeta(META.l4proto),
+  equals(Uint8Array.of(protocol), relation),
 ];
 
-/** Returns expressions that match packets whose source or destination is in an IPv4 network. */
+export const matchDestinationPort = (port: number): NftExpression[] =>
+  matchTransportBytes(2, u32(port).subarray(2));
+
+export const matchSourcePortAbove = (port: number): NftExpression[] => [
+  loadPayload(TRANSPORT_HEADER, 0, 2),
+  compare(CMP_GREATER, u32(port).subarray(2)),
+];
+
+/** Returns expressions for `tcp flags & (syn | ack) == syn`. Match the protocol first. */
+export const matchInitialSyn = (): NftExpression[] => [
+  loadPayload(TRANSPORT_HEADER, 13, 1),
+  bitwise(Uint8Array.of(0x12)),
+  equals(Uint8Array.of(0x02)),
+];
+
+/** Returns expressions that match an address against a network of the table's family. */
 export function matchNetwork(
   field: 'source' | 'destination',
-  network: { readonly address: number; readonly prefixLength: number },
+  network: Cidr,
+  relation?: Relation,
 ): NftExpression[] {
-  const mask = network.prefixLength === 0 ? 0 : -1 << (32 - network.prefixLength);
-  const cut: NftExpression = {
-    name: 'bitwise',
-    write: (inner) => {
-      inner
-        .attribute(BITWISE.source, u32(REGISTER))
-        .attribute(BITWISE.target, u32(REGISTER))
-        .attribute(BITWISE.bytes, u32(4))
-        .nest(BITWISE.mask, (data) => {
-          data.attribute(NFT_DATA_ATTRIBUTES.value, u32(mask));
-        })
-        .nest(BITWISE.xor, (data) => {
-          data.attribute(NFT_DATA_ATTRIBUTES.value, u32(0));
-        });
-    },
-  };
-  // Omit the mask for a single address, as `nft` does, so that `nft` lists the rule in its usual
-  // form.
-  return [loadField(field, 4), ...(mask === -1 ? [] : [cut]), equals(u32(network.address & mask))];
+  const { address, prefixLength } = networkOf(network);
+  const bytes = ipBytes(address);
+  const allOnes = ipFromBytes(Buffer.alloc(bytes.length, 0xff));
+  const mask = ipBytes(networkOf({ address: allOnes, prefixLength }).address);
+  const offsets = isIpv6(address) ? IPV6_OFFSETS : IPV4_OFFSETS;
+  return [
+    loadPayload(NETWORK_HEADER, offsets[field], bytes.length),
+    // Omit the mask for a single address, as `nft` does, so that `nft` lists the rule in its usual
+    // form.
+    ...(prefixLength === 8 * bytes.length ? [] : [bitwise(mask)]),
+    equals(bytes, relation),
+  ];
 }
+
+/** Encodes a 32-bit integer in host byte order, which packet metadata uses. */
+const hostU32 = (value: number): Uint8Array => new Uint8Array(Uint32Array.of(value).buffer);
 
 /** Encodes a 32-bit integer in network byte order, as nftables requires. */
 function u32(value: number): Uint8Array {

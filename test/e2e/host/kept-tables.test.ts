@@ -21,6 +21,7 @@ import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
 const LIMIT_MS = 5000;
 
 interface Kept {
+  readonly writer: NftTableManager;
   readonly rules: ManagedNftTables<readonly string[]>;
   /** Advances the clock far enough for the table's fingerprint to be recorded. */
   readonly note: () => void;
@@ -77,7 +78,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
     aheadMs += 60_000;
     rules.handleChange();
   };
-  const kept: Kept = { rules, note, wanted: ['192.0.2.50'], repairs: 0 };
+  const kept: Kept = { writer, rules, note, wanted: ['192.0.2.50'], repairs: 0 };
   t.after(async () => {
     await writer.stop();
     deps.netns.host.close();
@@ -153,4 +154,31 @@ test('a restarted router keeps the existing nftables table until its initial syn
   second.rules.handleSynced();
   await second.rules.settle();
   assert.match(await elements(), /\{ 192\.0\.2\.60 \}/);
+});
+
+test('after a flush, traffic stays blocked for as long as a table cannot be restored', async (t) => {
+  if (!requireNetns(t) || !requireTool(t, 'nft')) return;
+  const lab = Lab.forTest(t);
+  const netns = lab.addNetns('kept');
+  const passes = async (): Promise<boolean> =>
+    (await lab.exec(netns, ['ping', '-c1', '-W0.3', '127.0.0.1'])).stdout.includes('1 received');
+  const kept = keep(t, netns);
+  const { flushGuard } = kept.writer;
+  kept.rules.handleSynced();
+  kept.rules.start();
+  await kept.rules.settle();
+  flushGuard.setRules(kept, [{ family: 'ip', hook: 'input', match: [] }]);
+  await flushGuard.start();
+  assert.ok(await passes());
+  const { stdout: saved } = await lab.exec(netns, ['nft', 'list', 'ruleset']);
+  kept.wanted = ['192.0.2.0/99'];
+  lab.nft(netns, 'flush ruleset');
+  await waitFor('a failed repair', LIMIT_MS, () => kept.rules.lastError !== null);
+  assert.equal(await passes(), false);
+  kept.wanted = [];
+  await waitFor('traffic', LIMIT_MS, passes);
+  // Loading the saved guard without a router, as happens at boot, blocks nothing.
+  await kept.writer.stop();
+  lab.nft(netns, `flush ruleset\n${saved}`);
+  assert.ok(await passes());
 });

@@ -61,9 +61,12 @@ e2e(
     const web = ingress(onlyPort80);
     await becomes({ 80: true, 81: false });
 
-    // Another program flushes the ruleset.
-    const flushedMs = performance.now();
+    // Another program flushes the ruleset. Nothing passes until the router has restored it.
+    host.router?.kill('SIGSTOP');
     lab.nft(host.netns, 'flush ruleset\n');
+    await becomes({ 80: false, 81: false });
+    host.router?.kill('SIGCONT');
+    const flushedMs = performance.now();
     await waitFor('repair', LIMIT_MS, () => /restored network policy rules/.test(log()), 20);
     t.diagnostic(
       `flush ruleset was repaired after ${Math.round(performance.now() - flushedMs)} ms`,

@@ -298,7 +298,7 @@ e2e(
     const FLUSH_RULES = 'for v in -4 -6; do ip $v rule flush protocol 87; done';
     const FLUSH_ROUTES =
       'for v in -4 -6; do for n in 22353 22354; do ip $v route flush table $n; done; done';
-    for (const script of ['nft flush ruleset', FLUSH_RULES, FLUSH_ROUTES]) {
+    for (const script of [`nft flush ruleset; ${FLUSH_RULES}`, FLUSH_RULES, FLUSH_ROUTES]) {
       await scenario(
         `exit node routing is restored without leaks after another process runs "${script}"`,
         async () => {
@@ -313,6 +313,7 @@ e2e(
           await shell(script);
           assert.notEqual(await read(), installed);
           await setTimeout(500);
+          if (script.startsWith('nft')) await acceptsInbound();
           h1.router?.kill('SIGCONT');
           await waitFor('the repair', WAIT_MS, async () => (await read()) === installed);
           await leavesThrough(h2);

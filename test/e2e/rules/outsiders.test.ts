@@ -14,7 +14,7 @@ import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
@@ -84,6 +84,16 @@ async function expectForgeryDropped(lab: Lab, client: Member, source: string, to
   }
 }
 
+function publishPort({ lab, netns }: Host, server: Member): void {
+  lab.nft(
+    netns,
+    `table ip engine { chain in {
+      type nat hook prerouting priority -100
+      meta l4proto { 6, 17 } th dport ${PUBLISHED} dnat to ${server.ipv4}:${IPP}
+    }; }`,
+  );
+}
+
 async function setUp(lab: Lab) {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   const printer = printerBehind(lab, 'office', [h2]);
@@ -105,13 +115,7 @@ async function setUp(lab: Lab) {
   overlay.push([host, host.ipv4, DNS]);
   const targets: Target[] = [...overlay, [printer, PRINTER]];
   for (const [, address, port] of targets) await expectOpen(near, address, port);
-  lab.nft(
-    h1.netns,
-    `table ip engine { chain in {
-      type nat hook prerouting priority -100
-      meta l4proto { 6, 17 } th dport ${PUBLISHED} dnat to ${far.ipv4}:${IPP}
-    }; }`,
-  );
+  publishPort(h1, far);
   return { h1, h2, host, near, far, overlay, targets, outsider: await addOutsider(h1, 1) };
 }
 
@@ -131,6 +135,53 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     await expectOpen(outsider, h1.address, PUBLISHED);
     await expectClosed(outsider, [...targets, [far, host.ipv4, PUBLISHED]]);
     lab.nft(h1.netns, 'delete table ip filter');
+  },
+
+  'flushing or restoring the ruleset opens nothing, even briefly': async (fixture, lab) => {
+    const { h1, host, outsider, near, far, targets } = fixture;
+    const shell = async (script: string): Promise<void> => {
+      const { stderr } = await lab.exec(h1.netns, ['sh', '-ec', `cd ${lab.folder}; ${script}`]);
+      assert.equal(stderr, '', script);
+    };
+    const db = await Member.attach(h1, ['db'], [IPP]);
+    const guarded = [db.ipv4, db.ipv6].map((address): Target => [db, address]);
+    for (const client of [near, far, host])
+      for (const [, address] of guarded) await expectOpen(client, address);
+    await shell('nft list ruleset > outdated');
+    await changeRule(h1, 'nobody db');
+    await shell('nft list ruleset > current');
+    const flood = setInterval(() => {
+      for (const [, address] of targets) outsider.send(address, IPP, 'leak');
+      for (const client of [near, far, host])
+        for (const [, address] of guarded) client.send(address, IPP, 'leak');
+    }, 5);
+    try {
+      for (const script of [
+        'nft -f current',
+        'nft flush ruleset',
+        '(echo flush ruleset; cat outdated) | nft -f -',
+      ]) {
+        // Suspend the router, so that the protection has to work without a repair.
+        h1.router?.kill('SIGSTOP');
+        await shell(script);
+        await expectClosed(near, guarded);
+        await expectOpen(outsider, h1.address);
+        h1.router?.kill('SIGCONT');
+        await expectOpen(near, far.ipv4);
+      }
+      await shell('for n in 1 2 3 4 5; do nft flush ruleset; sleep 0.$n; done');
+      await expectOpen(near, far.ipv4);
+      const leaks = [...targets, ...guarded].filter(([server]) => server.heard.has('leak'));
+      assert.deepEqual(
+        leaks.map(([, address]) => address),
+        [],
+      );
+    } finally {
+      clearInterval(flood);
+      h1.router?.kill('SIGCONT');
+      publishPort(h1, far);
+      await changeRule(h1, 'nobody db', 'remove');
+    }
   },
 
   'a route admits only its own LAN, on its own interface': async (fixture, lab) => {

@@ -15,6 +15,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
     sysctl: { read: () => null, writeAll: ignore, retryFailedWrites: ignore },
     nft: {
       apply: async () => {},
+      openSocket: () => ({ commit: ignore, close: ignore }),
       changeElements: ignore,
       fingerprint: () => '',
       watch: () => async () => {},

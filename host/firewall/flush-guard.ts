@@ -1,0 +1,308 @@
+/**
+ * Drops the traffic that the router's tables filter, from the moment another program runs
+ * `nft flush ruleset` until all of those tables are back.
+ *
+ * A flush spares tables with the `owner` flag. The ordinary tables cannot have it, because they
+ * must outlive the router. So at each guarded hook, three small chains run after the filters:
+ *
+ *   tag      owned table      sets a bit in the packet's priority
+ *   canary   ordinary table   clears the bit, unless it has been flushed together with the filters
+ *   check    owned table      applies the guard's rules to packets that still have the bit
+ *
+ * `tag` and `canary` have the same hook priority, and among such chains the newest runs first. A
+ * canary that is restored from a saved ruleset therefore has no effect, and cannot vouch for the
+ * outdated filters that were saved with it. Only the router can create a newer `tag` chain.
+ * Source: `nft_flush` in net/netfilter/nf_tables_api.c; `nf_hook_entries_grow` in core.c.
+ */
+import {
+  BRIDGE_PORT_NFT_TABLE,
+  CANARY_NFT_TABLE,
+  GUARD_NFT_TABLE,
+  TRANSIT_NFT_TABLE,
+} from '../../lib/api/host-resource-names.js';
+import { nextBackoffMs } from '../../lib/core/backoff.js';
+import { errorText } from '../../lib/core/errors.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { PROTECTION_FAILED } from '../../lib/core/problems.js';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+import {
+  acceptVerdict,
+  dropVerdict,
+  matchPriorityBitClear,
+  NftablesBatch,
+  type NftExpression,
+  setPriorityBit,
+} from '../../lib/sys/netlink/nftables-batch.js';
+import type { HostDeps, NftSocket, NftTableName } from '../linux/host-deps.js';
+
+/**
+ * The trailing space keeps the output of `nft list ruleset` loadable. The kernel would reject the
+ * whole file if it named a table that the router owns. `nft` prints names unquoted, so loading
+ * creates a table without the space instead, which that `nft` process owns until it exits.
+ */
+const OWNED_TABLE = `${GUARD_NFT_TABLE} `;
+
+/** A bit of the packet's priority. Every bit of the packet's mark is used by some other program. */
+const TAG = 0x2000_0000;
+
+/** The guard runs after the filters, so that it also catches packets in flight during the flush. */
+const HOOKS = {
+  // This is before br_netfilter (priority 0), and before the bridge learns a forged MAC address.
+  prerouting: { hook: 0, priority: -30 },
+  input: { hook: 1, priority: 900 },
+  forward: { hook: 2, priority: 900 },
+  postrouting: { hook: 4, priority: 900 },
+} as const;
+type Hook = keyof typeof HOOKS;
+type GuardedFamily = 'ip' | 'ip6' | 'bridge';
+
+/** The bridge tables that decide as a frame enters, and so need no guard where it leaves. */
+const INGRESS_TABLES = [BRIDGE_PORT_NFT_TABLE, TRANSIT_NFT_TABLE];
+
+const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
+
+/** A rule that applies only between a flush and its repair. */
+export interface FlushGuardRule {
+  readonly family: GuardedFamily;
+  readonly hook: Hook;
+  readonly match: readonly NftExpression[];
+  /** Whether matching packets skip the remaining rules, instead of being dropped. */
+  readonly isExempt?: boolean;
+}
+
+export interface GuardedTables {
+  readonly tables: readonly NftTableName[];
+  readonly isRunning: boolean;
+  readonly awaitsRepair: boolean;
+  readonly lastError: unknown;
+}
+
+export class FlushGuard {
+  readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env' | 'hasIpv6'>;
+  readonly #guarded: Iterable<GuardedTables>;
+  readonly #families: readonly GuardedFamily[];
+  readonly #canaries: readonly NftTableName[];
+  readonly #rulesByOwner = new Map<object, readonly FlushGuardRule[]>();
+  /** The transaction that last wrote each family's `check` chains. */
+  readonly #installedChecks = new Map<GuardedFamily, Buffer>();
+  /** The hooks that have been needed so far, and whether their `tag` chain has been installed. */
+  readonly #hooks: { readonly family: GuardedFamily; readonly hook: Hook; isArmed: boolean }[] = [];
+  #running: {
+    readonly socket: NftSocket;
+    readonly stopWatch: () => Promise<void>;
+    readonly stopReporting: () => void;
+  } | null = null;
+  /** The fingerprint of the canaries that the router last put into effect. */
+  #fingerprint: string | null = null;
+  #mayBeFlushed = true;
+  #lastError: unknown = null;
+  #backoffMs = 0;
+  #timer: NodeJS.Timeout | undefined;
+
+  /** @param guarded A live collection of the tables that must be intact for traffic to flow. */
+  constructor(
+    guarded: Iterable<GuardedTables>,
+    deps: Pick<HostDeps, 'nft' | 'netns' | 'env' | 'hasIpv6'>,
+  ) {
+    this.#guarded = guarded;
+    this.#deps = deps;
+    this.#families = deps.hasIpv6 ? ['ip', 'ip6', 'bridge'] : ['ip', 'bridge'];
+    this.#canaries = this.#families.map((family) => ({ family, name: CANARY_NFT_TABLE }));
+  }
+
+  /** Installs the guard. Rules that the kernel rejects are reported as a fault, and are retried. */
+  async start(): Promise<void> {
+    if (this.#running !== null || !(await this.#isSupported())) return;
+    const { nft, netns, env } = this.#deps;
+    this.#running = {
+      socket: nft.openSocket(netns.host),
+      stopWatch: nft.watch(netns.host, this.#canaries, () => {
+        this.#mayBeFlushed = true;
+        this.#schedule();
+      }),
+      stopReporting: env.health.watch(() => this.#findFailure()),
+    };
+    this.#mayBeFlushed = true;
+    this.#update();
+  }
+
+  /** Replaces the rules that stand in for `owner`'s tables. */
+  setRules(owner: object, rules: readonly FlushGuardRule[]): void {
+    this.#rulesByOwner.set(owner, rules);
+    this.#schedule();
+  }
+
+  handleTablesStarted(): void {
+    this.#schedule();
+  }
+
+  /** Lets traffic flow again if the last of the guarded tables has now been repaired. */
+  handleTablesChanged(): void {
+    if (this.#mayBeFlushed) this.#schedule();
+  }
+
+  /** Removes the guard. The ordinary tables stay in force. */
+  async stop(): Promise<void> {
+    if (this.#running === null) return;
+    const { socket, stopWatch, stopReporting } = this.#running;
+    this.#running = null;
+    stopReporting();
+    try {
+      for (const family of this.#installedChecks.keys()) {
+        const batch = new NftablesBatch(NFT_FAMILIES[family]).deleteTable(OWNED_TABLE);
+        socket.commit(batch.addTable(CANARY_NFT_TABLE).deleteTable(CANARY_NFT_TABLE));
+      }
+    } catch {
+      // Closing the socket deletes the owned tables too, and a canary alone does nothing.
+    }
+    socket.close();
+    this.#installedChecks.clear();
+    this.#fingerprint = null;
+    await stopWatch();
+  }
+
+  /** Tests `nft` as well as the kernel, because an older `nft` lists owned tables incorrectly. */
+  async #isSupported(): Promise<boolean> {
+    const { nft, netns, env } = this.#deps;
+    try {
+      await nft.apply(netns.host, `add table ip ${GUARD_NFT_TABLE} { flags owner; }\n`);
+      return true;
+    } catch (cause) {
+      const error = errorText(cause);
+      if (!/not supported|Invalid argument|unknown table option/.test(error)) return true;
+      const text =
+        'flushing nftables will briefly leave workloads unprotected; preventing that requires Linux 5.12 and nft 0.9.9';
+      env.log.warn(text, { error });
+      return false;
+    }
+  }
+
+  #findFailure(): Problem | null {
+    const unrepaired = this.#mayBeFlushed ? this.#listUnrepaired() : [];
+    const error = this.#lastError ?? unrepaired.find(({ lastError }) => lastError)?.lastError;
+    if (!error) return null;
+    const text =
+      this.#mayBeFlushed && this.#fingerprint !== null
+        ? "workloads' traffic is blocked until the flushed nftables rules can be restored"
+        : 'failed to install the rules that protect workloads if nftables is flushed';
+    return PROTECTION_FAILED.create('firewall/flush', `${text}: ${errorText(error)}`);
+  }
+
+  #listUnrepaired(): GuardedTables[] {
+    return [...this.#guarded].filter(({ awaitsRepair }) => awaitsRepair);
+  }
+
+  #schedule(): void {
+    if (this.#running === null) return;
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined;
+      this.#update();
+    }, this.#backoffMs).unref();
+  }
+
+  #update(): void {
+    if (this.#running === null) return;
+    try {
+      const rules = [...this.#rulesByOwner.values()].flat();
+      this.#addHooks(rules);
+      this.#installChecks(this.#running.socket, rules);
+      if (this.#mayBeFlushed) this.#restoreCanaries(this.#running.socket);
+      this.#lastError = null;
+      this.#backoffMs = 0;
+    } catch (error) {
+      this.#lastError = error;
+      this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
+      this.#schedule();
+    }
+  }
+
+  /** Guards only the hooks that need it, because each of them costs every packet three chains. */
+  #addHooks(rules: readonly FlushGuardRule[]): void {
+    const filtersEgress = [...this.#guarded]
+      .flatMap(({ isRunning, tables }) => (isRunning ? tables : []))
+      .some(({ family, name }) => family === 'bridge' && !INGRESS_TABLES.includes(name));
+    for (const { family, hook } of rules) {
+      if (family === 'bridge' && hook === 'postrouting' && !filtersEgress) continue;
+      if (listHooks(this.#hooks, family).includes(hook)) continue;
+      this.#hooks.push({ family, hook, isArmed: false });
+      this.#mayBeFlushed = true;
+    }
+  }
+
+  #installChecks(socket: NftSocket, rules: readonly FlushGuardRule[]): void {
+    for (const family of this.#families) {
+      const installed = this.#installedChecks.get(family);
+      if (installed === undefined) socket.commit(recreateTable(family, OWNED_TABLE));
+      const batch = buildChecks(family, listHooks(this.#hooks, family), rules);
+      const encoded = batch.encode();
+      if (!installed?.equals(encoded)) socket.commit(batch);
+      this.#installedChecks.set(family, encoded);
+    }
+  }
+
+  #restoreCanaries(socket: NftSocket): void {
+    const { nft, netns } = this.#deps;
+    const read = (): string => nft.fingerprint(netns.host, this.#canaries);
+    if (this.#listUnrepaired().length > 0) return;
+    const isIntact = read() === this.#fingerprint;
+    const hooks = this.#hooks.filter(({ isArmed }) => !isIntact || !isArmed);
+    for (const family of this.#families) {
+      if (!isIntact) socket.commit(recreateTable(family, CANARY_NFT_TABLE));
+      socket.commit(buildCanaries(family, listHooks(hooks, family)));
+    }
+    // The commits have revealed any earlier flush, and a later one deletes the new canaries.
+    if (this.#listUnrepaired().length > 0) return;
+    const fingerprint = read();
+    for (const family of this.#families) socket.commit(buildTags(family, listHooks(hooks, family)));
+    if (this.#listUnrepaired().length > 0 || read() !== fingerprint) return;
+    for (const hook of hooks) hook.isArmed = true;
+    this.#fingerprint = fingerprint;
+    this.#mayBeFlushed = false;
+  }
+}
+
+const listHooks = (all: readonly Omit<FlushGuardRule, 'match'>[], family: GuardedFamily): Hook[] =>
+  all.filter((entry) => entry.family === family).map(({ hook }) => hook);
+
+function recreateTable(family: GuardedFamily, table: string): NftablesBatch {
+  const batch = new NftablesBatch(NFT_FAMILIES[family]).addTable(table).deleteTable(table);
+  return batch.addTable(table, { isOwned: table === OWNED_TABLE });
+}
+
+function buildTags(family: GuardedFamily, hooks: readonly Hook[]): NftablesBatch {
+  const batch = new NftablesBatch(NFT_FAMILIES[family]);
+  for (const hook of hooks) {
+    const chain = { table: OWNED_TABLE, name: `tag-${hook}`, ...HOOKS[hook] };
+    batch.addChain(chain).deleteRules(chain).deleteChain(chain);
+    batch.addChain(chain).addRule(chain, setPriorityBit(TAG, true));
+  }
+  return batch;
+}
+
+function buildCanaries(family: GuardedFamily, hooks: readonly Hook[]): NftablesBatch {
+  const batch = new NftablesBatch(NFT_FAMILIES[family]);
+  for (const hook of hooks) {
+    const chain = { table: CANARY_NFT_TABLE, name: `canary-${hook}`, ...HOOKS[hook] };
+    batch.addChain(chain).addRule(chain, setPriorityBit(TAG, false));
+  }
+  return batch;
+}
+
+function buildChecks(
+  family: GuardedFamily,
+  hooks: readonly Hook[],
+  rules: readonly FlushGuardRule[],
+): NftablesBatch {
+  const batch = new NftablesBatch(NFT_FAMILIES[family]);
+  for (const hook of hooks) {
+    const chain = { table: OWNED_TABLE, name: `check-${hook}`, ...HOOKS[hook] };
+    batch.addChain({ ...chain, priority: chain.priority + 1 }).deleteRules(chain);
+    batch.addRule(chain, [...matchPriorityBitClear(TAG), acceptVerdict]);
+    batch.addRule(chain, setPriorityBit(TAG, false));
+    for (const rule of rules) {
+      if (rule.family !== family || rule.hook !== hook) continue;
+      batch.addRule(chain, [...rule.match, rule.isExempt ? acceptVerdict : dropVerdict]);
+    }
+  }
+  return batch;
+}
