@@ -93,6 +93,7 @@ export interface WorkloadsDeps {
     readonly runner: Pick<MeshRunner, 'status'>;
     /** The configured peers whose host names have not been resolved yet. */
     readonly hostnameResolver: { readonly texts: readonly string[] };
+    readonly hasStoredPeers: boolean;
     targetCount(): number;
   };
   readonly watchHost: ContainerDirectoryDeps['watchHost'];
@@ -285,6 +286,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
     ...deps,
     mesh: peering.mesh,
     dialTargetCount,
+    hasStoredPeers: peering.hasStoredPeers,
     workloadStore,
     workloads,
     arpProber,

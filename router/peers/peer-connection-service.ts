@@ -92,6 +92,8 @@ export class PeerConnectionService {
   readonly hostnameResolver: PeerHostnameResolver;
   /** The peers to dial at startup, each as `host[:port]`. */
   readonly initialTargets: readonly string[];
+  /** Whether the state that was loaded at startup names other hosts of this network. */
+  readonly hasStoredPeers: boolean;
   /**
    * A promise that resolves once the hostnames of the initial peers have been looked up and the
    * connection attempts have started.
@@ -109,6 +111,10 @@ export class PeerConnectionService {
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
     this.initialTargets = targets;
+    const members = context.members.members?.list() ?? [];
+    this.hasStoredPeers =
+      neighbours.some(({ hasLeft }) => !hasLeft) ||
+      members.some(({ name }) => name !== deps.localPeer);
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);

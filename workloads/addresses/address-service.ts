@@ -81,6 +81,8 @@ export interface AddressServiceDeps {
   readonly arpProber: ArpAddressProber;
   /** Returns the number of configured peers, including those whose names have not resolved yet. */
   readonly dialTargetCount: () => number;
+  /** Whether the stored state names other hosts of this network. */
+  readonly hasStoredPeers: boolean;
 }
 
 export class AddressService implements IpamOperations {
@@ -103,6 +105,11 @@ export class AddressService implements IpamOperations {
   #strandedAddresses: readonly AddressInPeerRangeStatus[] = [];
   #renumberer: WorkloadRenumberer | null = null;
   #isRenumbering = false;
+  /**
+   * Whether this host started without a ring although it knows of other hosts. They may have one,
+   * so this host must not be a quorum on its own, even if it dials none of them.
+   */
+  #mayHaveLostRing = false;
   /**
    * Whether connections from outside the overlay to local workloads keep their original source IP
    * address, instead of being masqueraded.
@@ -127,7 +134,7 @@ export class AddressService implements IpamOperations {
       // A peer that only a direct link reaches can neither confirm nor donate a range.
       isReachable: (peer) => mesh.canGossipWith(peer),
       hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
-      targetCount: deps.dialTargetCount,
+      targetCount: () => Math.max(deps.dialTargetCount(), this.#mayHaveLostRing ? 1 : 0),
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
       isEphemeral: (peer) =>
@@ -187,6 +194,7 @@ export class AddressService implements IpamOperations {
     const { mesh, host, hostDeps, workloads } = this.#deps;
     const { scheduler, health } = this.#deps.env;
     const snapshot = this.#store.load();
+    this.#mayHaveLostRing = this.#deps.hasStoredPeers && !snapshot?.ring?.entries.length;
     const storedOwners = getStoredAddressOwners(
       snapshot,
       this.#deps.workloadStore.leasedAddresses(),

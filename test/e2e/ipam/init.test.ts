@@ -7,7 +7,8 @@
  *   [h3] ──┘
  */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
 import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import {
@@ -211,4 +212,21 @@ e2e('the router refuses to start if the IPAM range overlaps a host route', [], a
   assert.doesNotMatch(stdout, /weave/, 'nothing was made');
   await h1.startRouter({ args: [...RANGE, '--ipalloc-allow-overlap'] });
   assert.equal(await allocate(h1, 'c1'), '10.36.0.1/16');
+});
+
+e2e('a first host that has lost its ring waits for the hosts that it knows', [], async (lab) => {
+  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+  await h1.startRouter({ args: RANGE });
+  await h2.startRouter({ args: RANGE, peers: [h1.address] });
+  const used = await allocate(h2, 'c2');
+  await h1.stopRouter();
+  await h2.stopRouter();
+  for (const name of ['json', 'journal'])
+    rmSync(join(h1.folder, `dbipam.${name}`), { force: true });
+  await h1.startRouter({ args: RANGE });
+  const waiting = startAllocation(h1, 'c1');
+  await waitFor('the request', 5_000, async () => (await ipamSummary(h1)) !== 'idle');
+  assert.match(await ipamSummary(h1), /^awaiting consensus \(quorum: 2/);
+  await h2.startRouter({ args: RANGE, peers: [h1.address] });
+  assertDistinct([used, await waiting]);
 });
