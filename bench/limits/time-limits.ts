@@ -30,6 +30,17 @@ export const TIME_LIMITS = {
     promise: 'Traffic resumes after an underlay address changes.',
     files: ['e2e/mesh/come-back'],
   },
+  'connect-after-kube-proxy': {
+    limitMs: 10_000,
+    promise:
+      "A router that started before kube-proxy connects soon after kube-proxy's first rules.",
+    files: ['cluster/start-order'],
+  },
+  'api-outage-status': {
+    limitMs: 15_000,
+    promise: 'The status shows when packets to the API server are dropped, and when that ends.',
+    files: ['e2e/kubernetes/cluster'],
+  },
   'multicast-join': {
     limitMs: 200,
     promise: 'A new listener receives its first datagram.',

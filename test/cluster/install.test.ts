@@ -166,7 +166,7 @@ const localService = ([name, nodePort]: [string, number]): object =>
 
 test("a kubeadm cluster moves from Flannel and keeps kubeadm's pod range", (t) =>
   withCluster(t, { nodes: 2, podSubnet: KUBEADM_PODS, nftables: ['node-2'] }, async (fixture) => {
-    const { cluster, programs, terminal, folder, step } = fixture;
+    const { cluster, programs, terminal, step } = fixture;
     const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
     /** Connects to a port of the pod's own node. The only backend is on the other node. */
     const askOwnNode = async (pod: 'a' | 'b'): Promise<string> => {
@@ -229,21 +229,18 @@ test("a kubeadm cluster moves from Flannel and keeps kubeadm's pod range", (t) =
     await step(
       "weave status warns about kube-proxy's cluster CIDR, and its fix works",
       async () => {
-        const restartProxy = (clusterCIDR: string): void => {
-          const original = readFileSync(join(folder, '..', first.name, 'kube-proxy.json'), 'utf8');
-          const file = join(folder, 'kube-proxy.json');
-          writeFileSync(file, JSON.stringify({ ...JSON.parse(original), clusterCIDR }));
-          first.stopPart('kube-proxy');
-          first.startPart('kube-proxy', [`--config=${file}`]);
+        const restartProxy = async (clusterCIDR: string): Promise<void> => {
+          await first.configureProxy({ clusterCIDR });
+          await cluster.kubectlOk('delete', 'pods', '-nkube-system', '-l', 'k8s-app=kube-proxy');
         };
         const readFix = async (): Promise<string | undefined> =>
           /--cluster-cidr\) to (\S+),/.exec(
             (await statusOn(cluster, first)).replace(/\s+/g, ' '),
           )?.[1];
-        restartProxy('10.50.0.0/16');
+        await restartProxy('10.50.0.0/16');
         const fix = await waitFor('the warning', LIMIT_MS, readFix, 3_000);
         assert.equal(await askOwnNode('a'), '');
-        restartProxy(fix);
+        await restartProxy(fix);
         await waitFor('the Service', LIMIT_MS, async () => (await askOwnNode('a')) === 'b');
         await waitFor('no warning', LIMIT_MS, async () => (await readFix()) === undefined, 3_000);
       },

@@ -16,7 +16,13 @@ export interface CniFeature
   extends RouterFeature,
     Pick<
       CniService,
-      'start' | 'run' | 'connectedPods' | 'interfaceNames' | 'lostAttachments' | 'discardAttachment'
+      | 'start'
+      | 'run'
+      | 'connectedPods'
+      | 'interfaceNames'
+      | 'lostAttachments'
+      | 'discardAttachment'
+      | 'counters'
     > {}
 
 export function createCniFeature(config: CniServiceOptions, deps: CniServiceDeps): CniFeature {
@@ -30,6 +36,7 @@ export function createCniFeature(config: CniServiceOptions, deps: CniServiceDeps
     interfaceNames: (netns) => service.interfaceNames(netns),
     lostAttachments: () => service.lostAttachments(),
     discardAttachment: (ident) => service.discardAttachment(ident),
+    counters: () => service.counters(),
     stop: () => service.stop(),
   };
 }

@@ -6,9 +6,11 @@
 
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
+import { isIP, type Socket } from 'node:net';
 import * as z from 'zod';
 import { errorCode, WeaveError } from '../../../lib/core/errors.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import { setIntSocketOption } from '../../../lib/sys/socket-options.js';
 import {
   type ApiServerConnectionConfig,
   loadApiServerConnectionConfig,
@@ -17,6 +19,16 @@ import {
 /** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
 export const MAX_KUBERNETES_RESPONSE_BYTES = 64 * 1024 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
+/**
+ * Timeout for the TCP handshake. A connection that was opened before kube-proxy had installed its
+ * rules never succeeds, because conntrack leaves its retransmissions untranslated too.
+ */
+const CONNECT_TIMEOUT_MS = 3_000;
+/** How long the server may leave data or keepalive probes unacknowledged. Source: tcp(7). */
+const SILENCE_TIMEOUT_MS = 10_000;
+const KEEPALIVE_IDLE_MS = 5_000;
+const IPPROTO_TCP = 6;
+const TCP_USER_TIMEOUT = 18;
 
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
 
@@ -39,6 +51,9 @@ export class KubernetesApiError extends WeaveError {
     );
   }
 }
+
+/** A failure to connect. The request has put no load on the API server. */
+export class ApiUnreachableError extends Error {}
 
 class StaleConnection extends Error {}
 
@@ -110,8 +125,6 @@ export class KubernetesClient {
       if (!(error instanceof StaleConnection)) throw error;
       response = await this.#send(call);
     }
-    // Enable TCP keepalive. Otherwise, a watch request to a dead server would hang for minutes.
-    response.socket.setKeepAlive(true, 15_000);
     const status = response.statusCode ?? 0;
     this.#isTokenRejected = status === 401;
     if (status >= 200 && status < 300) return response;
@@ -145,7 +158,20 @@ export class KubernetesClient {
       const timer = setTimeout(onTimeout, call.timeoutMs ?? CALL_TIMEOUT_MS);
       sent.once('close', () => clearTimeout(timer));
       sent.once('response', resolve);
+      let isConnected = false;
+      sent.once('socket', (socket) => {
+        const onConnect = (): void => {
+          isConnected = true;
+          limitSilence(socket);
+        };
+        if (sent.reusedSocket) return onConnect();
+        socket.once('connect', onConnect);
+        // A slow DNS lookup must not use up the time for the handshake.
+        if (isIP(sent.host)) limitHandshake(socket);
+        else socket.once('lookup', () => limitHandshake(socket));
+      });
       sent.on('error', (error) => {
+        if (!isConnected) return reject(new ApiUnreachableError(error.message || errorCode(error)));
         const isStale = sent.reusedSocket && errorCode(error) === 'ECONNRESET';
         reject(isStale ? new StaleConnection('the API server closed the connection') : error);
       });
@@ -173,6 +199,21 @@ export class KubernetesClient {
     this.#agent = { ca, agent };
     return agent;
   }
+}
+
+function limitHandshake(socket: Socket): void {
+  const giveUp = (): void => {
+    if (socket.connecting) socket.destroy(new Error('the connection to the API server timed out'));
+  };
+  // Handle pending I/O first, because this process may only have been starved of CPU.
+  setTimeout(() => setImmediate(giveUp), CONNECT_TIMEOUT_MS).unref();
+}
+
+/** Makes the kernel end a connection whose packets are lost, which would otherwise take minutes. */
+function limitSilence(socket: Socket): void {
+  socket.setKeepAlive(true, KEEPALIVE_IDLE_MS);
+  const fd = (socket as { _handle?: { fd?: number } | null })._handle?.fd ?? -1;
+  if (fd >= 0) setIntSocketOption(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, SILENCE_TIMEOUT_MS);
 }
 
 function failureText(status: number, permission: string, body: string): string {

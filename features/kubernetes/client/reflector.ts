@@ -46,6 +46,8 @@ export type ReflectorAction =
 /** The timeout that each watch request asks the API server to apply, in seconds. */
 export const WATCH_TIMEOUT_SECONDS = 300;
 const RETRY_BACKOFF = { firstMs: 200, maxMs: 30_000 };
+/** The backoff after a failure to connect, which does not indicate an overloaded API server. */
+const RECONNECT_BACKOFF = { firstMs: 200, maxMs: 2_000 };
 /**
  * Delay before resuming a watch. It prevents a busy loop if the server ends every watch
  * immediately.
@@ -216,14 +218,19 @@ export class Reflector {
     this.#watchAt(nowMs + REWATCH_MS);
   }
 
+  /** Handles a failure to connect to the API server. */
+  handleUnreachable(reason: string, nowMs: number): void {
+    this.handleFailure(reason, nowMs, RECONNECT_BACKOFF);
+  }
+
   /** Handles a failed request or a broken watch by scheduling a new list request with backoff. */
-  handleFailure(reason: string, nowMs: number): void {
+  handleFailure(reason: string, nowMs: number, backoff = RETRY_BACKOFF): void {
     this.#listedObjects = [];
     const isWatch = this.#state.kind === 'watching';
     if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#backoffMs.watch = 0;
     const request = isWatch ? 'watch' : 'list';
     const previousMs = this.#backoffMs[request];
-    this.#backoffMs[request] = nextBackoffMs(RETRY_BACKOFF, previousMs);
+    this.#backoffMs[request] = nextBackoffMs(backoff, previousMs);
     this.#listAt(nowMs + withJitter(this.#backoffMs[request], this.#random()));
     // Don't report the first broken watch as a failure. Load balancers routinely drop connections,
     // and resource versions routinely expire. If there is a real outage, the next list request will

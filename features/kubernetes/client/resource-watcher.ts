@@ -13,6 +13,7 @@ import { errorText } from '../../../lib/core/errors.js';
 import { WATCH_FAILED } from '../problems.js';
 import { listResources } from './api-discovery.js';
 import {
+  ApiUnreachableError,
   KubernetesApiError,
   type KubernetesApiRequest,
   type KubernetesClient,
@@ -151,6 +152,8 @@ export class ResourceWatcher {
         const nowMs = this.#env.clock.nowMs();
         if (status === 404 || isInstalled === false) reflector.handleMissingKind(nowMs);
         else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
+        else if (error instanceof ApiUnreachableError)
+          reflector.handleUnreachable(failureReason(error), nowMs);
         else reflector.handleFailure(failureReason(error), nowMs);
       }
       // Log the problem now, because nothing reads the list before the router has started.

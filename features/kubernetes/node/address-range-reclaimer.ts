@@ -114,7 +114,7 @@ const RESYNC_MS = 10 * 60_000;
  * not exceed the shortest interval between reads.
  */
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
-const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 60_000 };
+const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 10_000 };
 
 type ReclaimerState =
   | { readonly kind: 'resting'; readonly atMs: number }
@@ -134,6 +134,7 @@ export class AddressRangeReclaimer {
   /** Whether the nodes have changed in a way that matters since the record was last read. */
   #hasNodeChanges = false;
   #storedRecord: StoredClusterRecord | null = null;
+  #hasReadRecord = false;
   #record: ClusterRecord = {
     peers: [],
     reclaimers: new Map(),
@@ -199,6 +200,10 @@ export class AddressRangeReclaimer {
     return this.#nameConflict;
   }
 
+  get hasReadRecord(): boolean {
+    return this.#hasReadRecord;
+  }
+
   /** Whether another peer has taken this router's node over. */
   get isReplaced(): boolean {
     return this.#successor !== null;
@@ -251,6 +256,7 @@ export class AddressRangeReclaimer {
    */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
     this.#storedRecord = stored;
+    this.#hasReadRecord = true;
     this.#confirmedNode = null;
     this.#hasNodeChanges = false;
     try {

@@ -11,9 +11,12 @@ import { parseCidrs } from '../client/object-fields.js';
 const FALLBACK_RANGES = ['10.32.0.0/12', '10.160.0.0/12', '172.30.0.0/16', '198.18.0.0/16'];
 /** The size of the cluster CIDR in every distribution that has a default. */
 const USUAL_PREFIX_BITS = 16;
-/** The default addresses of kube-proxy's metrics server. */
+/**
+ * The default addresses of kube-proxy's metrics server. Any local user can listen there, so
+ * `isDefault` makes the transport check that the listener is root's.
+ */
 const KUBE_PROXY = ['127.0.0.1', '::1'].map(
-  (host) => ({ kind: 'tcp', host, port: 10249 }) as const,
+  (host) => ({ kind: 'tcp', host, port: 10249, isDefault: true }) as const,
 );
 
 export interface ClusterAddresses {

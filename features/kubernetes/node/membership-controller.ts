@@ -10,9 +10,10 @@
  * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
  *
  * For each deleted node, one of the other nodes sends five additional requests. Failed requests are
- * retried with a backoff that grows from one second to one minute.
+ * retried with a backoff that grows from one second to ten seconds.
  */
 
+import { EventEmitter, once } from 'node:events';
 import type { ClusterNodeReport } from '../../../lib/api/status-report.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
@@ -48,6 +49,8 @@ export interface ClusterMembershipOptions {
    * network.
    */
   readonly otherPeers: readonly string[];
+  /** Whether this node has already served pods under its peer name. */
+  readonly isInService?: boolean;
 }
 
 export interface ClusterMembershipDeps {
@@ -88,7 +91,7 @@ export class ClusterMembershipController {
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
   #dialTargetsKey: string | null = null;
-  #onNodeListComplete: (() => void)[] = [];
+  readonly #events = new EventEmitter();
   #lastProblem: string | null = null;
   #listedInClusterUid: string | null = null;
   /** The UID of the last Node that described this machine. */
@@ -115,9 +118,11 @@ export class ClusterMembershipController {
 
   /**
    * Checks whether another node has the same peer name as this node, which would cause duplicate
-   * pod addresses. Returns an error message if so, or null otherwise.
+   * pod addresses. Returns an error message if so or if that is unknown, or null otherwise.
    */
   nameConflict(): string | null {
+    if (!this.#options.isInService && !this.#reclaimer?.hasReadRecord)
+      return this.notListedReason();
     return this.#reclaimer?.nameConflict ?? null;
   }
 
@@ -177,18 +182,20 @@ export class ClusterMembershipController {
     return internalIps.some((address) => local.includes(address));
   }
 
+  /** Waits until the cluster's nodes have been listed. Returns false on timeout. */
+  async waitForNodes(timeoutMs: number): Promise<boolean> {
+    if (this.#nodes.isComplete) return true;
+    const signal = AbortSignal.timeout(timeoutMs);
+    await once(this.#events, 'listed', { signal }).catch(() => {});
+    return this.#nodes.isComplete;
+  }
+
   /**
    * Waits until the cluster's nodes have been listed, and returns the node addresses that the
    * router should connect to. Returns null on timeout.
    */
   async peers(timeoutMs: number): Promise<readonly string[] | null> {
-    if (!this.#nodes.isComplete) {
-      await waitAtMost(
-        new Promise<void>((resolve) => this.#onNodeListComplete.push(resolve)),
-        timeoutMs,
-      );
-    }
-    if (!this.#nodes.isComplete) return null;
+    if (!(await this.waitForNodes(timeoutMs))) return null;
     await waitAtMost(this.#loadApiServerAddresses(), timeoutMs);
     const peers = this.#nodes.peers(this.#options.nodeName);
     this.#dialTargetsKey = peers.join();
@@ -351,7 +358,7 @@ export class ClusterMembershipController {
 
   #nodesChanged(): void {
     if (!this.#nodes.isComplete) return;
-    for (const resolve of this.#onNodeListComplete.splice(0)) resolve();
+    this.#events.emit('listed');
     this.checkOwnNode();
     if (this.#reclaimer === null) return;
     this.#scheduleTargetUpdate(

@@ -13,14 +13,21 @@
  * - After the pod network changes, the bridge keeps its old address as the gateway for older pods.
  *   That address must be removed once the last of those pods is gone, because it routes the whole
  *   old subnet to the overlay, and that subnet may be reused elsewhere.
+ * - When two IPAM rings merge, the bridge may be renumbered and pods may lose their interfaces.
  */
 
+import { join } from 'node:path';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
+import type { Logger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { CNI_NOT_IN_USE } from '../problems.js';
+import { CriClient } from '../runtime/cri-client.js';
+import { findContainerRuntime } from '../runtime/find-runtime.js';
+import type { PodCniOperations } from '../second-network/pod-connector.js';
+import { readCachedAttachments } from './cni-cache.js';
 import type { NodeState } from './node-list.js';
 import type { NodeCheck } from './watch-check.js';
 
@@ -54,6 +61,10 @@ export interface NodeMaintenanceDeps {
     notReadyReason(): Promise<string | null>;
     /** Returns the addresses of all local workloads in CIDR notation. */
     workloadAddresses(): Promise<readonly string[]>;
+    /** Returns the bridge's current addresses in CIDR notation. */
+    exposures(): Promise<readonly string[]>;
+    /** Returns the bridge's addresses in the pods' subnet, and allocates one if there is none. */
+    expose(): Promise<readonly string[]>;
     hide(cidr: string): Promise<void>;
   };
   readonly cluster: {
@@ -69,12 +80,14 @@ export interface NodeMaintenanceDeps {
 
 export class NodeMaintenance {
   readonly #deps: NodeMaintenanceDeps;
+  #exposedCidrs: readonly string[];
   #previouslyMissing = '';
   #previousReason: string | null = null;
   #wasRuntimeFailing = false;
 
   constructor(deps: NodeMaintenanceDeps) {
     this.#deps = deps;
+    this.#exposedCidrs = deps.exposedCidrs;
   }
 
   /** The periodic checks to schedule, keyed by what they do. */
@@ -116,16 +129,23 @@ export class NodeMaintenance {
     return CNI_NOT_IN_USE.create('pods/runtime', text, fix);
   }
 
+  /** Returns the addresses from node setup, or those that have replaced them on the bridge. */
+  async #followBridge(): Promise<readonly string[]> {
+    const { router } = this.#deps;
+    const [first = ''] = this.#exposedCidrs;
+    if (!(await router.exposures()).includes(first)) this.#exposedCidrs = await router.expose();
+    return this.#exposedCidrs;
+  }
+
   async #checkNodeObject(): Promise<Problem | null> {
-    const { cluster, router, exposedCidrs, env } = this.#deps;
+    const { cluster, router, env } = this.#deps;
     const node = cluster.node();
     if (node === undefined) return null;
-    const [address = ''] = exposedCidrs[0]?.split('/') ?? [];
+    const [address = ''] = (await this.#followBridge())[0]?.split('/') ?? [];
     const isPublished = node.bridgeAddress === address;
-    const reason =
-      node.networkUnavailableReason ??
-      (isPublished ? null : 'the bridge address annotation is missing');
-    if (reason === null || (await router.notReadyReason()) !== null) return null;
+    const reason = node.networkUnavailableReason;
+    if (reason === null && isPublished) return null;
+    if (reason !== null && (await router.notReadyReason()) !== null) return null;
     try {
       await cluster.networkAvailable(address);
     } catch (error) {
@@ -137,7 +157,8 @@ export class NodeMaintenance {
       const fix = 'if the Node was recreated, delete this Weave Net pod to renew its token';
       return OPERATION_FAILED.create('pods/Node object', text, fix);
     }
-    if (reason === this.#previousReason) return null;
+    if (!isPublished) env.log.info("published the bridge's address", { address });
+    if (reason === null || reason === this.#previousReason) return null;
     this.#previousReason = reason;
     const remedy =
       'if this keeps happening, run the cloud controller with --configure-cloud-routes=false';
@@ -149,9 +170,11 @@ export class NodeMaintenance {
   }
 
   async #checkAddresses(): Promise<null> {
-    const { host, router, exposedCidrs, env } = this.#deps;
+    const { host, router, env } = this.#deps;
+    const exposedCidrs = await this.#followBridge();
+    const onBridge = await router.exposures();
     const stored = await host.bridgeAddresses();
-    const former = stored.filter((cidr) => !exposedCidrs.includes(cidr));
+    const former = stored.filter((cidr) => onBridge.includes(cidr) && !exposedCidrs.includes(cidr));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
     const stillNeeded = former.filter((cidr) => inUse.includes(networkText(cidr)));
     for (const address of former.filter((cidr) => !stillNeeded.includes(cidr))) {
@@ -164,6 +187,33 @@ export class NodeMaintenance {
     if (now.join() !== stored.join()) await host.saveBridgeAddresses(now);
     return null;
   }
+}
+
+/**
+ * Stops the sandbox of each running pod that has lost its Weave Net interface, so that the kubelet
+ * creates a new one. Kubernetes never checks a pod's network again, so the pod would stay Ready,
+ * and Services would keep using an address that may now be another pod's.
+ */
+export async function recreateDetachedPods(
+  pods: Pick<PodCniOperations, 'connectedPods' | 'interfaceNames'>,
+  procPath: string,
+  log: Logger,
+): Promise<null> {
+  const cached = await readCachedAttachments(join(procPath, '1/root'));
+  const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId));
+  const suspects = cached.filter(({ containerId }) => !connected.has(containerId));
+  const runtime = suspects.length === 0 ? null : findContainerRuntime(procPath);
+  if (runtime === null) return null;
+  const cri = new CriClient(runtime.socketPath);
+  for (const { id, namespace, name } of await cri.sandboxes()) {
+    const suspect = suspects.find(({ containerId }) => containerId === id);
+    const netns = suspect && (await cri.sandboxNetns(id));
+    // Look inside the pod, because `connectedPods` omits the pods that Weave Net 2 attached.
+    if (!netns || pods.interfaceNames(netns).includes(suspect.ifName)) continue;
+    log.warn('restarting a pod that has lost its network interface', { namespace, name });
+    await cri.stopSandbox(id);
+  }
+  return null;
 }
 
 const networkText = (cidr: string): string => formatCidr(networkOf(parseCidr(cidr)));

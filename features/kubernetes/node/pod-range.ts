@@ -58,7 +58,7 @@ export class PodRange {
     const { api, membership, readStoredRange, processEnv } = this.#deps;
     const stored = await readStoredRange();
     if (stored !== null) return stored;
-    if ((await membership.peers(NODES_TIMEOUT_MS)) === null)
+    if (!(await membership.waitForNodes(NODES_TIMEOUT_MS)))
       throw new Error('the API server has not listed the nodes');
     if (membership.hasOtherWeaveNodes() || decodeClusterRecord(annotations).peers.length > 0) {
       if (processEnv['IPALLOC_RANGE']) return '';

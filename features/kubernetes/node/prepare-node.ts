@@ -1,8 +1,8 @@
 /**
  * Runs the steps that precede the router's start on a Kubernetes node:
  *
- *   wait if on standby ─▶ validate the saved state ─▶ get the password and the pod range
- *   ─▶ find peers
+ *   wait if on standby ─▶ wait for the API server ─▶ validate the saved state
+ *   ─▶ get the password and the pod range ─▶ find peers
  */
 
 import { readlinkSync } from 'node:fs';
@@ -13,7 +13,7 @@ import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { RouterClient } from '../../../lib/api/router-client.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { listLocalAddresses } from '../../../lib/sys/netlink/rtnetlink.js';
-import { KubernetesClient } from '../client/client.js';
+import { KubernetesApiError, KubernetesClient } from '../client/client.js';
 import { ResourceWatcher } from '../client/resource-watcher.js';
 import type { KubernetesConfig } from '../options.js';
 import { assertNoClusterOverlap } from '../second-network/cluster-overlap-check.js';
@@ -35,7 +35,8 @@ import { waitForNetworkPassword } from './wait-for-password.js';
 import { WatchdogResponder } from './watchdog-responder.js';
 
 const STANDBY_POLL_MS = 1_000;
-/** How long to wait for the node list before starting the router without it. */
+const NODE_LIST_POLL_MS = 1_000;
+/** How long a node that has pods waits for the node list before it starts without it. */
 const PEERS_TIMEOUT_MS = 10_000;
 
 /**
@@ -73,11 +74,13 @@ export async function prepareNode(
   const isServed = async (): Promise<boolean> =>
     !lock.isFree() || (await runningRouter.isRunning());
   if (kubernetes.isSecondNetwork) (await nodeFiles).assertNotPrimaryNetwork();
+  // Only a node that is already in service has a reason to start without the API server.
+  const isInService = isRestart || (await nodeFiles).hasPods();
   const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
   const staleStateCheck = new StaleStateCheck(nodeName, { nodeFiles, api, log });
   const membership = new ClusterMembershipController(
-    { nodeName, connectsToNodes, otherPeers: config.peers },
+    { nodeName, connectsToNodes, otherPeers: config.peers, isInService },
     {
       api,
       env,
@@ -94,6 +97,15 @@ export async function prepareNode(
   const nodeWatcher = new ResourceWatcher(client, membership.watchedResources, env);
   nodeWatcher.start();
   const nodes = () => membership.peers(PEERS_TIMEOUT_MS);
+  if (!isInService) {
+    await waitForCondition('the nodes are listed', { log, sleep }, async () => {
+      if (await membership.waitForNodes(NODE_LIST_POLL_MS)) return null;
+      const cause = nodeWatcher.failures[0]?.reason ?? 'it has not responded yet';
+      const reason = `waiting for the API server at ${client.server}: ${cause}`;
+      readinessFile.write(reason);
+      return reason;
+    });
+  }
   // Check the saved state first, because the node may have to start with the password in it.
   if (!isRestart && !(await isServed())) await staleStateCheck.check();
   const { dbPrefix } = config;
@@ -127,7 +139,7 @@ export async function prepareNode(
   if (!isRestart) {
     const hasOtherRouter = await isServed();
     await waitForCondition('this node can run a router', { log, sleep }, async () => {
-      const hasNodeList = (await nodes()) !== null;
+      const hasNodeList = await membership.waitForNodes(PEERS_TIMEOUT_MS);
       const problem = findStartupProblem({
         hasOtherRouter,
         hasNodeList,
@@ -141,13 +153,16 @@ export async function prepareNode(
     });
   }
   const needsNodeList = connectsToNodes && !isRestart;
-  const peers = needsNodeList ? await nodes() : null;
+  const peers = needsNodeList && membership.nodeStates() !== null ? await nodes() : null;
   if (needsNodeList && peers === null) {
     log.warn('the node list is unavailable; connecting to the peers from the previous run');
   }
   await nodeWatcher.stop();
   if (kubernetes.isSecondNetwork && !isRestart && config.ipam !== null) {
-    const serviceCidrs = await api.serviceRanges().catch(() => []);
+    const serviceCidrs = await api.serviceRanges().catch((error: unknown) => {
+      if (isInService || (error instanceof KubernetesApiError && error.status === 403)) return [];
+      throw error;
+    });
     const services = [...serviceCidrs, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
     assertNoClusterOverlap(config.ipam.universe, { ...membership.addressRanges(), services });
   }
@@ -158,8 +173,8 @@ export async function prepareNode(
       )
     : null;
   secondNetwork?.listen();
-  if (peers !== null) {
-    environmentVariables['KUBE_PEERS'] = peers.join(' ');
+  if (peers !== null) environmentVariables['KUBE_PEERS'] = peers.join(' ');
+  if (connectsToNodes) {
     environmentVariables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || membership.ipamInitMode();
   }
   const created = {

@@ -27,7 +27,7 @@ export interface NodeRouterServices {
    * Null if the network has no password.
    */
   readonly members: NodeMembershipDeps | null;
-  readonly attachments: Pick<AttachOperations, 'expose' | 'hide' | 'list'>;
+  readonly attachments: Pick<AttachOperations, 'expose' | 'exposures' | 'hide' | 'list'>;
   /** The name service, or null if it is disabled. */
   readonly names: DnsNameOperations | null;
   readonly reporter: {

@@ -62,16 +62,12 @@ export interface NodeSetupDeps {
   readonly onWait?: (description: string) => void;
 }
 
-/**
- * Backoff for a failed setup step. It limits a node whose setup keeps failing to two API server
- * requests per minute.
- */
-const RETRY_BACKOFF = { firstMs: 250, maxMs: 30_000 };
+/** Backoff for a failed setup step. It is short, because new pods are waiting. */
+const RETRY_BACKOFF = { firstMs: 250, maxMs: 5_000 };
 const CONDITION_WAIT_MS = 500;
 /**
  * Maximum number of times to check whether this node has been added to the `weave-net` ConfigMap.
- * After that, setup continues anyway, so that an API server outage does not keep the node from
- * working.
+ * After that, setup continues without the entry, but still waits for the check of the peer name.
  */
 const REGISTRATION_ATTEMPTS = 60;
 
@@ -110,6 +106,8 @@ export async function setUpNode(
  */
 export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
   const election = ipam?.Paxos ?? null;
+  if (election?.Elector === false)
+    return 'cannot allocate addresses until this node has reached a node that already runs Weave Net; open TCP port 6783 between them. If those nodes no longer exist, delete them with "kubectl delete node", and then delete this pod';
   if (election === null || election.KnownNodes >= election.Quorum) return null;
   return `cannot allocate addresses until Weave Net is running on a majority of nodes (${election.KnownNodes} running, ${election.Quorum} required). If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
 }

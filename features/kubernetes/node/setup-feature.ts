@@ -11,13 +11,14 @@ import { PODS_BLOCKED } from '../problems.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import type { RunningComponents } from './node-components.js';
-import { NodeMaintenance } from './node-maintenance.js';
+import { NodeMaintenance, recreateDetachedPods } from './node-maintenance.js';
 import type { NodeRouterServices } from './router-services.js';
 import { explainMissingQuorum, setUpNode, waitUntilSafeToAllocate } from './set-up-node.js';
 import { watchCheck } from './watch-check.js';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
+const RENUMBERING_POLL_MS = 2_000;
 /** A setup that takes longer than this is reported as a problem. */
 const STUCK_AFTER_MS = 10_000;
 
@@ -90,7 +91,7 @@ export class SetupFeature {
 
   async #setUp(pods: PodCniOperations): Promise<void> {
     const { secondNetwork } = this.#components;
-    if (secondNetwork === null) await this.#setUpPrimary();
+    if (secondNetwork === null) await this.#setUpPrimary(pods);
     else await this.#setUpSecondary(secondNetwork, pods);
     this.#wait = null;
     this.#isSetUp = true;
@@ -117,7 +118,7 @@ export class SetupFeature {
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */
-  async #setUpPrimary(): Promise<void> {
+  async #setUpPrimary(pods: PodCniOperations): Promise<void> {
     const router = this.#router;
     const { signal } = this.#aborter;
     const notReadyReason = () => this.#notReadyReason();
@@ -135,23 +136,22 @@ export class SetupFeature {
         );
       await api.markNetworkAvailable(nodeName, address);
     };
+    const expose = async (cidr: string | null): Promise<readonly string[]> => {
+      const limit = AbortSignal.any([signal, AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS)]);
+      const options = { masquerade: true, signal: limit };
+      const { addresses } = await router.attachments
+        .expose(cidr === null ? [] : [cidr], options)
+        .catch(async (error) => {
+          const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
+          throw reason === null ? error : new WeaveError('too-few-nodes', reason);
+        });
+      return addresses;
+    };
+    const exposures = async () => (await router.attachments.exposures()).map(({ cidr }) => cidr);
     const exposedCidrs = await setUpNode(kubernetes, {
       router: {
         notReadyReason,
-        expose: async (cidr) => {
-          const limit = AbortSignal.any([
-            signal,
-            AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS),
-          ]);
-          const options = { masquerade: true, signal: limit };
-          const { addresses } = await router.attachments
-            .expose(cidr === null ? [] : [cidr], options)
-            .catch(async (error) => {
-              const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
-              throw reason === null ? error : new WeaveError('too-few-nodes', reason);
-            });
-          return addresses;
-        },
+        expose,
       },
       host,
       cluster: {
@@ -163,6 +163,7 @@ export class SetupFeature {
       sleep: this.#sleep,
       onWait: this.#onWait,
     });
+    this.#wait = null;
     const maintenance = new NodeMaintenance({
       host,
       router: {
@@ -173,6 +174,8 @@ export class SetupFeature {
             target === EXPOSE_PSEUDO_CONTAINER_ID ? [] : cidrs,
           );
         },
+        exposures,
+        expose: () => expose(null),
         hide: async (cidr) => void (await router.attachments.hide([cidr])),
       },
       cluster: { node: () => membership.ownNode(), networkAvailable },
@@ -184,7 +187,13 @@ export class SetupFeature {
       ...(config.ipam && podRange.checks(config.ipam)),
       ...maintenance.checks,
       'check the host ports': () => host.hostPorts.run(),
+      'recreate detached pods': () => recreateDetachedPods(pods, config.procPath, log),
     };
+    // An outdated address misdirects traffic, so repeat the checks as soon as the bridge's
+    // addresses have changed or the router has removed a pod's interface.
+    const describeAddresses = async () => `${await exposures()} ${pods.counters()['collected']}`;
+    let checked = await describeAddresses();
+    const runs: (() => Promise<void>)[] = [];
     for (const [name, check] of Object.entries(checks)) {
       signal.throwIfAborted();
       const run = watchCheck(health, name, check);
@@ -192,6 +201,13 @@ export class SetupFeature {
       // Also run each check immediately, so that the bridge's addresses are saved to disk even if
       // the router restarts before the first scheduled check.
       await run();
+      runs.push(run);
     }
+    signal.throwIfAborted();
+    scheduler.every(RENUMBERING_POLL_MS, 'follow renumbering', async () => {
+      const previous = checked;
+      checked = await describeAddresses();
+      if (checked !== previous) await Promise.all(runs.map((run) => run()));
+    });
   }
 }

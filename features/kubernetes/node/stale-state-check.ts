@@ -10,11 +10,6 @@ import type { ClusterApi } from './cluster-api.js';
 import { decodeClusterRecord } from './cluster-record.js';
 import type { NodeFileManager } from './node-file-manager.js';
 
-/**
- * How long to keep retrying API server requests while checking whether the state on disk is stale.
- * If pods are already running on this node, the requests are not retried.
- */
-const API_TIMEOUT_MS = 120_000;
 const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
@@ -46,10 +41,8 @@ export class StaleStateCheck {
   async check(): Promise<void> {
     const { log } = this.#deps;
     const host = await this.#deps.nodeFiles;
-    const limitMs = host.hasPods() ? 0 : API_TIMEOUT_MS;
-    const untilMs = performance.now() + limitMs;
     try {
-      if (await this.#retryUntil(() => this.#hasMoved(), untilMs)) {
+      if (await this.#hasMoved()) {
         log.warn(
           'this node previously belonged to another cluster; removing its old network state',
         );
@@ -64,7 +57,7 @@ export class StaleStateCheck {
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
     try {
-      if (!(await this.#retryUntil(() => this.#isRemoved(), untilMs))) return;
+      if (!(await this.#isRemoved())) return;
       // Remove the bridge address too, because another node may have allocated it to a pod.
       host.clearBridge();
       await host.deleteState();
@@ -98,13 +91,13 @@ export class StaleStateCheck {
     const host = await this.#deps.nodeFiles;
     const listed = await host.loadRegistration();
     if (listed !== null) {
-      const cluster = listed.clusterId === null ? null : await api.clusterId();
+      const cluster = listed.clusterId === null ? null : await this.#retry(() => api.clusterId());
       return cluster !== null && cluster !== listed.clusterId;
     }
     // The state on disk may come from Weave Net 2, which did not save a cluster ID. In that case,
     // assume that the node has moved if this cluster's `weave-net` ConfigMap does not list it.
     if (!host.hasUnusedLegacyDatabase()) return false;
-    const { peers } = decodeClusterRecord((await api.readRecord())?.annotations ?? {});
+    const { peers } = decodeClusterRecord(await this.#retry(() => api.peekRecord()));
     return !peers.some(({ node }) => node === this.#nodeName);
   }
 
@@ -117,7 +110,7 @@ export class StaleStateCheck {
     const host = await this.#deps.nodeFiles;
     const listed = await host.loadRegistration();
     if (listed === null) return false;
-    const stored = await api.readRecord();
+    const stored = await this.#retry(() => api.readRecord());
     // If the ConfigMap was recreated after this node registered, a missing entry does not mean that
     // the node was removed. A new ConfigMap starts out empty, and each node adds itself again.
     if (stored === null || listed.configMapUid !== stored.uid) return false;
@@ -126,16 +119,17 @@ export class StaleStateCheck {
   }
 
   /**
-   * Retries an API request until `untilMs`. After a reboot, the API server may be unreachable until
-   * kube-proxy has started. A 403 response is not retried.
+   * Retries an API request until it is answered, unless pods are already running and need their
+   * router. A 403 response is not retried.
    */
-  async #retryUntil<T>(request: () => Promise<T>, untilMs: number): Promise<T> {
+  async #retry<T>(request: () => Promise<T>): Promise<T> {
+    const host = await this.#deps.nodeFiles;
     for (let hasLogged = false; ; await sleep(API_RETRY_MS)) {
       try {
         return await request();
       } catch (error) {
         const isForbidden = error instanceof KubernetesApiError && error.status === FORBIDDEN;
-        if (isForbidden || performance.now() >= untilMs) throw error;
+        if (isForbidden || host.hasPods()) throw error;
         if (!hasLogged)
           this.#deps.log.info('waiting for the API server', { error: errorText(error) });
         hasLogged = true;

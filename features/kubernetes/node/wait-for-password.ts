@@ -115,9 +115,9 @@ export async function cachePassword(password: string): Promise<void> {
 
 async function anyRouterRuns({ nodes, runningRouter }: PasswordSecretContext): Promise<boolean> {
   if (await runningRouter.isRunning()) return true;
-  const probes = ((await nodes()) ?? [])
-    .slice(0, MAX_PROBED_NODES)
-    .map((node) => acceptsConnections(node));
+  const addresses = await nodes();
+  if (addresses === null) throw new Error('the API server has not listed the nodes');
+  const probes = addresses.slice(0, MAX_PROBED_NODES).map((node) => acceptsConnections(node));
   return (await Promise.all(probes)).includes(true);
 }
 

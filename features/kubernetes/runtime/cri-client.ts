@@ -74,6 +74,11 @@ export class CriClient {
     return namespaces.find(({ type }) => type === 'network')?.path || null;
   }
 
+  /** Stops a pod's sandbox and its containers. The kubelet then creates a new sandbox. */
+  async stopSandbox(sandboxId: string): Promise<void> {
+    await this.#call(RuntimeService.method.stopPodSandbox, { podSandboxId: sandboxId });
+  }
+
   /** Returns the runtime's CNI settings as JSON, or an empty string if it does not report them. */
   async cniSettings(): Promise<string> {
     const { info } = await this.#call(RuntimeService.method.status, { verbose: true });

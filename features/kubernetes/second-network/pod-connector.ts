@@ -31,7 +31,7 @@ const NAME_PREFIX = 'net';
 
 export type PodCniOperations = Pick<
   CniService,
-  'run' | 'connectedPods' | 'interfaceNames' | 'lostAttachments' | 'discardAttachment'
+  'run' | 'connectedPods' | 'interfaceNames' | 'lostAttachments' | 'discardAttachment' | 'counters'
 >;
 
 export class PodConnector {

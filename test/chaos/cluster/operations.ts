@@ -407,13 +407,13 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
 
   'block-api': lasting('blocked', 2, (node) => ({
     title: `for the router of ${node}`,
-    timers: ['keepalive', 'apiRequest'],
+    timers: ['keepalive', 'apiConnect'],
     run: (testbed) => dropPackets(testbed, node, `ct original ip daddr ${API_SERVICE}`),
   })),
   'unblock-api': repair('blocked', (node) => ({
     title: node,
-    timers: ['apiRequest', 'watchRetry', 'admission', 'sandboxRetry'],
-    lingering: 'apiRequest',
+    timers: ['apiConnect', 'watchRetry', 'admission', 'sandboxRetry'],
+    lingering: 'keepalive',
     run: (testbed) => testbed.shell(node, STOP_DROPPING),
   })),
 

@@ -11,13 +11,12 @@ const { gossip, redial, pathTimeout, pathProbe } = HOST_TIMERS;
 export const TIMERS = {
   ...{ gossip, redial, pathTimeout, pathProbe },
   holdDown: [5, 'features/kubernetes/network-policy/README.md', '5 s after the address was'],
-  watchRetry: [30, 'features/kubernetes/client/reflector.ts', '{ firstMs: 200, maxMs: 30_000 }'],
-  // Node then sends ten probes, one each second.
-  keepalive: [25, 'features/kubernetes/client/client.ts', 'setKeepAlive(true, 15_000)'],
-  apiRequest: [30, 'features/kubernetes/client/client.ts', 'CALL_TIMEOUT_MS = 30_000'],
+  watchRetry: [2, 'features/kubernetes/client/reflector.ts', '{ firstMs: 200, maxMs: 2_000 }'],
+  keepalive: [10, 'features/kubernetes/client/client.ts', 'SILENCE_TIMEOUT_MS = 10_000'],
+  apiConnect: [3, 'features/kubernetes/client/client.ts', 'CONNECT_TIMEOUT_MS = 3_000'],
   admission: [15, 'features/kubernetes/network-policy/README.md', 'It fails after 15 s.'],
   // A replacement polls until another node has given up its reservation of the old ranges.
-  reclaimRetry: [60, 'features/kubernetes/node/address-range-reclaimer.ts', 'maxMs: 60_000'],
+  reclaimRetry: [10, 'features/kubernetes/node/address-range-reclaimer.ts', 'maxMs: 10_000'],
   // Each of the three nodes waits for it in turn.
   minReady: [15, 'deploy/kubernetes/base/weave-net.yaml', 'minReadySeconds: 5'],
   // A stall must last this long, and is checked this often.

@@ -7,6 +7,7 @@
  *               [h3 node-c] ──┘
  */
 import assert from 'node:assert/strict';
+import { reportDuration } from '../../support/durations.js';
 import { e2e } from '../../support/e2e.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
 import type { Host } from '../../support/lab/host.js';
@@ -133,5 +134,31 @@ e2e(
       logOf(returned).includes('node network is ready'),
     );
     assert.notEqual(await nodeC.bridgeAddress(), formerAddress);
+  },
+);
+
+e2e(
+  'a node reports that its packets to the API server are dropped, and recovers',
+  [],
+  async (lab, t) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const api = KubernetesApi.start({ netns: h2.netns });
+    t.after(() => api.down());
+    api.put('nodes', nodeObject('node-a', h1.address));
+    const node = new KubeNode(h1, 'node-a', api.url.replace('127.0.0.1', h2.address));
+    node.start({});
+    await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
+    const drop = (hook: string) => `chain ${hook} { type filter hook ${hook} priority 0; drop; }\n`;
+    for (const isCut of [true, false]) {
+      lab.nft(
+        h2.netns,
+        isCut ? `table inet cut {\n${drop('input')}${drop('output')}}` : 'delete table inet cut',
+      );
+      const startMs = performance.now();
+      const isTrue = async () =>
+        JSON.stringify(await h1.report()).includes('failed to watch') === isCut;
+      await waitFor('the status to follow', LIMIT_MS, isTrue, 250);
+      reportDuration('api-outage-status', performance.now() - startMs);
+    }
   },
 );

@@ -12,10 +12,12 @@ import { e2e } from '../../support/e2e.js';
 import { fasterClock } from '../../support/fakes/fast-clock.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
 import type { Host } from '../../support/lab/host.js';
+import { ipamSummary } from '../../support/lab/ipam.js';
 import { KUBE_PASSWORD, KubeNode, logOf } from '../../support/lab/kube-node.js';
 import type { BackgroundProcess } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { SAFETY_VIOLATION } from '../../support/safety.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 60_000;
 const CONFLIST = 'etc/cni/net.d/10-weave.conflist';
@@ -283,3 +285,29 @@ e2e(
     });
   },
 );
+
+for (const hasPods of [false, true]) {
+  const title = `a node ${hasPods ? 'with' : 'without'} pods creates no ring while the nodes are not listed`;
+  e2e(title, [], async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    const annotations = { 'weave-net/pod-range': '10.44.0.0/16' };
+    const record = { metadata: { name: 'weave-net', namespace: 'kube-system', annotations } };
+    api.put('configmaps', record);
+    for (const name of ['node-a', 'node-b']) api.put('nodes', { metadata: { name } });
+    api.forbidden = 'nodes';
+    if (hasPods) await lab.exec(h1.netns, ['ip', 'link', 'add', 'vethwepl1', 'type', 'bridge']);
+    const pod = new KubeNode(h1, 'node-a', api.url).start(fasterClock(8));
+    await waitFor('the first request', LIMIT_MS, () => logOf(pod).includes('failed to watch'));
+    // Running pods need their router, so it starts without the list.
+    if (hasPods) await waitFor('the router', LIMIT_MS, () => ipamSummary(h1));
+    else await holdFor(4_000);
+    api.forbidden = null;
+    const state = await waitFor('the request for the bridge address', LIMIT_MS, async () => {
+      const summary = await ipamSummary(h1);
+      return summary !== 'idle' && summary;
+    });
+    assert.match(state, hasPods ? /^priming/ : /^awaiting consensus \(quorum: 2/, SAFETY_VIOLATION);
+  });
+}

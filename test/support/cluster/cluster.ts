@@ -60,7 +60,7 @@ export interface ClusterOptions {
   readonly silent?: readonly string[];
   /** Whether router state is kept on a small tmpfs that a test can fill up. */
   readonly smallDisks?: boolean;
-  /** Maximum number of pods on each node. Defaults to the kubelet's limit of 110. */
+  /** Maximum number of pods on each node, besides kube-proxy. Defaults to 110. */
   readonly maxPods?: number;
 }
 
@@ -179,6 +179,7 @@ export class Cluster {
       const { stdout } = await cluster.kubectl('get', 'nodes', '-o', 'name');
       return stdout.split('\n').filter(Boolean).length === cluster.nodes.length;
     });
+    await Promise.all(cluster.nodes.map((node) => node.waitProxyRules()));
     return cluster;
   }
 

@@ -9,7 +9,7 @@ import { parse } from 'yaml';
 import type { BackgroundProcess } from '../lab/lab.js';
 import type { RunResult } from '../shell.js';
 import { waitFor } from '../wait.js';
-import { ETCD_URL, initConfiguration, type KubeadmSettings } from './kubeadm.js';
+import { ETCD_URL, initConfiguration, type KubeadmSettings, kubeProxyPatch } from './kubeadm.js';
 
 const START_LIMIT_MS = 120_000;
 const CONFIG = '--config=/etc/kubernetes/kubeadm.yaml';
@@ -28,7 +28,6 @@ export class ControlPlane {
   readonly settings: KubeadmSettings;
   readonly #host: ControlPlaneHost;
   readonly #parts = new Map<Component, BackgroundProcess>();
-  #proxySettings: object | null = null;
 
   constructor(folder: string, host: ControlPlaneHost, settings: KubeadmSettings) {
     this.folder = folder;
@@ -37,15 +36,9 @@ export class ControlPlane {
     mkdirSync(folder);
   }
 
-  /** The configuration in the kube-proxy ConfigMap, with a kubeconfig that works outside a pod. */
-  get proxySettings(): object {
-    const clientConnection = { kubeconfig: join(this.folder, 'kube-proxy.conf') };
-    return { ...this.#proxySettings, clientConnection };
-  }
-
   /** Starts all components. The first call also creates the cluster, as `kubeadm init` does. */
   async start(): Promise<void> {
-    const isNew = this.#proxySettings === null;
+    const isNew = this.#parts.size === 0;
     if (isNew) await this.#generateFiles();
     this.#startEtcd();
     await this.#startKubernetes();
@@ -94,18 +87,13 @@ export class ControlPlane {
     for (const phase of ['certs', 'kubeconfig', 'control-plane']) {
       await this.runPhase(`${phase} all`);
     }
-    const user = ['kubeconfig', 'user', '--client-name=system:kube-proxy', CONFIG];
-    writeFileSync(join(this.folder, 'kube-proxy.conf'), await this.#run('kubeadm', ...user));
   }
 
   async #createObjects(): Promise<void> {
     for (const phase of ['upload-config all', 'bootstrap-token', 'addon kube-proxy']) {
       await this.runPhase(phase);
     }
-    // Each node runs kube-proxy as a process, from the DaemonSet's ConfigMap.
-    await this.#kubectl('delete', 'daemonset', 'kube-proxy', '--wait=false');
-    const path = 'jsonpath={.data.config\\.conf}';
-    this.#proxySettings = parse(await this.#kubectl('get', 'configmap', 'kube-proxy', '-o', path));
+    await this.#kubectl('patch', 'daemonset', 'kube-proxy', '--patch', kubeProxyPatch());
   }
 
   #startEtcd(): void {

@@ -3,7 +3,15 @@
  * image follows the project's Dockerfile, and the other images are assembled from local binaries.
  */
 import { createHash } from 'node:crypto';
-import { copyFileSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import {
+  copyFileSync,
+  cpSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { addProgram, buildImageTree } from '../lab/image-tree.js';
@@ -14,6 +22,7 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 
 export const PAUSE_IMAGE = 'lab.test/pause:1';
 export const BUSYBOX_IMAGE = 'lab.test/busybox:1';
+export const KUBE_PROXY_IMAGE = 'lab.test/kube-proxy:1';
 /** Fully qualified name of the image that the manifests refer to. */
 const PRODUCT_IMAGE = `docker.io/library/weave-net:${
   (JSON.parse(readFileSync(join(distRoot, '../package.json'), 'utf8')) as { version: string })
@@ -115,10 +124,29 @@ export function buildPolicyConformanceImage(
   return pack(root, config, ['registry.k8s.io/e2e-test-images/agnhost:2.45']);
 }
 
-/** Builds the busybox and Weave Net images, and returns the archive paths. */
+/** Builds the busybox, kube-proxy and Weave Net images, and returns the archive paths. */
 export function buildImages(folder: string, programs: Programs): string[] {
   mkdirSync(folder);
-  return [buildBusybox(folder, programs), buildProduct(folder, programs)];
+  return [buildBusybox, buildKubeProxy, buildProduct].map((build) => build(folder, programs));
+}
+
+function buildKubeProxy(folder: string, programs: Programs): string {
+  const root = join(folder, 'kube-proxy');
+  addBusybox(root, programs.busybox);
+  addProgram(root, programs['kube-proxy']);
+  const tools = ['iptables', 'ip6tables'].flatMap((name) => [
+    name,
+    `${name}-save`,
+    `${name}-restore`,
+  ]);
+  for (const name of [...tools, 'nft']) addProgram(root, findProgram(name) ?? name);
+  // iptables loads its extensions at run time, and they need libm.
+  const libraries = `/usr/lib/${process.arch === 'arm64' ? 'aarch64' : 'x86_64'}-linux-gnu`;
+  for (const path of [`${libraries}/xtables`, `${libraries}/libm.so.6`]) {
+    cpSync(path, join(root, path), { recursive: true, dereference: true });
+  }
+  writeFileSync(join(root, 'etc/protocols'), 'tcp 6 TCP\nudp 17 UDP\nsctp 132 SCTP\n');
+  return pack(root, { Env: ['PATH=/usr/bin:/bin'] }, [KUBE_PROXY_IMAGE]);
 }
 
 function buildBusybox(folder: string, programs: Programs): string {

@@ -2,8 +2,10 @@
  * The configuration files for `kubeadm init` and `kubeadm join`. They depart from kubeadm's
  * defaults only where a test asks for it, or because all nodes share one machine.
  */
+import { dirname } from 'node:path';
 import { stringify } from 'yaml';
 import { formatEndpoint, type Ip } from '../../../lib/core/ip.js';
+import { KUBE_PROXY_IMAGE } from './images.js';
 
 export const ETCD_URL = 'http://127.0.0.1:2379';
 export const CLUSTER_DOMAIN = 'cluster.local';
@@ -56,7 +58,8 @@ export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: 
       apiVersion: 'kubelet.config.k8s.io/v1beta1',
       kind: 'KubeletConfiguration',
       cgroupDriver: 'cgroupfs',
-      maxPods,
+      // kube-proxy takes one place.
+      maxPods: maxPods + 1,
       failCgroupV1: false,
       seccompDefault: true,
       failSwapOn: false,
@@ -75,6 +78,26 @@ export function initConfiguration(settings: KubeadmSettings, kubernetesVersion: 
     },
   ];
   return documents.map((document) => stringify(document)).join('---\n');
+}
+
+/** A sed script on each node that edits kube-proxy's configuration. Its pod waits for the file. */
+export const KUBE_PROXY_EDITS = '/run/kube-proxy/edits';
+
+/** Returns the strategic merge patch for kubeadm's kube-proxy DaemonSet. */
+export function kubeProxyPatch(): string {
+  const folder = dirname(KUBE_PROXY_EDITS);
+  const script = `until test -s ${KUBE_PROXY_EDITS}; do sleep 0.2; done
+    sed -f ${KUBE_PROXY_EDITS} /var/lib/kube-proxy/config.conf > /tmp/config.conf
+    exec kube-proxy --config=/tmp/config.conf --hostname-override=$NODE_NAME`;
+  const container = {
+    name: 'kube-proxy',
+    image: KUBE_PROXY_IMAGE,
+    command: ['sh', '-ec', script],
+    volumeMounts: [{ name: 'lib-modules', mountPath: folder }],
+  };
+  // Reuse the volume for /lib/modules, which the test machine may lack.
+  const volumes = [{ name: 'lib-modules', hostPath: { path: folder } }];
+  return JSON.stringify({ spec: { template: { spec: { containers: [container], volumes } } } });
 }
 
 export function joinConfiguration({ address, clusterConfiguration }: KubeadmSettings): string {

@@ -29,7 +29,8 @@ export interface Lan {
 
 export function addLan(lab: Lab, netns: string, networks: readonly ClusterNetwork[]): Lan {
   lab.ip(netns, [
-    'link add br0 type bridge',
+    // Without a fixed MAC address, the gateway's would change when a node is powered off.
+    'link add br0 address 02:00:00:00:01:00 type bridge',
     ...networks.map(
       ({ host, prefixLength }) => `addr add ${host(GATEWAY_NUMBER)}/${prefixLength} dev br0`,
     ),

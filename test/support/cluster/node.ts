@@ -1,5 +1,5 @@
 /**
- * A Kubernetes node that runs containerd, kubelet and kube-proxy in its own network, PID, mount and
+ * A Kubernetes node that runs containerd and the kubelet in its own network, PID, mount and
  * UTS namespaces. State that survives a reboot is stored in the node's directory.
  */
 import {
@@ -13,14 +13,14 @@ import {
   rmSync,
   writeFileSync,
 } from 'node:fs';
-import { basename, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { BackgroundProcess, Lab } from '../lab/lab.js';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
 import { waitFor } from '../wait.js';
 import type { ControlPlane } from './control-plane.js';
 import { PAUSE_IMAGE } from './images.js';
-import { joinConfiguration } from './kubeadm.js';
+import { joinConfiguration, KUBE_PROXY_EDITS } from './kubeadm.js';
 import { GATEWAY_NUMBER, type Lan } from './networks.js';
 import { type Programs, REFERENCE_PLUGINS, searchPath } from './programs.js';
 
@@ -130,11 +130,13 @@ export class ClusterNode {
   }
 
   /**
-   * Boots the node and starts containerd, kube-proxy and the kubelet. A new or replaced machine
+   * Boots the node and starts containerd and the kubelet. A new or replaced machine
    * runs `kubeadm join`, which needs the API server and fails if a Node with this name is Ready.
+   * @param holdsProxy Whether kube-proxy's pod waits until the test calls `configureProxy`.
    */
-  async boot(): Promise<void> {
+  async boot({ holdsProxy = false } = {}): Promise<void> {
     await this.#bootWithoutKubelet();
+    if (!holdsProxy) await this.configureProxy();
     if (existsSync(this.path(JOINED.kubeconfig))) this.startPart('kubelet');
     else await this.#join();
   }
@@ -175,12 +177,29 @@ export class ClusterNode {
       return Number.parseInt(children, 10);
     });
     if (this.#pid < 0) throw new Error(`${this.name} did not start: ${readFileSync(host.logPath)}`);
-    const { controlPlane, proxyMode } = this.#options;
+    const { controlPlane } = this.#options;
     if (this.#hasControlPlane) await controlPlane.start();
     await this.#startRuntime();
-    const proxySettings = { ...controlPlane.proxySettings, mode: proxyMode };
-    writeFileSync(join(this.#folder, 'kube-proxy.json'), JSON.stringify(proxySettings));
-    this.startPart('kube-proxy');
+  }
+
+  /** Lets kube-proxy start, and replaces fields of its configuration at its next start. */
+  async configureProxy(fields: Readonly<Record<string, string>> = {}): Promise<void> {
+    const edits = Object.entries({ mode: this.#options.proxyMode, ...fields }).map(
+      ([name, value]) => `s|^${name}:.*|${name}: ${value}|\n`,
+    );
+    await this.exec(['tee', KUBE_PROXY_EDITS], { input: edits.join('') });
+  }
+
+  /** Waits until kube-proxy has installed the rule that leads to the API server. */
+  async waitProxyRules(): Promise<void> {
+    const isNft = this.#options.proxyMode === 'nftables';
+    const list = isNft ? 'nft list ruleset' : 'iptables-save -t nat; ip6tables-save -t nat';
+    await waitFor(
+      `kube-proxy's rules on ${this.name}`,
+      START_LIMIT_MS,
+      async () => (await this.exec(['sh', '-c', list])).stdout.includes('default/kubernetes'),
+      200,
+    );
   }
 
   /** Boots this machine with another node's name and credentials, without starting the kubelet. */
@@ -190,6 +209,7 @@ export class ClusterNode {
       cpSync(other.path(path), this.path(path), { recursive: true, verbatimSymlinks: true });
     }
     await this.#bootWithoutKubelet();
+    await this.configureProxy();
   }
 
   /** Simulates a power failure. */
@@ -222,11 +242,8 @@ export class ClusterNode {
   }
 
   /** @param args Additional flags, which take precedence. They do not survive a reboot. */
-  startPart(name: 'kubelet' | 'kube-proxy', args: readonly string[] = []): void {
-    const own =
-      name === 'kubelet'
-        ? this.#kubeletArgs()
-        : [`--config=${join(this.#folder, 'kube-proxy.json')}`];
+  startPart(name: 'kubelet', args: readonly string[] = []): void {
+    const own = this.#kubeletArgs();
     const common = [`--hostname-override=${this.#nodeName}`, '--v=1'];
     this.#parts.set(name, this.start([this.#programs[name], ...own, ...common, ...args], name));
   }
@@ -246,7 +263,7 @@ export class ClusterNode {
     return `/${basename(this.#lab.folder)}-${this.name}`;
   }
 
-  stopPart(name: 'kubelet' | 'kube-proxy'): void {
+  stopPart(name: 'kubelet'): void {
     this.#parts.get(name)?.kill('SIGTERM');
   }
 
@@ -307,7 +324,7 @@ export class ClusterNode {
         return `mkdir -p ${path}; mount -t ${type} ${flags} cgroup ${path}`;
       }),
       'mount -t tmpfs -o mode=755 tmpfs /run',
-      'mkdir -p /run/lock /run/netns /run/sysctls',
+      `mkdir -p /run/lock /run/netns /run/sysctls ${dirname(KUBE_PROXY_EDITS)}`,
       ...MACHINE_SYSCTLS.filter((name) => existsSync(`/proc/sys/${name}`)).map((name) => {
         const copy = `/run/sysctls/${basename(name)}`;
         return `cat /proc/sys/${name} > ${copy}; mount --bind ${copy} /proc/sys/${name}`;

@@ -175,3 +175,12 @@ test('reports a broken watch while the list that follows it hangs', () => {
   r.reflector.handlePage(page(1), brokenMs + 20_000);
   assert.equal(r.reflector.failureAt(brokenMs + 20_000), null);
 });
+
+test('the reflector tries to connect at least every two seconds', () => {
+  const r = watching();
+  for (let tries = 0; tries < 20; tries++) {
+    r.reflector.handleUnreachable('timed out', r.nowMs);
+    assert.ok(r.reflector.nextTimeoutMs() <= r.nowMs + 2_000);
+    r.next();
+  }
+});

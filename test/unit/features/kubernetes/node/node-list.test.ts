@@ -138,15 +138,18 @@ test("a control-plane node is also dialled at the API server's address, unless a
 
 test('new nodes cannot divide the address range again while an older node is working', () => {
   const { list } = nodeList();
-  const older = (name: string, status: string): object => ({
+  const older = (name: string, status: string, message = ''): object => ({
     metadata: { name, annotations: { 'weave-net/bridge-address': '10.32.0.1' } },
-    status: { conditions: [{ type: 'Ready', status }] },
+    status: { conditions: [{ type: 'Ready', status, message }] },
   });
+  assert.equal(list.ipamInitMode('home-1'), 'observer', 'the nodes are unknown');
   list.replaceAll([older('cloud', 'True'), node('home-1'), node('home-2')]);
   assert.equal(list.ipamInitMode('home-1'), 'observer');
   assert.equal(list.ipamInitMode('cloud'), 'consensus=3');
+  list.set(older('cloud', 'Unknown', 'Kubelet stopped posting node status.'));
+  assert.equal(list.ipamInitMode('home-1'), 'observer');
   // An uninstallation leaves the annotation behind, and a new installation needs the votes.
-  list.set(older('cloud', 'False'));
+  list.set(older('cloud', 'False', 'NetworkPluginNotReady'));
   assert.equal(list.ipamInitMode('home-1'), 'consensus=3');
 });
 

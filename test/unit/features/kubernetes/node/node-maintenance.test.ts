@@ -1,14 +1,19 @@
 /** Tests the periodic checks that repair a node after other software has changed it. */
 
 import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import type { NodeState } from '../../../../../features/kubernetes/node/node-list.js';
 import {
   NodeMaintenance,
   type NodeMaintenanceDeps,
+  recreateDetachedPods,
 } from '../../../../../features/kubernetes/node/node-maintenance.js';
 import { watchCheck } from '../../../../../features/kubernetes/node/watch-check.js';
 import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
+import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
 import type { Problem } from '../../../../../lib/core/problem.js';
 import { newHealth } from '../../../../support/env.js';
@@ -36,6 +41,7 @@ class FakeNode {
   invalid: string | null = null;
   conflistProblems: Problem | null = null;
   noted: readonly string[] = [NOW];
+  onBridge = [NOW];
   isReady = true;
   workloads: readonly string[] = [];
   readonly hidden: string[] = [];
@@ -67,6 +73,8 @@ class FakeNode {
       router: {
         notReadyReason: async () => (this.isReady ? null : 'no connection'),
         workloadAddresses: async () => this.workloads,
+        exposures: async () => this.onBridge,
+        expose: async () => this.onBridge,
         hide: async (cidr) => void this.hidden.push(cidr),
       },
       cluster: {
@@ -177,6 +185,7 @@ test('shows a warning while a recreated Node cannot get its bridge address', asy
 test('an old bridge address is removed only after the last pod in its subnet is deleted', async () => {
   const node = new FakeNode();
   node.noted = [FORMER];
+  node.onBridge = [FORMER, NOW];
   node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];
   node.isReadOnly = true;
   await node.look();
@@ -188,4 +197,34 @@ test('an old bridge address is removed only after the last pod in its subnet is 
   await node.look();
   assert.deepEqual(node.hidden, [FORMER]);
   assert.deepEqual(node.noted, [NOW]);
+});
+
+test('the published address follows a renumbered bridge, even if the router is not ready', async () => {
+  const node = new FakeNode();
+  Object.assign(node, { onBridge: ['10.50.7.1/16'], workloads: ['10.50.7.2/16'], isReady: false });
+  await node.look();
+  assert.deepEqual([node.announced, node.noted], [['10.50.7.1'], node.onBridge]);
+});
+
+test('only a running Weave Net pod without its interface is restarted', async (t) => {
+  const proc = mkdtempSync(join(tmpdir(), 'proc-'));
+  t.after(() => rmSync(proc, { recursive: true }));
+  const cache = join(proc, '1/root/var/lib/cni/results');
+  mkdirSync(cache, { recursive: true });
+  mkdirSync(join(proc, '1/root/run/crio/crio.sock'), { recursive: true });
+  symlinkSync('1', join(proc, 'self'));
+  const list = { cniVersion: '1.0.0', name: 'weave', plugins: [{ type: 'weave-net' }] };
+  const config = btoa(JSON.stringify(list));
+  for (const containerId of ['detached', 'migrated', 'ended']) {
+    const entry = { containerId, ifName: 'eth0', config, result: {} };
+    writeFileSync(join(cache, containerId), JSON.stringify(entry));
+  }
+  const running = ['detached', 'migrated', 'foreign'].map((id) => ({ id }));
+  const stopped: string[] = [];
+  t.mock.method(CriClient.prototype, 'sandboxes', async () => running);
+  t.mock.method(CriClient.prototype, 'sandboxNetns', async (id: string) => id);
+  t.mock.method(CriClient.prototype, 'stopSandbox', async (id: string) => void stopped.push(id));
+  const interfaceNames = (netns: string) => (netns === 'migrated' ? ['lo', 'eth0'] : ['lo']);
+  await recreateDetachedPods({ connectedPods: () => [], interfaceNames }, proc, silentLogger);
+  assert.deepEqual(stopped, ['detached']);
 });

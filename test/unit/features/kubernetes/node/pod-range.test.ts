@@ -3,6 +3,7 @@
  * network namespace of its own, because kube-proxy's port is fixed and the host's routes count.
  */
 import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -14,6 +15,7 @@ import { parseCidrs } from '../../../../../features/kubernetes/client/object-fie
 import {
   choosePodRange,
   parseKubeProxyRanges,
+  readKubeProxyRanges,
 } from '../../../../../features/kubernetes/node/choose-pod-range.js';
 import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
 import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
@@ -24,7 +26,7 @@ import type { IpamConfig } from '../../../../../workloads/addresses/options.js';
 import { DISTRIBUTIONS } from '../../../../support/distributions.js';
 import { testEnv } from '../../../../support/env.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
-import { requireNetns } from '../../../../support/requirements.js';
+import { requireNetns, requireRealRoot } from '../../../../support/requirements.js';
 import { runSync } from '../../../../support/shell.js';
 
 const USUAL = '10.244.0.0/16';
@@ -210,6 +212,17 @@ clusterTest(
       assert.equal(await cluster.startRouter(name).find(), '10.50.0.0/16');
   },
 );
+
+test("an ordinary user who listens on kube-proxy's port is ignored", async (t) => {
+  if (!requireNetns(t) || !requireRealRoot(t)) return;
+  const body = JSON.stringify({ [PROXY_KEY]: { clusterCIDR: USUAL } });
+  const script = `process.setuid(65534);
+    http.createServer((_, reply) => reply.end('${body}')).listen(10249, '127.0.0.1', console.log)`;
+  const impostor = spawn(process.execPath, ['-e', script]);
+  t.after(() => impostor.kill());
+  await once(impostor.stdout, 'data');
+  assert.deepEqual(await readKubeProxyRanges(), []);
+});
 
 test('the choice of a range covers unusual clusters', () => {
   type Given = Partial<Record<'proxy' | 'slices' | 'taken' | 'routes', string>>;

@@ -97,7 +97,7 @@ test('node setup retries a failed API server request with exponential backoff', 
   await setUpNode(OPTIONS, node.deps);
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
   assert.deepEqual(node.waits.slice(0, 3), [250, 500, 1000]);
-  assert.equal(Math.max(...node.waits), 30_000);
+  assert.equal(Math.max(...node.waits), 5_000);
   assert.equal(node.calls.filter((call) => call === 'conflist').length, 1);
   assert.equal(node.logged.filter((line) => line.includes('step-failed')).length, 1);
 });

@@ -48,13 +48,16 @@ async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
         checkLocalReadiness: () => ({ ok: true }),
       },
     },
-    attachments: { expose: async () => ({ changed: true, addresses: ['10.32.0.1/12'] }) },
+    attachments: {
+      exposures: async () => [],
+      expose: async () => ({ changed: true, addresses: ['10.32.0.1/12'] }),
+    },
   };
   const setup = new SetupFeature(
     components as unknown as RunningComponents,
     router as unknown as NodeRouterServices,
   );
-  setup.start({} as PodCniOperations);
+  setup.start({ counters: () => ({}) } as PodCniOperations);
   await settle();
   started.length = 0;
   return { setup, started, resolveHost };

@@ -31,6 +31,7 @@ const SANDBOX: Sandbox = {
 const { signal } = new AbortController();
 
 class FakeCni implements PodCniOperations {
+  readonly counters = () => ({});
   readonly asked: CniRequest[] = [];
   names = ['lo', 'eth0'];
   pods: AttachedPodInterface[] = [];

@@ -29,6 +29,7 @@ const STATIC_HASH = '0f1e2d3c4b5a46978877665544332211';
  * to an offline host.
  */
 class Cni implements PodCniOperations {
+  readonly counters = () => ({});
   readonly pods: AttachedPodInterface[] = [];
   /** Whether interfaces have no recorded pod, as on a kernel without per-port rules. */
   isAnonymous = false;
