@@ -2,6 +2,8 @@
  * `weave route` advertises, approves and lists external networks that are reachable through a host.
  */
 
+import { existsSync } from 'node:fs';
+import { dirname, join } from 'node:path';
 import type {
   AdvertisedRouteInfo,
   LanRouteChangeRequest,
@@ -12,7 +14,10 @@ import {
   formatReturnRouteAdvice,
   LanRouteEndpoints,
 } from '../../lib/api/allow-and-route-endpoints.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/default-addresses-and-paths.js';
 import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../lib/api/exit-node-endpoints.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { readServiceUnit } from '../../lib/api/io/service-unit.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import { flag, required, value } from '../argument-types.js';
 import {
@@ -77,6 +82,16 @@ const gatewayCommand = (action: 'approve' | 'revoke', describe: string) =>
 const UNPROTECTED_AT_BOOT =
   'Note: after a reboot, traffic bypasses the exit node until the router has started; see "Exit nodes" in docs/concepts/security.md';
 
+/** Returns whether deploy/weave-exit-block.service will run at boot, and find its rules. */
+function blocksAtBoot(): boolean {
+  const unit = readServiceUnit();
+  return (
+    unit?.state === 'enabled' &&
+    existsSync(join(dirname(unit.path), 'weave-exit-block.service')) &&
+    existsSync(`${DEFAULT_DB_PREFIX}${StateFileName.exitNodeMarker}`)
+  );
+}
+
 const use = defineChangeCommand({
   command: 'use <HOST>',
   describe: "send this host's Internet traffic through an exit node",
@@ -90,7 +105,8 @@ const use = defineChangeCommand({
   resultFields: ['summary'],
   async handler({ context, HOST: host }) {
     const { changed, summary } = await context.router.call(ExitNodeEndpoints.use, { host });
-    const notes = host === NO_EXIT_NODE || context.isJsonOutput ? [] : [UNPROTECTED_AT_BOOT];
+    const notes =
+      host === NO_EXIT_NODE || context.isJsonOutput || blocksAtBoot() ? [] : [UNPROTECTED_AT_BOOT];
     return { changed, text: `${summary}.\n`, fields: { summary }, notes };
   },
 });

@@ -115,6 +115,8 @@ export function populatePackageTree(
     .replace(/\/usr\/bin\/env node \S+\/main\.js/g, `/${HOME}/weaver`)
     .replace(/^Documentation=.*/m, 'Documentation=man:weaver(8) man:weave(8)');
   write('usr/lib/systemd/system/weave.service', unit);
+  const exitBlockUnit = readFileSync(join(root, 'deploy/weave-exit-block.service'));
+  write('usr/lib/systemd/system/weave-exit-block.service', exitBlockUnit);
   const relayDropIn = readFileSync(join(root, 'deploy/unprivileged-relay.conf'));
   write(`usr/share/${PACKAGE_NAME}/unprivileged-relay.conf`, relayDropIn);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);

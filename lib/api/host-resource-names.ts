@@ -106,8 +106,8 @@ export const StateFileName = {
    */
   workloads: 'workloads.json',
   /**
-   * An empty file that exists while this host uses an exit node. It keeps Internet traffic blocked
-   * if `state.json` is lost.
+   * An nftables script that exists while this host uses an exit node. It blocks Internet traffic
+   * at boot, and its presence keeps that traffic blocked if `state.json` is lost.
    */
   exitNodeMarker: 'uses-exit-node',
   /** The file in which the Weave Net container on a Kubernetes node stores its cluster state. */

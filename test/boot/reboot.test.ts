@@ -195,4 +195,24 @@ test('an nspawn container, an access rule and a LAN route work after a reboot wi
       assert.doesNotMatch(await p2.ok('resolvectl status weave'), /DNS Servers|weave\.local/);
     }
   });
+  await t.test('a client of an exit node boots blocked, even if its router fails', async () => {
+    const send = "bash -c 'echo secret > /dev/udp/203.0.113.80/9'";
+    writeFiles(p2, {
+      '/etc/systemd/network/10-host0.network.d/gateway.conf': '[Network]\nGateway=192.0.2.1\n',
+      '/etc/systemd/system/weave.service.d/fail.conf':
+        '[Service]\nExecStartPre=test ! -e /fail\nRestart=no\n',
+      '/etc/systemd/system/systemd-networkd.service.d/order.conf':
+        '[Service]\nExecStartPre=+nft list table ip weave-exit\nRestart=no\n',
+    });
+    await p1.ok('weave route add default');
+    await p2.ok('weave launch');
+    await expectOutput(p2, 'weave route use p1', /^(?![\s\S]*bypasses).*goes through/);
+    await p2.ok('systemctl enable nftables; touch /fail');
+    await p2.reboot();
+    await expectOutput(p2, 'ip route', /default via/);
+    assert.match((await p2.sh(send)).stderr, /not permitted/);
+    assert.doesNotMatch(await p2.ok('journalctl --boot --no-pager'), /ordering cycle/);
+    await p2.ok('rm /fail; systemctl start weave');
+    await expectOutput(p2, `${send} && ip route get 203.0.113.80`, /dev weave/);
+  });
 });

@@ -7,7 +7,11 @@ import type {
   ManagedNftTables,
   NftTableManager,
 } from '../../../host/firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import {
+  NFT_TABLE_RENDERER,
+  type NftTableSpec,
+  renderTablesScript,
+} from '../../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import { removePolicyRouting } from '../../../host/linux/policy-routing.js';
@@ -15,8 +19,13 @@ import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import type { HostRouteManager } from '../../../host/routes/host-route-manager.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import { RouteChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
-import { buildExitGuardRules, buildExitTables, EXIT_TABLES } from './exit-nft-tables.js';
-import { readExitPlan } from './exit-plan.js';
+import {
+  buildExitGuardRules,
+  buildExitTables,
+  EXIT_TABLES,
+  type ExitRulesInput,
+} from './exit-nft-tables.js';
+import { type ExitPlan, readExitPlan } from './exit-plan.js';
 import { syncExitRoutes } from './exit-routes.js';
 import { readListeningPorts } from './listening-tcp-ports.js';
 
@@ -71,7 +80,7 @@ export class ExitNodeRouteInstaller {
    * @param exitAddresses The IPv4 addresses that the exit node has published as its own.
    */
   async install(via: Ip | null, exitAddresses: readonly Ip[]): Promise<void> {
-    const { ip, netns, sysctl } = this.#deps;
+    const { ip, netns } = this.#deps;
     const { routes } = this.#host;
     const { peerEndpoints } = routes;
     this.#routeChangeMonitor ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
@@ -84,17 +93,7 @@ export class ExitNodeRouteInstaller {
       return;
     this.#installedPlanKey = '';
     const plan = readExitPlan(via, this.#config, this.#deps);
-    const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
-    this.#listeningPorts ??= readListeningPorts();
-    const rules = {
-      ...plan,
-      exitAddresses,
-      listeningPorts: this.#listeningPorts,
-      meshPort: this.#config.port,
-      peerEndpoints,
-      routerUid: process.geteuid?.() ?? 0,
-      firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
-    };
+    const rules = this.#readRulesInput(plan, exitAddresses);
     this.#setTables(buildExitTables(rules));
     this.#host.nftTables.flushGuard.setRules(this, buildExitGuardRules(rules));
     try {
@@ -105,6 +104,13 @@ export class ExitNodeRouteInstaller {
     const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
     this.uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
     this.#installedPlanKey = inputs;
+  }
+
+  /** Returns an nftables script that blocks Internet traffic on a host that is still booting. */
+  renderBootScript(): string {
+    // Until their bridges exist, traffic to the internal networks would leave through the uplink.
+    const plan = { ...readExitPlan(null, this.#config, this.#deps), internalNetworks: [] };
+    return renderTablesScript(buildExitTables(this.#readRulesInput(plan, [])));
   }
 
   /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
@@ -125,6 +131,21 @@ export class ExitNodeRouteInstaller {
     this.#routeChangeMonitor?.close();
     this.#routeChangeMonitor = null;
     await this.#tables.stop();
+  }
+
+  #readRulesInput(plan: ExitPlan, exitAddresses: readonly Ip[]): ExitRulesInput {
+    const { netns, sysctl } = this.#deps;
+    const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
+    this.#listeningPorts ??= readListeningPorts();
+    return {
+      ...plan,
+      exitAddresses,
+      listeningPorts: this.#listeningPorts,
+      meshPort: this.#config.port,
+      peerEndpoints: this.#host.routes.peerEndpoints,
+      routerUid: process.geteuid?.() ?? 0,
+      firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
+    };
   }
 
   #setTables(tables: readonly NftTableSpec[]): void {

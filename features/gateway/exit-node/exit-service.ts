@@ -158,14 +158,14 @@ export class ExitNodeService {
     return `${this.#config.dbPrefix}${StateFileName.exitNodeMarker}`;
   }
 
-  /** Creates or deletes the marker. A failure is only logged, because the choice is in effect. */
+  /** Creates or deletes the marker. deploy/weave-exit-block.service loads it at boot. */
   async #updateMarker(isChosen: boolean): Promise<void> {
     try {
-      if (isChosen) await replaceFile(this.#markerPath, '');
+      if (isChosen) await replaceFile(this.#markerPath, this.#installer.renderBootScript());
       else rmSync(this.#markerPath, { force: true });
     } catch (error) {
-      const fields = { file: this.#markerPath, error: errorText(error) };
-      this.#deps.env.log.warn('failed to update the exit node marker file', fields);
+      const text = `the choice is in effect, but could not be saved for the next boot: ${errorText(error)}; repair that, and repeat the command`;
+      throw new RequestError('exit-node-failed', text, 500);
     }
   }
 

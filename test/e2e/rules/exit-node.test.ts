@@ -334,12 +334,15 @@ e2e(
     );
 
     await scenario(
-      'after a reboot, traffic uses the exit node as soon as the router is ready',
+      'at boot, the saved rules block traffic until the router uses the exit node',
       async () => {
         await h1.stopRouter('SIGKILL');
         await shell(`nft flush ruleset; ${FLUSH_RULES}; ${FLUSH_ROUTES}`);
+        await waitFor('plaintext', WAIT_MS, async () => (await takeLeaks()).length > 0);
+        await shell(`nft -f ${join(h1.folder, 'dbuses-exit-node')}`);
+        await takeLeaks();
+        await isBlocked();
         await start(h1);
-        assert.notDeepEqual(await takeLeaks(), []);
         await leavesThrough(h2);
       },
     );
