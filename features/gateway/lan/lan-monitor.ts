@@ -1,6 +1,6 @@
 /**
- * Uses ARP to watch a LAN that has several gateways. Another gateway is on the same LAN if it
- * answers for its advertised IP address from its advertised MAC address.
+ * Uses ARP to watch whether a LAN answers, and which gateways are on it. Another gateway is on the
+ * same LAN if it answers for its advertised IP address from its advertised MAC address.
  *
  * When two gateways of a site lose contact, each also queries the machines that either one knows:
  *
@@ -28,6 +28,8 @@ export const CUT_OFF_ROUNDS = 8;
  * leaves that gateway ample time to report that it is cut off.
  */
 export const OTHER_LAN_ROUNDS = 60;
+/** The number of rounds between requests to a LAN that is known to answer, or to be silent. */
+const IDLE_ROUNDS = 2;
 /** Maximum number of other gateways to query in each round. */
 const MAX_GATEWAYS = 32;
 const ETHERNET_MAC = /^([\da-f]{2}:){5}[\da-f]{2}$/;
@@ -37,7 +39,19 @@ export interface LanMonitorInput {
   readonly link: Pick<LinkState, 'name' | 'index' | 'mac' | 'addresses'>;
   /** The other gateways that advertise a route to the same subnet. */
   readonly otherGateways: readonly Gateway[];
+  /** The machines that have been seen on the interface. */
+  readonly seen: readonly Ip[];
   readonly offer: Pick<Offer, 'site' | 'sameLan' | 'probeTargets'>;
+}
+
+/** An address to ask for, by broadcast unless its MAC address is given. */
+type ArpTarget = Pick<ArpReply, 'address'> & Partial<ArpReply>;
+
+/** Returns the interface's address from which ARP can ask for `target`, if there is one. */
+function findSender(link: LanMonitorInput['link'], target: Ip): Ip | undefined {
+  // Interfaces such as WireGuard's have no MAC address, and do not use ARP.
+  if (isIpv6(target) || !ETHERNET_MAC.test(link.mac)) return undefined;
+  return link.addresses.find((own) => own.address !== target && cidrContains(own, target))?.address;
 }
 
 export class LanMonitor {
@@ -47,6 +61,9 @@ export class LanMonitor {
   #socketKey = '';
   #isAwaitingReply = false;
   #silentRounds = 0;
+  /** The number of rounds since any reply, while there were machines to ask. */
+  #unansweredRounds = 0;
+  #lastReply: ArpReply | null = null;
   /** The number of consecutive rounds in which each gateway seemed to be on another LAN. */
   #missedRoundsByGateway: ReadonlyMap<string, number> = new Map();
   #neighbours: Ip[] = [];
@@ -61,6 +78,11 @@ export class LanMonitor {
     return { isCutOff: this.#silentRounds >= CUT_OFF_ROUNDS, neighbours: this.#neighbours };
   }
 
+  /** Whether the known machines have all stopped answering. */
+  get isSilent(): boolean {
+    return this.#unansweredRounds >= CUT_OFF_ROUNDS;
+  }
+
   /** The machines that lost gateways know, which this host should ping. Null if none is lost. */
   get suggestedTargets(): readonly Ip[] | null {
     return this.#suggestedTargets;
@@ -70,7 +92,7 @@ export class LanMonitor {
    * Reads the replies to the previous round of requests, and sends the next round. Call this once a
    * second. Returns the peer names of the other gateways on the LAN.
    */
-  poll({ link, otherGateways, offer }: LanMonitorInput): string[] {
+  poll({ link, otherGateways, seen, offer }: LanMonitorInput): string[] {
     const replies = this.#receiveArpReplies();
     const gateways = otherGateways.slice(0, MAX_GATEWAYS).map((gateway) => {
       const name = formatPeerName(gateway.name);
@@ -126,6 +148,12 @@ export class LanMonitor {
     this.#sendArpRequests(link, [
       ...ethernetNics.map(({ address, mac }) => ({ address, mac: parseMac(mac) })),
       ...machines,
+      ...this.#planLivenessRequests(
+        replies,
+        [...new Set([...offer.probeTargets, ...seen])].filter(
+          (address) => isMachine(address) && findSender(link, address),
+        ),
+      ),
     ]);
     return gateways
       .filter(isOnLan)
@@ -138,6 +166,22 @@ export class LanMonitor {
     this.#arpSocket = null;
   }
 
+  /**
+   * Counts a round, and returns the machines to ask. The kernel would trust its ARP entries for
+   * almost a minute. While one machine answers, it is the only one that is asked.
+   */
+  #planLivenessRequests(replies: readonly ArpReply[], machines: readonly Ip[]): ArpTarget[] {
+    const rounds = replies.length > 0 || machines.length === 0 ? 0 : this.#unansweredRounds + 1;
+    this.#unansweredRounds = rounds;
+    this.#lastReply = replies[0] ?? this.#lastReply;
+    if (rounds < IDLE_ROUNDS || (this.isSilent && rounds % IDLE_ROUNDS !== 0)) return [];
+    if (rounds === IDLE_ROUNDS && this.#lastReply !== null) return [this.#lastReply];
+    // Rotate through a long list, because its first machines may have left the LAN.
+    const first = ((rounds - IDLE_ROUNDS) * MAX_NEIGHBOURS) % machines.length;
+    const rotated = [...machines.slice(first), ...machines.slice(0, first)];
+    return rotated.slice(0, 2 * MAX_NEIGHBOURS).map((address) => ({ address }));
+  }
+
   #receiveArpReplies(): ArpReply[] {
     try {
       return this.#arpSocket?.receive() ?? [];
@@ -147,17 +191,11 @@ export class LanMonitor {
     }
   }
 
-  #sendArpRequests(
-    link: LanMonitorInput['link'],
-    targets: readonly (Pick<ArpReply, 'address'> & Partial<ArpReply>)[],
-  ): void {
-    const subnetOf = (address: Ip) =>
-      link.addresses.find((own) => own.address !== address && cidrContains(own, address));
-    const onLink = targets.filter(({ address }) => !isIpv6(address) && subnetOf(address));
-    const sender = onLink[0] && subnetOf(onLink[0].address)?.address;
+  #sendArpRequests(link: LanMonitorInput['link'], targets: readonly ArpTarget[]): void {
+    const onLink = targets.filter(({ address }) => findSender(link, address));
+    const sender = onLink[0] && findSender(link, onLink[0].address);
     this.#isAwaitingReply = false;
-    // Interfaces such as WireGuard's have no MAC address, and do not use ARP.
-    if (sender === undefined || !ETHERNET_MAC.test(link.mac)) return;
+    if (sender === undefined) return;
     const key = `${link.index} ${link.mac} ${sender}`;
     if (key !== this.#socketKey) this.close();
     this.#socketKey = key;

@@ -47,6 +47,11 @@ export class LanSurvey {
     return this.#states.get(network)?.probeTargets ?? [];
   }
 
+  /** Returns the machines that were last seen on the network's interface. */
+  machines(network: string): readonly Ip[] {
+    return this.#machines.get(network)?.addresses ?? [];
+  }
+
   /** Returns whether this host asks for machines on the network's interface, and none answers. */
   isSilent(network: string): boolean {
     return this.#nowMs() - (this.#machines.get(network)?.silentSinceMs ?? Infinity) >= SILENCE_MS;

@@ -51,8 +51,10 @@ export class OfferProber {
     const { store, directory } = this.#deps;
     return store.state.routes.map((saved) => {
       const { network } = saved;
-      const { isCutOff = false, neighbours = [] } = this.#monitors.get(network)?.status ?? {};
-      const isSilent = this.#survey.isSilent(network);
+      const monitor = this.#monitors.get(network);
+      const { isCutOff = false, neighbours = [] } = monitor?.status ?? {};
+      // The survey is slower, but also covers an interface that has no address in the LAN.
+      const isSilent = monitor?.isSilent || this.#survey.isSilent(network);
       const probeTargets = this.#survey.probeTargets(network);
       const isReturnPath = this.#returnPaths.includes(network);
       return {
@@ -83,7 +85,13 @@ export class OfferProber {
       const monitor = this.#monitors.get(network) ?? new LanMonitor(prober);
       this.#monitors.set(network, monitor);
       const probeTargets = this.#survey.probeTargets(network);
-      const sameLan = monitor.poll({ link, otherGateways, offer: { ...offer, probeTargets } });
+      const seen = this.#survey.machines(network);
+      const sameLan = monitor.poll({
+        link,
+        otherGateways,
+        seen,
+        offer: { ...offer, probeTargets },
+      });
       if (`${sameLan}` !== `${offer.sameLan}`) {
         const routes = store.state.routes.map((saved) =>
           saved.network === network ? { ...saved, sameLan } : saved,

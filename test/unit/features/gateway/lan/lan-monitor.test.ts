@@ -58,11 +58,13 @@ class TestGateway {
     return { name: this.#id as PeerName, addresses: [], isAvailable: true, offer };
   }
 
-  poll(other: TestGateway): void {
+  poll(...others: TestGateway[]): void {
     const { offer } = this.advertised;
     const addresses = [parseCidr(`${addressOf(this.#id)}/24`)];
     const link = { name: 'lan', index: 2, mac: formatMac(this.#id as Mac), addresses };
-    this.sameLan = this.monitor.poll({ link, offer, otherGateways: [other.advertised] });
+    const otherGateways = others.map(({ advertised }) => advertised);
+    const seen = this.arpCache.map(addressOf);
+    this.sameLan = this.monitor.poll({ link, offer, otherGateways, seen });
   }
 }
 
@@ -109,4 +111,23 @@ test('gateways that reach machines but not each other are on different LANs', ()
   const { active, standby, run } = setUp();
   [active.reaches, standby.reaches, standby.arpCache] = [[9], [20], [20]];
   assert.deepEqual(run(2 * OTHER_LAN_ROUNDS), ['other LAN', 'other LAN']);
+});
+
+test("a lone gateway notices a silent LAN while the kernel's ARP entries are still valid", () => {
+  const gateway = new TestGateway(1);
+  const run = (rounds: number): boolean[] =>
+    Array.from({ length: rounds }, () => {
+      gateway.poll();
+      return gateway.monitor.isSilent;
+    });
+  assert.ok(!run(30).includes(true), 'no machine is known');
+  gateway.arpCache = Array.from({ length: 20 }, (_, index) => 10 + index);
+  for (const survivor of gateway.arpCache) {
+    gateway.reaches = [survivor];
+    assert.ok(!run(30).includes(true), `only ${survivor} answers`);
+  }
+  gateway.reaches = [];
+  assert.equal(run(CUT_OFF_ROUNDS).at(-1), true);
+  gateway.reaches = gateway.arpCache;
+  assert.equal(run(3).at(-1), false);
 });
