@@ -431,7 +431,7 @@ function startDhcp(
       vms,
       mesh: deps.peering.runner,
       ipam: ipam.client,
-      leaseSettingsFor: (cidr) => attachments.reconciler.leaseSettingsFor(cidr),
+      reconciler: attachments.reconciler,
       applyAllowRules: (id) => rules.admitWorkload(id),
     },
   );

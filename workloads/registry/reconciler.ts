@@ -152,13 +152,18 @@ export class WorkloadReconciler {
    * Returns the gateway and DNS settings to offer to a VM with this address. A host that does not
    * forward is not offered as a gateway, because that route could displace one on another NIC.
    */
-  async leaseSettingsFor(cidr: Cidr): Promise<WorkloadNetworkConfig> {
+  leaseSettingsFor(cidr: Cidr): WorkloadNetworkConfig {
     const wanted = computeDesiredNetworkConfig(
       { routes: DEFAULT_ROUTES },
       [cidr],
       this.#hostGatewayState(),
     );
-    if (!this.#deps.host.forwardsIpv4) return { ...wanted, routes: [] };
+    return this.#deps.host.forwardsIpv4 ? wanted : { ...wanted, routes: [] };
+  }
+
+  /** Returns the same settings once this host is ready to be the VM's gateway. */
+  async prepareLease(cidr: Cidr): Promise<WorkloadNetworkConfig> {
+    const wanted = this.leaseSettingsFor(cidr);
     await this.#promoteGateways([{ wanted }]);
     return wanted;
   }

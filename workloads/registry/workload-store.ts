@@ -45,6 +45,10 @@ const vm = z.object({
   lastSeenMs: z.number(),
   portKey: z.string().nullable().default(null),
   usesDhcp: z.boolean().default(false),
+  lease: z
+    .object({ gateway: z.string().nullable(), nameServer: z.string().nullable() })
+    .nullable()
+    .default(null),
 });
 const name = z.object({
   hostname: z.string(),

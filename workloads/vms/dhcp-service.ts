@@ -29,6 +29,7 @@ import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
 import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
+import type { WorkloadReconciler } from '../registry/reconciler.js';
 import {
   buildDhcpPortProbe,
   buildDhcpReply,
@@ -41,7 +42,7 @@ import {
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
 import { PortFrameReader } from './port-frame-reader.js';
-import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER } from './problems.js';
+import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
 import type { VmService } from './vm-service.js';
 
@@ -60,8 +61,7 @@ export interface DhcpServiceDeps {
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
   readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-  /** Returns the gateway and DNS settings for a workload with this address. */
-  readonly leaseSettingsFor: (cidr: Cidr) => Promise<WorkloadNetworkConfig>;
+  readonly reconciler: Pick<WorkloadReconciler, 'leaseSettingsFor' | 'prepareLease'>;
 }
 
 const READ_MS = 200;
@@ -136,6 +136,7 @@ export class DhcpService {
     });
     const isNeeded = (): boolean => deps.vms.isNeeded || this.#portProbes.size > 0;
     deps.env.scheduler.afterHostChanges(READ_MS, 'DHCP server', () => this.#poll(), isNeeded);
+    deps.env.health.watch(() => this.#findOutdatedLeases());
     deps.env.health.watch(() => {
       if (this.#otherServer === null) return null;
       const text = `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`;
@@ -413,7 +414,7 @@ export class DhcpService {
   }
 
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
-    const { leaseSettingsFor } = this.#deps;
+    const { reconciler, vms } = this.#deps;
     const hostAddress = this.#serverAddress();
     const { allocationRange } = this.#options;
     const held = this.#allocatedAddresses(vmIdForMac(message.clientMac)).find(
@@ -426,16 +427,38 @@ export class DhcpService {
       cidrContains(allocationRange, address);
     const cidr = held ?? (isStatic ? this.#deps.vms.cidrOf(address) : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
-    const { routes, resolver } = cidr ? await leaseSettingsFor(cidr) : EMPTY_CONFIGURATION;
+    const config = cidr ? await reconciler.prepareLease(cidr) : EMPTY_CONFIGURATION;
+    const servers = serversOf(config);
     const { mac, mtu } = this.#bridge();
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
-      gateway: (routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null) as Ip | null,
-      nameServer: (resolver?.nameserver ?? null) as Ip | null,
-      domain: resolver?.searchDomain.replace(/\.$/, '') ?? null,
+      ...servers,
+      domain: config.resolver?.searchDomain.replace(/\.$/, '') ?? null,
       mtuBytes: mtu,
     });
     this.#socket?.send(frame);
+    if (held !== undefined && message.type === DhcpMessageType.request)
+      vms.handleAcknowledged(message.clientMac, servers);
+  }
+
+  /** Finds the VMs that a renewal would help. A DHCP server cannot make its clients renew. */
+  #findOutdatedLeases(): Problem[] {
+    const { reconciler, vms } = this.#deps;
+    return vms.listRunning().flatMap(({ id, label, lease }) => {
+      const [cidr] = this.#allocatedAddresses(id);
+      if (lease === null || cidr === undefined) return [];
+      const { gateway, nameServer } = serversOf(reconciler.leaseSettingsFor(cidr));
+      const lacks = (setting: string): Problem =>
+        VM_LEASE_OUTDATED.create(
+          `DHCP/${cidr.address}`,
+          `the lease of the VM ${label ?? cidr.address} lacks ${setting}`,
+        );
+      if (gateway !== null && gateway !== lease.gateway)
+        return lacks(`the default route through ${gateway}`);
+      return nameServer !== null && nameServer !== lease.nameServer
+        ? lacks(`the DNS server ${nameServer}`)
+        : [];
+    });
   }
 
   #allocatedAddresses(ident: string): readonly Cidr[] {
@@ -462,5 +485,10 @@ export class DhcpService {
     return bridge;
   }
 }
+
+const serversOf = ({ routes, resolver }: WorkloadNetworkConfig) => ({
+  gateway: (routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null) as Ip | null,
+  nameServer: (resolver?.nameserver ?? null) as Ip | null,
+});
 
 const EMPTY_CONFIGURATION: WorkloadNetworkConfig = { routes: [], resolver: null };

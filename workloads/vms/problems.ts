@@ -30,3 +30,8 @@ export const VM_WITHOUT_ADDRESS = defineWarning('vm-without-address', {
   meaning: 'A VM has no overlay address, or has more than can be reserved for it.',
   advice: 'check that the VM has booted, and that its interface is up and configured',
 });
+
+export const VM_LEASE_OUTDATED = defineWarning('vm-lease-outdated', {
+  meaning: "A VM's DHCP lease lacks the default route or DNS server that its host now offers.",
+  advice: 'renew the lease in the VM, or wait up to ten minutes until the VM does so',
+});

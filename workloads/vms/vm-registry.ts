@@ -36,6 +36,8 @@ export interface StoredVm {
   readonly portKey: string | null;
   /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
   readonly usesDhcp: boolean;
+  /** The settings in the last lease that this host gave the VM since it started, or null. */
+  readonly lease: { readonly gateway: string | null; readonly nameServer: string | null } | null;
 }
 
 type Mutable<T> = { -readonly [Key in keyof T]: T[Key] };
@@ -108,7 +110,7 @@ const UNBOUND = {
   boundMs: Number.NEGATIVE_INFINITY,
   released: null,
 };
-const UNKNOWN_VM = { label: null, dnsLabel: null, portKey: null, usesDhcp: false };
+const UNKNOWN_VM = { label: null, dnsLabel: null, portKey: null, usesDhcp: false, lease: null };
 /** The maximum number of VMs that one host tracks and reserves addresses for. */
 export const MAX_VMS = 1000;
 /**
@@ -159,14 +161,17 @@ export class VmRegistry {
   }
 
   list(): readonly StoredVm[] {
-    return [...this.#entries].map(([id, { label, dnsLabel, lastSeenMs, portKey, usesDhcp }]) => ({
-      id,
-      label,
-      dnsLabel,
-      lastSeenMs,
-      portKey,
-      usesDhcp,
-    }));
+    return [...this.#entries].map(
+      ([id, { label, dnsLabel, lastSeenMs, portKey, usesDhcp, lease }]) => ({
+        id,
+        label,
+        dnsLabel,
+        lastSeenMs,
+        portKey,
+        usesDhcp,
+        lease,
+      }),
+    );
   }
 
   has(id: string): boolean {
@@ -297,7 +302,7 @@ export class VmRegistry {
   /** Changes the given fields of a VM. Does nothing if the VM is unknown. */
   updateEntry(
     id: string,
-    fields: Partial<Pick<VmEntry, 'label' | 'dnsLabel' | 'usesDhcp' | 'released'>>,
+    fields: Partial<Pick<VmEntry, 'label' | 'dnsLabel' | 'usesDhcp' | 'lease' | 'released'>>,
   ): void {
     const entry = this.#entries.get(id);
     if (entry !== undefined) Object.assign(entry, fields);
@@ -319,6 +324,7 @@ export class VmRegistry {
       entry.portKey = entry.isRunning ? (keys.get(entry.portIndex) ?? null) : null;
       entry.isRunning = entry.portKey !== null;
       if (entry.isRunning) entry.lastSeenMs = wallMs;
+      else entry.lease = null;
     }
   }
 

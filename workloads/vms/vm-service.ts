@@ -241,6 +241,15 @@ export class VmService {
     this.#registry.updateEntry(vmIdForMac(nicMac), { usesDhcp: true, released: null });
   }
 
+  /** Records the settings that a DHCPACK has given to a VM. */
+  handleAcknowledged(nicMac: Mac, lease: StoredVm['lease']): void {
+    this.#registry.updateEntry(vmIdForMac(nicMac), { lease });
+  }
+
+  listRunning(): readonly StoredVm[] {
+    return this.#registry.list().filter(({ id }) => this.#registry.isRunning(id));
+  }
+
   /**
    * Frees an address after a DHCPRELEASE. The VM stays in the registry, so that it can get the same
    * address again if that is still free.

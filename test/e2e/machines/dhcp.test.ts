@@ -249,4 +249,11 @@ e2e('a VM gets a default route only from a host that forwards', ['udhcpc'], asyn
   const second = await boot(2, '1');
   await waitFor('the default route', 10_000, () => hasDefaultRoute(second));
   assert.equal(await hasDefaultRoute(first), false);
+  const listOutdated = async (command: string) =>
+    (await h1.weave(command)).stdout.match(/vm\d(?= lacks the default route)/g);
+  for (const command of ['status', 'doctor'])
+    assert.deepEqual(await listOutdated(command), ['vm1']);
+  await first.requestLease('udhcpc', 'vm1');
+  await waitFor('the renewal', 10_000, () => hasDefaultRoute(first));
+  assert.equal(await listOutdated('status'), null);
 });

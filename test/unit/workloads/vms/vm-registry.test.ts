@@ -217,7 +217,14 @@ test('a running VM keeps its name when the allocator loses its data', () => {
 });
 
 test('a VM that ran for months without any change keeps its addresses when the host reboots', () => {
-  const saved = { id: ID, label: null, dnsLabel: null, lastSeenMs: 0, usesDhcp: false };
+  const saved = {
+    id: ID,
+    label: null,
+    dnsLabel: null,
+    lastSeenMs: 0,
+    usesDhcp: false,
+    lease: null,
+  };
   const afterReboot = (portKey: string | null): VmAction[] => {
     const allocations = { findOwner: () => ID, countOf: () => 1 };
     const registry = new VmRegistry(RANGE, [{ ...saved, portKey }], [ID], allocations, 90 * DAY_MS);
