@@ -379,6 +379,12 @@ export class Mesh {
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
+  /** Returns true if some peer is reachable only over a direct link. */
+  hasPeerWithoutGossip(): boolean {
+    const linked = this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [];
+    return [...linked].some((peer) => !this.canGossipWith(peer));
+  }
+
   /**
    * Returns the entry of a reachable peer, without waiting for the next route calculation. A peer
    * that only a direct link reaches has its last entry, without connections.

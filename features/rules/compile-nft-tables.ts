@@ -17,6 +17,7 @@
 
 import type { Rule } from '../../host/filter/filter-rule.js';
 import { DROP_NFLOG_GROUP, hashForNftName, renderRule } from '../../host/filter/filter-rule.js';
+import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
 import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
@@ -72,11 +73,17 @@ export interface AllowRuleCompilerInput {
    * The addresses and name by which allow rules match this host. Null while the router is starting.
    */
   readonly hostIdentity: AllowRuleIdentity | null;
+  /** This host's overlay addresses, which are known before its identity. */
+  readonly hostAddresses: readonly Ip[];
+  /** The interface indexes of the bridges that connect to a physical network. */
+  readonly lanBridgeIndexes: readonly number[];
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
   readonly vms: readonly AllowRuleIdentity[];
   /** The addresses on any host that are protected under a former name. */
   readonly formerTargets: readonly Ip[];
+  /** The addresses that have lost a source's name, which another host may not have learnt. */
+  readonly formerSources: readonly Ip[];
   readonly routes: readonly RoutedNetwork[];
   readonly isOverlayAddress: (address: Ip) => boolean;
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
@@ -195,18 +202,23 @@ export function compileAllowTables(
     ...evaluator.targetAddresses(to).filter((address) => !vmAddresses.has(address)),
     ...vms.flatMap(({ targets, addresses }) => (targets.includes(to) ? addresses : [])),
   ];
+  const published = (to: string): Ip[] => [
+    ...selected(to),
+    ...evaluator.addressesOf(evaluator.entriesOf(to)),
+  ];
   const hostSets = {
     ...sets,
     ...targetSets(selected),
     // These sets include the targets on other hosts, regardless of which host published the name.
-    ...addressSets('all-targets', [
-      ...state.formerTargets,
-      ...namedTargets.flatMap((to) => [
-        ...selected(to),
-        ...evaluator.addressesOf(evaluator.entriesOf(to)),
-      ]),
-    ]),
+    ...addressSets('all-targets', [...state.formerTargets, ...namedTargets.flatMap(published)]),
   };
+  if (state.formerSources.length > 0) {
+    Object.assign(
+      hostSets,
+      addressSets('former-sources', state.formerSources),
+      ...namedTargets.map((to) => addressSets(`all-${shortHash(to)}-`, published(to))),
+    );
+  }
   const portSets = {
     ...sets,
     ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, evaluator, state)]),
@@ -258,13 +270,7 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
       .map((rule) => renderRule(rule, 'ingress', 'accept'));
     return [`allow-${shortHash(to)}`, { rules }];
   });
-  const matchesOf = (to: string): string[] =>
-    isNamedEndpoint(to)
-      ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
-      : evaluator.networksOf(to).map(matchNetwork);
-  const targetJumps = evaluator.targets.flatMap((to) =>
-    matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
-  );
+  const targetJumps = jumpsByAddress(evaluator, 'to');
   const closedLans = routes.filter(({ isServedLocally }) => isServedLocally && evaluator.deniesAll);
   const filtered = [
     ...toTargets(evaluator),
@@ -279,6 +285,17 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
     'log-drop': { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
     spoofed: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, 'drop'] },
   };
+}
+
+/** Returns a jump to each target's `allow-…` chain, using the address sets with this prefix. */
+function jumpsByAddress(evaluator: RuleEvaluator, prefix: 'to' | 'all'): string[] {
+  const matchesOf = (to: string): string[] =>
+    isNamedEndpoint(to)
+      ? perFamily((ip, family) => `${ip} daddr @${prefix}-${shortHash(to)}-${family}`)
+      : evaluator.networksOf(to).map(matchNetwork);
+  return evaluator.targets.flatMap((to) =>
+    matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
+  );
 }
 
 const toTargets = (evaluator: RuleEvaluator, set = 'targets'): string[] => [
@@ -361,7 +378,8 @@ function hostTable(
   const notTo = `oifname != "${bridge}"`;
   const targets = hostIdentity === null ? [] : evaluator.targetsOf(hostIdentity);
   const isClosed = hostIdentity === null || targets.length > 0 || evaluator.deniesAll;
-  const ownedAddresses = hostIdentity?.addresses ?? [];
+  const ownedAddresses = state.hostAddresses;
+  const hasFormerSources = state.formerSources.length > 0;
   const isSource = evaluator.rules.some(
     (rule) =>
       rule.from !== ANY_SOURCE_KEYWORD &&
@@ -372,6 +390,9 @@ function hostTable(
   const hook = (name: string, priority: number, rules: readonly string[]) => ({
     [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
   });
+  const dropSpoofedLans = routed.matches.map(
+    (match) => `${match} fib saddr . iif oif missing goto spoofed`,
+  );
   const betweenLans = betweenLansChains(evaluator, state.routes);
   return {
     sets: { ...sets, ...addressSets('self', ownedAddresses) },
@@ -380,6 +401,32 @@ function hostTable(
       ...betweenLans,
       'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
       host: { rules: filterRules(targets) },
+      // A routed LAN and the machines that `weave expose` admits reach this host's overlay
+      // addresses without crossing the bridge. Unattached containers may use their host's services.
+      'outside-to-host': {
+        rules: [
+          'iif lo accept',
+          'ct direction reply accept',
+          ...dropSpoofedLans,
+          ...state.routes.flatMap(({ unmasqueradedDevice: device }) =>
+            device === null ? [] : `iifname "${device}" goto host`,
+          ),
+          `${fromLocalBridge(state)} accept`,
+          'goto host',
+        ],
+      },
+      // The target's host may still allow a former source, so apply the rules on its behalf.
+      ...(hasFormerSources && {
+        'former-source': {
+          rules: [
+            'ct direction reply accept',
+            'jump always-allow',
+            ...dnsRules,
+            ...jumpsByAddress(evaluator, 'all'),
+            ...toTargets(evaluator, 'all-targets').map((match) => `${match} goto log-drop`),
+          ],
+        },
+      }),
       'mark-verified': {
         rules: [
           // When conntrack picks up a TCP connection mid-stream, it can mistake the server for the
@@ -398,7 +445,7 @@ function hostTable(
       'routed-in': {
         rules: [
           ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr ${to} goto spoofed`),
-          ...routed.matches.map((match) => `${match} fib saddr . iif oif missing goto spoofed`),
+          ...dropSpoofedLans,
           'goto mark-verified',
         ],
       },
@@ -410,6 +457,7 @@ function hostTable(
         `meta priority ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
+        ...(isClosed ? perFamily((ip, f) => `${ip} daddr @self${f} goto outside-to-host`) : []),
       ]),
       ...hook('input', -5, [
         `${from} fib daddr type != local goto ${isClosed ? 'host' : 'by-address'}`,
@@ -420,6 +468,9 @@ function hostTable(
         `${notTo} ${'between-lans' in betweenLans ? 'goto between-lans' : 'accept'}`,
         `${notFrom} jump routed-in`,
         ...tagReplies,
+        ...(hasFormerSources
+          ? perFamily((ip, f) => `${ip} saddr @former-sources${f} goto former-source`)
+          : []),
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,

@@ -44,7 +44,7 @@ export interface AllowRulesConfig {
 export interface AllowRulesDeps
   extends RuleEnforcementDeps,
     Omit<KnownTargetsDeps, 'authority'>,
-    EnforcementNetwork {
+    Omit<EnforcementNetwork, 'mesh'> {
   /** The network's certificate authority, or null if the network has no password. */
   readonly authority: PolicyAuthority | null;
   /** Returns whether a host is an approved gateway for the LAN that contains an address. */

@@ -8,6 +8,7 @@ import type { LinkState } from '../../host/linux/link-state.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { recordLostVmNames, updateLostVmNames } from './lost-vm-names.js';
 import { DenialCounter } from './metrics.js';
@@ -48,6 +49,7 @@ export interface EnforcementNetwork {
    * the DNS records of other hosts have arrived, or if there are no such records to wait for.
    */
   readonly hasRemoteNames: () => boolean;
+  readonly mesh: Pick<Mesh, 'hasPeerWithoutGossip'>;
 }
 
 export class RuleEnforcement {
@@ -63,6 +65,7 @@ export class RuleEnforcement {
     identities: null,
     listRoutedNetworks: () => [],
     hasRemoteNames: () => false,
+    mesh: { hasPeerWithoutGossip: () => false },
   };
   #enforcer: AllowRuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
@@ -200,7 +203,11 @@ export class RuleEnforcement {
       if (this.#rules.length > 0 && exemption === null) {
         this.#enforcer ??= new AllowRuleEnforcer(
           this.options,
-          { ...this.#deps, listRoutedNetworks: () => this.#network.listRoutedNetworks() },
+          {
+            ...this.#deps,
+            listRoutedNetworks: () => this.#network.listRoutedNetworks(),
+            hasPeerWithoutGossip: () => this.#network.mesh.hasPeerWithoutGossip(),
+          },
           this.#rules,
           this.names,
           this.denials,

@@ -5,6 +5,7 @@
  *   rules, names, ports ──> compile-nft-tables.ts ──> kernel ──> log of dropped packets
  */
 
+import { LRUCache } from 'lru-cache';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
@@ -12,6 +13,7 @@ import { ConntrackFlusher } from '../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../host/filter/dropped-packet-reader.js';
 import { DROP_NFLOG_GROUP } from '../../host/filter/filter-rule.js';
 import { NFLOG_CAPTURE_BYTES } from '../../host/filter/parse-flow.js';
+import { listLanBridges } from '../../host/firewall/isolation-rules.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import type { HostNetwork } from '../../host/host-network.js';
@@ -40,7 +42,7 @@ import {
 } from './compile-nft-tables.js';
 import type { DenialCounter } from './metrics.js';
 import { NameChangeBatcher } from './name-change-batcher.js';
-import type { AllowRule } from './rule.js';
+import { type AllowRule, isNamedEndpoint } from './rule.js';
 import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
@@ -56,6 +58,7 @@ const DEBOUNCE_MS = 10;
  * appears to have changed.
  */
 const MAX_IDLE_CHECKS = 10;
+const MAX_SEEN_SOURCES = 8192;
 
 export interface EnforcerOptions {
   readonly bridge: string;
@@ -72,6 +75,8 @@ export interface EnforcerDeps {
 interface EnforcerSources {
   readonly store: StoredState<AllowRulesState>;
   readonly listRoutedNetworks: () => readonly RoutedNetwork[];
+  /** Returns whether a peer receives frames from this host, but no changes to names. */
+  readonly hasPeerWithoutGossip: () => boolean;
 }
 
 /** The services that provide the names and addresses of this host and of its workloads and VMs. */
@@ -108,6 +113,10 @@ export class AllowRuleEnforcer {
   #lastSnapshot = '';
   #idleChecks = 0;
   readonly #nameChanges = new NameChangeBatcher();
+  /** The addresses that the rules' source names have had, including the current ones. */
+  readonly #seenSources = new LRUCache<string, { name: string; address: Ip }>({
+    max: MAX_SEEN_SOURCES,
+  });
   #hasLabels = true;
 
   constructor(
@@ -224,6 +233,7 @@ export class AllowRuleEnforcer {
       this.hostIdentity(),
       this.fault?.text,
       this.#deps.listRoutedNetworks(),
+      this.#deps.hasPeerWithoutGossip(),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -298,17 +308,34 @@ export class AllowRuleEnforcer {
    * Returns the bridge's ports, and those that the router is about to reattach. If these were left
    * out, they would lose their former names, and be blocked as new when they return.
    */
-  #links(): LinkState[] {
+  #links(all = this.#allLinks()): LinkState[] {
+    return all.filter(
+      (link) => link.master === this.#options.bridge || isDetachedWorkloadPort(link),
+    );
+  }
+
+  #allLinks(): readonly LinkState[] {
     const { ip, netns } = this.#deps.hostDeps;
-    return ip
-      .links(netns.host)
-      .filter((link) => link.master === this.#options.bridge || isDetachedWorkloadPort(link));
+    return ip.links(netns.host);
+  }
+
+  /** Records the sources' addresses, and returns those that a peer may wrongly still allow. */
+  #trackSources(evaluator: RuleEvaluator): Ip[] {
+    for (const name of new Set(this.#rules.map(({ from }) => from).filter(isNamedEndpoint))) {
+      for (const address of evaluator.trustedAddresses(name))
+        this.#seenSources.set(`${name} ${address}`, { name, address });
+    }
+    if (!this.#deps.hasPeerWithoutGossip()) return [];
+    return [...this.#seenSources.values()]
+      .filter(({ name, address }) => !evaluator.has(name, address))
+      .map(({ address }) => address);
   }
 
   #compile(): readonly NftTableSpec[] {
     const { host, hostDeps, env } = this.#deps;
     const identities = this.#identities;
-    const links = this.#links();
+    const allLinks = this.#allLinks();
+    const links = this.#links(allLinks);
     if (identities !== null) this.#updateNames(identities, links);
     const evaluator = this.#createEvaluator();
     this.blockedFlows.handleNames(evaluator, env.clock.nowMs());
@@ -356,6 +383,9 @@ export class AllowRuleEnforcer {
       ...this.#options,
       ...found,
       hostIdentity: self && { ...self, labels: localNames.hostLabels },
+      hostAddresses: listHostAddresses(this.#deps),
+      lanBridgeIndexes: listLanBridges(allLinks, []),
+      formerSources: this.#trackSources(evaluator),
       hasBridgeConntrack,
       routes: this.#deps.listRoutedNetworks(),
       hasConntrackLabels: this.#hasLabels,
@@ -370,10 +400,13 @@ export class AllowRuleEnforcer {
  * from the host's nickname, so it matches even before it has been registered in DNS.
  */
 export function getLocalHostIdentityForRules(
-  { host, hostDeps }: EnforcerDeps,
+  deps: EnforcerDeps,
   { nickname }: LocalIdentitySources,
 ): AllowRuleIdentity {
+  return { addresses: listHostAddresses(deps), labels: [toDnsLabel(nickname()) ?? ''] };
+}
+
+function listHostAddresses({ host, hostDeps }: EnforcerDeps): Ip[] {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  const addresses = hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
-  return { addresses, labels: [toDnsLabel(nickname()) ?? ''] };
+  return hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
 }

@@ -128,7 +128,9 @@ const subnetsOf = (addresses: readonly ExposedHostAddress[]): string[] =>
   formatUniqueSubnets(addresses.map(({ cidr }) => cidr));
 
 /** Returns an expression that matches packets from a host-only bridge, such as `docker0`. */
-const fromLocalBridge = ({ lanBridgeIndexes }: IsolationInput): string =>
+export const fromLocalBridge = ({
+  lanBridgeIndexes,
+}: Pick<IsolationInput, 'lanBridgeIndexes'>): string =>
   ['meta iifkind "bridge"', ...lanBridgeIndexes.map((index) => `iif != ${index}`)].join(' ');
 
 /**

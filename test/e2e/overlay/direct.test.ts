@@ -130,6 +130,7 @@ e2e(
       await host.waitEstablished(server);
     }
     const [web, other] = [await Member.attach(a, ['web']), await Member.attach(a, ['other'])];
+    const replica = await Member.attach(a, ['replica', 'web']);
     const db = await Member.attach(b, ['db'], [5432]);
     await changeRule(server, 'web db:5432');
     const isEnforced = async (): Promise<boolean> =>
@@ -151,6 +152,13 @@ e2e(
     await waitForProtection('the rule without the public host', 3_000, isEnforced);
     assert.match(await lineAbout(a, b), /direct through NAT/);
     assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);
+    assert.ok(await replica.reaches(db.ipv4, 5432, 5000));
+    await a.weaveOk('dns-remove', replica.netns, '-h', 'web.weave.local');
+    await waitForProtection(
+      'the loss of a name that the other host cannot learn',
+      5_000,
+      async () => !(await replica.reaches(db.ipv4, 5432)) && (await isEnforced()),
+    );
     await b.weaveOk('dns-add', '10.36.0.250', '-h', 'later.weave.local');
 
     lab.ip(server.netns, ['link set eth0 up']);

@@ -60,7 +60,8 @@ async function setUp(lab: Lab) {
   const internet = addMachine(lab, 'wan', h2.netns, `${SERVER}/24`, '203.0.113.2');
   lab.ip(h1.netns, ['addr add 192.168.7.1/24 dev till']);
   lab.ip(h2.netns, ['addr add 10.99.0.1/24 dev phone', 'addr add 203.0.113.2/32 dev wan']);
-  return { h1, h2, h3, laptop, neighbour, db, open, phone, till, internet };
+  const gateway = Member.of(h2, [IPP]);
+  return { h1, h2, h3, gateway, laptop, neighbour, db, open, phone, till, internet };
 }
 
 /** Waits until a connection succeeds and the server sees `source` as the client's address. */
@@ -152,6 +153,25 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     await expectDropped('the neighbour', neighbour, db, laptop);
   },
 
+  "a gateway's rules protect its overlay address from its LAN, but not its LAN address": async ({
+    h1,
+    h2,
+    laptop,
+    neighbour,
+    gateway,
+  }) => {
+    await expectSource(neighbour, gateway, gateway.ipv4, NEIGHBOUR);
+    await h1.weaveOk('allow', LAPTOP, h2.nickname, '--yes');
+    await waitForProtection(
+      'the rule',
+      15_000,
+      async () => !(await neighbour.reaches(gateway.ipv4, IPP)),
+    );
+    await expectDropped('the neighbour', neighbour, gateway, laptop);
+    await expectSource(neighbour, gateway, '192.168.1.2', NEIGHBOUR);
+    await h1.weaveOk('allow', '--remove', LAPTOP, h2.nickname, '--yes');
+  },
+
   'workloads and unapproved hosts cannot use the address of a LAN machine': async (
     { h1, h2, h3, laptop, db },
     lab,
@@ -183,7 +203,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
   },
 
   'a LAN machine cannot reach the overlay with a spoofed source address or over IPv6': async (
-    { h2, laptop, neighbour, db, open },
+    { h2, gateway, laptop, neighbour, db, open },
     lab,
   ) => {
     for (const source of ['10.36.0.250', '203.0.113.7']) {
@@ -196,7 +216,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
       'addr add 2001:db8:9::10/64 dev eth0 nodad',
       'route add ::/0 via 2001:db8:9::2',
     ]);
-    await expectSource(neighbour, Member.of(h2, [IPP]), '2001:db8:9::2', '2001:db8:9::10');
+    await expectSource(neighbour, gateway, '2001:db8:9::2', '2001:db8:9::10');
     await expectDropped('IPv6', neighbour, open, db, open.ipv6);
   },
 

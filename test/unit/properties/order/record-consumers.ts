@@ -258,6 +258,9 @@ const rules: Consumer = {
         ...{ hasBridgeConntrack: true, hasConntrackLabels: true },
         hostIdentity: { addresses: [], labels: [] },
         ports: [{ ...port, kind: 'workload' }],
+        hostAddresses: [],
+        lanBridgeIndexes: [],
+        formerSources: [],
         formerTargets: tracker.listFormerNames().map(({ address }) => address),
       }).map(({ chains, sets }) => ({
         chains,
