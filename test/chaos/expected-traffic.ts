@@ -124,13 +124,7 @@ function expectRules(
   const applicable = rules.filter((rule) => protocol === 'tcp' || !rule.isTcpOnly);
   if (applicable.some((rule) => rule.from === 'any')) return OPEN;
   if (!applicable.some((rule) => sources.includes(rule.from))) {
-    // The last known records may still give the source's address a name that a rule allows.
-    const mayBeStale =
-      from.kind !== 'printer' &&
-      isUnannounced(model, from) &&
-      !reachableFrom(model, enforcer).includes(from.host) &&
-      applicable.some((rule) => rule.from !== 'nobody');
-    return mayBeStale ? unspecified('lastKnownRecords') : blocked('no rule allows it');
+    return blocked('no rule allows it');
   }
   const isRegistered =
     from.kind === 'printer' ||
@@ -194,8 +188,8 @@ function expectFromLan(
   if (route === undefined) {
     // A host with two NICs routes between them whether or not it runs a router.
     if (to.kind === 'printer') return null;
-    if (to.host.role === 'removed' && to.host.lans.includes(from.lan))
-      return unspecified('removalUnknown');
+    if (to.host.role === 'removed' && to.host.formerLans.includes(from.lan))
+      return all(expectRules(model, to.host, from, to, protocol), unspecified('removalUnproven'));
     const isOpened = model.hosts.some((host) => host.isOpen && host.lans.includes(from.lan));
     return isOpened ? null : blocked('the LAN is not admitted');
   }
@@ -215,7 +209,6 @@ function expectFromLan(
   }
   const rules = expectRules(model, to.host, from, to, protocol);
   const isOnLan = to.host.lans.includes(from.lan);
-  if (to.kind === 'host' && to.host === gateway) return unspecified('ownLanUnprotected');
   return all(
     rules,
     expectGateway(model, to.host, gateway, from.lan),
@@ -271,8 +264,14 @@ export function expectTraffic(
       return from.host.lans.includes(to.lan) ? null : blocked('the overlay is closed');
     }
     if (!from.host.isOpen) return blocked('the overlay is closed');
-    if (to.host === from.host && to.kind === 'host') return null;
     const asHost: OverlayEndpoint = { ...from, kind: 'host', names: [from.host.name] };
+    if (to.host === from.host && to.kind === 'host') {
+      // This traffic is not masqueraded, so it does not get the host's name.
+      return all(
+        expectRules(model, to.host, { ...asHost, names: [] }, to, protocol),
+        from.host.exit === null ? OPEN : unspecified('publicOutsiderBehindExit'),
+      );
+    }
     return all(
       forwarders.has(from.host.id) ? OPEN : broken(`${from.host.id} does not forward`),
       from.host.exit === null ? OPEN : unspecified('publicOutsiderBehindExit'),
@@ -346,13 +345,13 @@ export function findNameLimit(model: Model, name: string): Limit | null {
 }
 
 /**
- * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and those
- * that it may resolve to. The latter are null if the last known records may hold any address.
+ * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and
+ * whether it may also resolve to addresses that it has had during this outage (`lastKnownNames`).
  */
 export function expectName(model: Model, host: Host, name: string) {
   const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
   const required = owners.filter((owner) =>
     (isUnannounced(model, owner) ? reachableFrom : connectedTo)(model, host).includes(owner.host),
   );
-  return { required, permitted: hasLostRelay(model, host) ? null : required };
+  return { required, mayBeStale: hasLostRelay(model, host) };
 }

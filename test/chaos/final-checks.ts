@@ -37,7 +37,7 @@ export function checkAllocations(sandbox: Sandbox, model: Model): Check {
     );
     const active = outputs.reduce((sum, text) => sum + Number(/(\d+) active/.exec(text)?.[1]), 0);
     const inUse = hosts.length + hosts.flatMap((host) => workloadsOn(model, host)).length;
-    const isExact = active === inUse || (active > inUse && model.hasAbandonedLeases);
+    const isExact = active >= inUse && active <= inUse + model.abandonedLeases;
     const isOwned = outputs.every((text) => !text.includes('unreachable'));
     const detail = `${inUse} addresses are in use\n${outputs.join('\n\n')}`;
     return isExact && isOwned ? [] : [violation('address-leak', 'the range', detail)];

@@ -160,6 +160,8 @@ power_on() {
     on "$host" "ip address add 192.168.${lan#lan}.$n/24 dev $lan; ip link set $lan up"
   done
   on "$host" sh -e /etc/rc.local
+  # This stands in for weave-exit-block.service.
+  [ ! -s "$disk/state/weaveuses-exit-node" ] || on "$host" nft -f /var/lib/weave/weaveuses-exit-node
 }
 
 # Cuts the power. The links go first, so that no other host sees a connection close.
@@ -233,6 +235,12 @@ stop_vm() {
 
 # Makes the guests renew their leases, as they do eventually.
 renew_leases() { pkill -USR1 --full '^busybox udhcpc' || true; }
+renew_leases_if_advised() {
+  [ -z "$(on "$1" ls /sys/class/net | grep ^tap-)" ] ||
+    [[ $(on "$1" weave status --output=json) != *vm-lease-outdated* ]] || renew_leases
+}
+
+is_internet_blocked() { ! on "$1" 'echo >/dev/udp/198.51.100.80/9'; }
 
 cut_link() { nft add element bridge faults cut "{ $1 . $2 }"; }
 restore_links() { nft flush set bridge faults cut; }

@@ -7,7 +7,7 @@ export const LIMITS = {
     'docs/guides/difficult-networks.md',
     'their traffic is first relayed through a third host',
   ],
-  lastKnownRecords: ['docs/guides/difficult-networks.md', "use each other's last known names"],
+  lastKnownNames: ['docs/guides/difficult-networks.md', "use each other's last known names"],
   kernelForwards: ['docs/guides/performance.md', 'The kernel forwards frames over VXLAN'],
   routerStopped: ['docs/guides/hosts.md', 'Workloads keep their interfaces'],
   hostAbsent: ['docs/reference/problems.md', 'A host or its router does not respond.'],
@@ -19,14 +19,6 @@ export const LIMITS = {
   ],
   targetUnchecked: ['docs/guides/rules.md', 'the absent hosts that could not be checked'],
   ownRouteWins: ['docs/guides/routes.md', "A host's own routes take precedence,"],
-  ownLanUnprotected: [
-    'docs/guides/routes.md',
-    'Rules protect neither the gateway host from its own LAN',
-  ],
-  exitUnprotectedAtBoot: [
-    'docs/concepts/security.md',
-    'traffic is unprotected until the router has started',
-  ],
   publicOutsiderBehindExit: [
     'docs/guides/routes.md',
     'After `weave expose`, machines with public addresses get no',
@@ -41,7 +33,6 @@ export const LIMITS = {
     'A host needs forwarding for its workloads to use a route.',
   ],
   returnRoute: ['docs/guides/routes.md', 'The LAN needs a return route'],
-  staleLease: ['docs/guides/routes.md', "Renew the VM's DHCP lease after a migration"],
   leaseReserved: ['docs/guides/workloads.md', "A VM's address stays reserved"],
   protectedVmName: [
     'docs/guides/workloads.md',
@@ -56,6 +47,7 @@ export const LIMITS = {
     'docs/concepts/security.md',
     'is refused by every host that knows of the removal',
   ],
+  removalUnproven: ['docs/concepts/security.md', 'gets no signed proof of its removal'],
   mayBeCutOff: ['docs/guides/membership.md', 'has lost all of several ephemeral hosts says so'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;

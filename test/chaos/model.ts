@@ -65,6 +65,8 @@ export interface Host extends HostEnvironment {
   /** The LANs whose switch has stopped forwarding for this host. */
   brokenLans: Lan[];
   declinedLans: Lan[];
+  /** The LANs that this host admitted when it was removed, if it may have no proof of that. */
+  formerLans: Lan[];
   offersExit: boolean;
   /** The ID of the exit node that this host uses, or `gone` if that host has left the network. */
   exit: string | null;
@@ -107,8 +109,8 @@ export interface Model {
   readonly seenNames: Set<string>;
   /** Counts the names and MAC addresses generated so far, so that each is new. */
   serial: number;
-  /** Whether a VM has been deleted without `weave detach`, so that its address is still reserved. */
-  hasAbandonedLeases: boolean;
+  /** The number of VMs deleted without `weave detach`, whose addresses may still be reserved. */
+  abandonedLeases: number;
   /** Whether a fault or a restart has ever interrupted a link, which may then count as poor. */
   mayHaveLostProbes: boolean;
 }
@@ -126,6 +128,7 @@ export const unjoinedState = () => ({
   router: 'stopped' as const,
   isOpen: false,
   declinedLans: [],
+  formerLans: [],
   offersExit: false,
   exit: null,
   ruleSet: { version: 0, rules: [] },
@@ -146,7 +149,7 @@ export function createModel(environment: Environment): Model {
       brokenLans: [],
     }),
   );
-  const empty = { workloads: [], routes: [], cuts: [], serial: 0, hasAbandonedLeases: false };
+  const empty = { workloads: [], routes: [], cuts: [], serial: 0, abandonedLeases: 0 };
   const outage = { directLinks: [], lastKnownRecords: [] };
   const mayHaveLostProbes = hosts.some(({ hasClosedPorts }) => hasClosedPorts);
   return {

@@ -120,6 +120,11 @@ const deleteWorkloads = (model: Model, host: Host): string[] =>
 function endMembership(model: Model, host: Host): void {
   // The manual does not say what becomes of these settings if the host joins again.
   if (isGateway(model, host) || host.formerNames.length > 0) host.joinedWith = null;
+  // Removing an admin replaces the CA key, and that may also happen while a host is absent.
+  const mayLackProof = isAdmin(host) || !isRunning(host);
+  host.formerLans = (mayLackProof ? model.routes : [])
+    .filter((route) => route.gateway === host.id && route.isApproved && !route.masquerades)
+    .map(({ lan }) => lan);
   model.routes = model.routes.filter(({ gateway }) => gateway !== host.id);
   model.tokens = model.tokens.filter(({ issuer }) => issuer !== host.id);
   for (const other of model.hosts) if (other.exit === host.id) other.exit = 'gone';
@@ -139,10 +144,10 @@ function rotatePassword(model: Model, admin: Host): void {
 }
 
 function remove(model: Model, host: Host, admin: Host, keepsToken = false): void {
-  if (isAdmin(host)) rotatePassword(model, admin);
   const token = tokenOf(model, host);
   if (token !== undefined && !keepsToken) token.isValid = false;
   endMembership(model, host);
+  if (isAdmin(host)) rotatePassword(model, admin);
   host.role = 'removed';
 }
 
@@ -644,7 +649,10 @@ const WORKLOADS: Record<string, Operation> = {
         hide: ['weave hide', 'weave expose --closed'],
       }).map(([how, commands]) => ({
         title: `${how} ${host.id}`,
-        commands: [...commands.map((command) => on(host, command)), 'renew_leases'],
+        commands: [
+          ...commands.map((command) => on(host, command)),
+          `renew_leases_if_advised ${host.id}`,
+        ],
         apply: () => Object.assign(host, { isOpen: how === 'open' }),
       })),
     ),
@@ -691,7 +699,7 @@ const VMS: Record<string, Operation> = {
         const step = createVm(model, vm.id, newHost, true);
         const apply = (): void => {
           step.apply?.();
-          model.hasAbandonedLeases = true;
+          model.abandonedLeases += 1;
         };
         return { ...step, apply };
       });
@@ -815,7 +823,7 @@ const ROUTES: Record<string, Operation> = {
             commands: [
               ...(masquerades ? [] : [setReturnRoute(lan, host)]),
               on(host, `weave route add ${subnetOf(lan)}${option}`),
-              'renew_leases',
+              `renew_leases_if_advised ${host.id}`,
             ],
             apply() {
               const isApproved = isAdmin(host) || wasApproved;
@@ -856,7 +864,10 @@ const ROUTES: Record<string, Operation> = {
         .flatMap((lan) =>
           ['accept', 'decline'].map((verb) => ({
             title: `${verb} ${lan} on ${host.id}`,
-            commands: [on(host, `weave route ${verb} ${subnetOf(lan)}`), 'renew_leases'],
+            commands: [
+              on(host, `weave route ${verb} ${subnetOf(lan)}`),
+              `renew_leases_if_advised ${host.id}`,
+            ],
             apply() {
               const others = host.declinedLans.filter((other) => other !== lan);
               host.declinedLans = verb === 'decline' ? [...others, lan] : others;
@@ -888,7 +899,7 @@ const EXIT_NODES: Record<string, Operation> = {
       .filter((host) => members(model).some((other) => other !== host && !other.offersExit))
       .map((host) => ({
         title: host.id,
-        commands: [on(host, 'weave route add default'), 'renew_leases'],
+        commands: [on(host, 'weave route add default'), `renew_leases_if_advised ${host.id}`],
         apply: () => Object.assign(host, { offersExit: true }),
       })),
   'withdraw-exit': (model) =>
@@ -905,7 +916,10 @@ const EXIT_NODES: Record<string, Operation> = {
         .filter(({ offersExit }) => offersExit && !host.offersExit)
         .map((exit) => ({
           title: `${host.id} through ${exit.id}`,
-          commands: [on(host, `weave route use ${exit.name}`), 'renew_leases'],
+          commands: [
+            on(host, `weave route use ${exit.name}`),
+            `renew_leases_if_advised ${host.id}`,
+          ],
           apply: () => Object.assign(host, { exit: exit.id }),
         })),
     ),
@@ -944,7 +958,11 @@ const powerOff = (model: Model, host: Host): string[] => [
   ...workloadsOn(model, host).flatMap(({ id, kind }) => (kind === 'vm' ? [`stop_vm ${id}`] : [])),
 ];
 
-const powerOn = (host: Host): string[] => [`power_on ${host.id}`, on(host, 'weave launch')];
+const powerOn = (host: Host): string[] => [
+  `power_on ${host.id}`,
+  ...(host.exit === null ? [] : [`is_internet_blocked ${host.id}`]),
+  on(host, 'weave launch'),
+];
 
 /** Creates an operation that has one step for each running member that can save its state. */
 const onAnyHost =

@@ -19,8 +19,6 @@ export const TIMERS = {
   // An expired host presents its token this often.
   rejoin: [15, 'docs/guides/membership.md', 'It tries every 15 seconds'],
   lanSurvey: [30, 'features/gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
-  // Linux trusts an ARP entry for up to 45 s, waits 5 s, and then asks three times. Source: arp(7).
-  arpExpiry: [53],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;
 
@@ -67,12 +65,10 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
     timers: ['redial', 'rejoin', 'pathProbe', 'gossip'],
     operations: ['end-outage', 'end-partition', 'power-on'],
   },
-  { timers: ['failover', 'gossip'], operations: ['break-lan-port'] },
+  // A LAN's port may already be broken when the LAN is offered.
+  { timers: ['failover', 'gossip'], operations: ['break-lan-port', 'offer-lan', 'approve-route'] },
   { timers: ['lanSurvey', 'gossip'], operations: ['repair-lan-port'] },
 ];
-
-/** The timers before hosts warn that no machine answers their gateway. */
-export const SILENT_LAN_TIMERS: readonly Timer[] = ['arpExpiry', 'lanSurvey', 'failover'];
 
 /** The operations that may wait for more than gossip. */
 export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations);

@@ -26,13 +26,7 @@ import {
 } from './operations.js';
 import { checkFailedRequest, findDirectLinks } from './outage-checks.js';
 import { createRandom } from './random.js';
-import {
-  mayInterruptLinks,
-  recoveryLimitMs,
-  SILENT_LAN_TIMERS,
-  type Timer,
-  timersOf,
-} from './recovery.js';
+import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
 import { type Setback, type Stage, settle } from './settle.js';
 import {
@@ -89,7 +83,12 @@ class ScenarioRun {
   readonly #scenario: Scenario;
   readonly #options: RunOptions;
   readonly #model: Model;
-  #seen: Observation = { ipv4: new Map(), ipv6: new Map(), forwarders: new Set() };
+  #seen: Observation = {
+    ipv4: new Map(),
+    ipv6: new Map(),
+    forwarders: new Set(),
+    recentAddresses: new Map(),
+  };
 
   constructor(sandbox: Sandbox, scenario: Scenario, options: RunOptions) {
     this.#options = options;
@@ -163,7 +162,9 @@ class ScenarioRun {
     model.mayHaveLostProbes ||= changes.some(({ command }) => command.includes('weave launch'));
     // The advice says that VMs get a default route only with their next lease.
     if (changes.some(({ command }) => /route accept|ip_forward=1/.test(command))) {
-      commands.push('renew_leases');
+      commands.push(
+        ...model.hosts.filter(isRunning).map(({ id }) => `renew_leases_if_advised ${id}`),
+      );
     }
     const returns = listReturns(model, changes).filter(([start]) => findStep(model, start));
     for (const [start, stop] of returns) {
@@ -185,14 +186,12 @@ class ScenarioRun {
   /** Waits until all checks hold together, for as long as the timers explain. */
   async #settle(timers: readonly Timer[], ...stages: Stage[]): Promise<Setback | null> {
     const isReported = (found: Violation): boolean => this.#isReported(found);
-    const hasBrokenLan = this.#model.hosts.some(({ brokenLans }) => brokenLans.length > 0);
     // The checks need not send traffic over every link to a host that has lost power. See "names of
     // a host that loses power" in docs/guides/names.md.
     const mayAwaitIdleLink =
       timers.includes('pathTimeout') && members(this.#model).some(({ isPowered }) => !isPowered);
     const limitMs = ({ kind }: Violation): number => {
-      if (hasBrokenLan && kind.endsWith('false-ok')) return recoveryLimitMs(SILENT_LAN_TIMERS);
-      const isLate = mayAwaitIdleLink && kind === 'wrong-name';
+      const isLate = mayAwaitIdleLink && kind === 'wrong-name' && !timers.includes('idleLink');
       return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);
     };
     const setback = await settle(stages, limitMs, isReported);
@@ -281,7 +280,7 @@ class ScenarioRun {
     return [
       () => [
         async () => {
-          this.#seen = await observe(sandbox, model);
+          this.#seen = await observe(sandbox, model, this.#seen);
           return checkAddresses(model, this.#seen);
         },
       ],

@@ -19,6 +19,7 @@ import {
 import {
   connectedTo,
   type Host,
+  hasLostRelay,
   isRunning,
   type Model,
   mayHaveExpired,
@@ -41,6 +42,8 @@ export interface Observation {
   readonly ipv4: ReadonlyMap<string, readonly string[]>;
   readonly ipv6: ReadonlyMap<string, readonly string[]>;
   readonly forwarders: ReadonlySet<string>;
+  /** The addresses of each name, including those that it has had since hosts lost their relay. */
+  readonly recentAddresses: ReadonlyMap<string, readonly string[]>;
 }
 
 function agentOf(sandbox: Sandbox, endpoint: Endpoint): Agent {
@@ -66,7 +69,11 @@ export function addressOf(endpoint: Endpoint, { ipv4 }: Observation): string | u
 const localAddressOf = (endpoint: Endpoint): string | undefined =>
   endpoint.kind === 'outsider' ? `192.0.2.20${endpoint.id.slice(-1)}` : undefined;
 
-export async function observe(sandbox: Sandbox, model: Model): Promise<Observation> {
+export async function observe(
+  sandbox: Sandbox,
+  model: Model,
+  last: Observation,
+): Promise<Observation> {
   const ipv4 = new Map<string, string[]>();
   const ipv6 = new Map<string, string[]>();
   const forwarders = new Set<string>();
@@ -79,7 +86,13 @@ export async function observe(sandbox: Sandbox, model: Model): Promise<Observati
       if (endpoint.kind === 'host' && state?.forwards) forwarders.add(endpoint.id);
     }),
   );
-  return { ipv4, ipv6, forwarders };
+  const isRelayLost = model.hosts.some((host) => hasLostRelay(model, host));
+  const recentAddresses = new Map(isRelayLost ? last.recentAddresses : []);
+  for (const { id, names } of listOverlayEndpoints(model)) {
+    for (const name of names)
+      recentAddresses.set(name, [...(recentAddresses.get(name) ?? []), ...(ipv4.get(id) ?? [])]);
+  }
+  return { ipv4, ipv6, forwarders, recentAddresses };
 }
 
 const hasIpv6 = ({ kind, host }: OverlayEndpoint): boolean => kind !== 'vm' && host.hasIpv6;
@@ -229,7 +242,7 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
         violationKind: string,
         name: string,
         required: string[],
-        permitted: string[] | null,
+        permitted: readonly string[],
       ): Check =>
       async () => {
         const query = { name, resolvConf, timeoutMs: underLoad(PROBE_TIMEOUT_MS) };
@@ -237,7 +250,7 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
         const isCorrect =
           Array.isArray(answer) &&
           required.every((address) => answer.includes(address)) &&
-          answer.every((address) => permitted?.includes(address) ?? true);
+          answer.every((address) => permitted.includes(address));
         const detail = `resolves to [${answer}] instead of [${required}]`;
         return isCorrect ? [] : [violation(violationKind, `${name} on ${id}`, detail)];
       };
@@ -245,12 +258,12 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
     const usesRouter = kind !== 'host' || (host.hasLocalResolver && host.takenPort === null);
     return [
       ...(usesRouter ? [...workloadNames, ...hostNames] : []).map((name) => {
-        const { required, permitted } = expectName(model, host, name);
+        const { required, mayBeStale } = expectName(model, host, name);
         return check(
           'wrong-name',
           `${name}.weave.local`,
           addresses(required),
-          permitted && addresses(permitted),
+          mayBeStale ? (seen.recentAddresses.get(name) ?? []) : addresses(required),
         );
       }),
       ...(expectInternet(model, host).result === 'open'

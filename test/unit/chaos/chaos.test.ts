@@ -27,6 +27,13 @@ test('each exception in the model quotes a documented limit', () => {
   assert.deepEqual(missing, []);
 });
 
+test('the README gives a reason for each exception', () => {
+  const missing = Object.keys(LIMITS).filter((name) =>
+    isMissing('test/chaos/README.md', `\`${name}\``),
+  );
+  assert.deepEqual(missing, []);
+});
+
 test('each recovery limit quotes its timers, and names only operations that exist', () => {
   const missing = Object.values({ ...TIMERS, ...CLUSTER_TIMERS }).filter(
     (timer) => timer.length === 3 && isMissing(timer[1], timer[2]),
