@@ -6,6 +6,7 @@ import type { Cidr } from '../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../lib/core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
+import { BpfOffloadGuard } from './firewall/offload-guard.js';
 import { kernelPacketTracer } from './firewall/packet-tracer.js';
 import type { HostDeps } from './linux/host-deps.js';
 import { createIpConfigurator } from './linux/ip-configurator.js';
@@ -56,6 +57,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     // later.
     ip: createIpConfigurator(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
     nft: nftTool,
+    offloadGuard: new BpfOffloadGuard(netns.host, env),
     packetTracer: kernelPacketTracer,
     netns,
     sysctl,

@@ -7,6 +7,7 @@
  */
 
 import type { PacketVerdict, ProbePacket } from '../lib/api/firewall-probe-endpoints.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../lib/api/host-resource-names.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
@@ -217,6 +218,7 @@ export class HostNetwork {
       this.ensureBridgeNetfilter();
       const bridge = guardedBridge(this.#bridge.requireLink().bridge, links);
       await this.portSecurity.setUp(linkNames(links), () => this.#workloadScanner.list(), bridge);
+      await this.#deps.offloadGuard.reconcile(listWorkloadEntrances(this.#options.bridge, links));
       this.routes.check();
       this.#isUp = true;
     });
@@ -390,6 +392,7 @@ export class HostNetwork {
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.reconcile(linkNames(links), guarded);
+    await this.#deps.offloadGuard.reconcile(listWorkloadEntrances(this.#options.bridge, links));
     this.routes.repair();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
     return totalRepairs(counters) > before;
@@ -488,6 +491,19 @@ function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[
   const lanPorts = elsewhere.filter(({ master }) => lans.has(master)).map(({ index }) => index);
   return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
+
+/**
+ * Returns the interfaces on which frames from local workloads arrive: their ports on the Weave
+ * bridge, and other bridges, such as Docker's, whose traffic the host routes and filters.
+ */
+const listWorkloadEntrances = (bridge: string, links: readonly LinkState[]): LinkState[] =>
+  links.filter((link) =>
+    link.master === bridge
+      ? isVmBridgePort(link) && !link.name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX)
+      : link.kind === 'bridge' &&
+        link.name !== bridge &&
+        links.every((port) => port.master !== link.name || isVmBridgePort(port)),
+  );
 
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>
   new Set(links.map(({ name }) => name));

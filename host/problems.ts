@@ -17,6 +17,13 @@ export const KERNEL_TABLE_FULL = defineWarning('kernel-table-full', {
   advice: 'raise the sysctl that limits the size of the table',
 });
 
+export const OFFLOADS_UNCHECKED = defineWarning('offloads-unchecked', {
+  meaning:
+    'The router cannot attach the eBPF program that stops workloads from changing their packets after the firewall has checked them.',
+  advice:
+    'run the router as root on Linux 5.8 or later with CONFIG_DEBUG_INFO_BTF; until then, drop NET_RAW and NET_ADMIN from untrusted workloads',
+});
+
 export const OVERLAY_SHADOWED = defineWarning('overlay-shadowed', {
   meaning:
     'Another route or routing rule covers part of the overlay network, so this host cannot reach workloads in it.',

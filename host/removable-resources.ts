@@ -162,13 +162,15 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
 }
 
 function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHostResource[] {
-  const { ip, netns, sysctl } = deps;
+  const { ip, netns, sysctl, offloadGuard } = deps;
   const { host } = netns;
   const isManaged = ({ name, group }: LinkState): boolean =>
     name === bridge ||
     name.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
     [OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP].includes(group);
   const links = (): LinkState[] => ip.links(host).filter(isManaged);
+  const guarded = (): LinkState[] =>
+    ip.links(host).filter((link) => !isManaged(link) && offloadGuard.isAttached(link.index));
   const limits = () => planNeighbourTableLimitRestore((key) => sysctl.read(host, key));
   return [
     {
@@ -183,6 +185,13 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
         if (found !== undefined) await new AttachedWorkloadScanner(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;
+      },
+    },
+    {
+      description: 'eBPF programs',
+      find: () => guarded().map(({ name }) => name),
+      remove: () => {
+        for (const { index } of guarded()) offloadGuard.detach(index);
       },
     },
     {

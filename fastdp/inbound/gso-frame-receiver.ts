@@ -23,9 +23,6 @@ import { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport-protocol.js';
 import type { BridgeWriteDeps } from './deliver-frame.js';
 
-const IPV4_PROTOCOL_OFFSET = 9;
-const IPV6_NEXT_HEADER_OFFSET = 6;
-
 export interface GsoFrameReceiverDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;
 }
@@ -82,12 +79,10 @@ export class GsoFrameReceiver {
   #parse(frame: Frame, segmentBytes: number): boolean {
     const { buffer, offset, bytes, kind, ipOffset } = frame;
     if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return false;
-    const protocolAt = kind === FrameKind.ipv4 ? IPV4_PROTOCOL_OFFSET : IPV6_NEXT_HEADER_OFFSET;
-    if (buffer[offset + ipOffset + protocolAt] !== TCP.protocol) return false;
-    if (segmentBytes < USUAL_SEGMENT_BYTES || ipOffset + frame.ipTotalBytes !== bytes) return false;
+    if (segmentBytes < USUAL_SEGMENT_BYTES) return false;
     const view = this.#views.viewOf(buffer);
     const start = ipOffset + frame.ipHeaderBytes;
-    return this.#gsoFrame.parse(buffer, view, offset, bytes, TCP, ipOffset, start, segmentBytes);
+    return this.#gsoFrame.parse(buffer, view, offset, bytes, TCP, start, segmentBytes);
   }
 
   #deliverSegments(source: PeerName): void {

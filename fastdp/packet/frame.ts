@@ -9,8 +9,8 @@ import { readU16, readU32, readU48 } from './datagram-layout.js';
 
 export const ETHERTYPE_IPV4 = 0x0800;
 export const ETHERTYPE_IPV6 = 0x86dd;
-const ETHERTYPE_VLAN = 0x8100;
-const ETHERTYPE_QINQ = 0x88a8;
+export const ETHERTYPE_VLAN = 0x8100;
+export const ETHERTYPE_QINQ = 0x88a8;
 const VLAN_TAG_BYTES = 4;
 /** Maximum number of VLAN tags to parse, which covers QinQ. Further tags are treated as payload. */
 const MAX_TAGS = 2;

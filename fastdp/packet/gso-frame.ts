@@ -6,7 +6,7 @@
  * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum, foldChecksum, onesComplementSum } from './checksum.js';
-import { TCP, type TransportProtocol } from './transport-protocol.js';
+import { TCP, TransportHeader, type TransportProtocol } from './transport-protocol.js';
 
 const TCP_FIN = 0x01;
 const TCP_PSH = 0x08;
@@ -40,6 +40,7 @@ export class GsoFrame {
    * to recognise them later, because of IPv6 extension headers or more than two VLAN tags.
    */
   allowsPartialChecksum = true;
+  readonly #transportHeader = new TransportHeader();
   readonly #header = new Uint8Array(MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
   /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
@@ -58,7 +59,6 @@ export class GsoFrame {
   /**
    * Parses and copies the frame's headers without modifying the buffer. Returns false if the
    * arguments are inconsistent with the frame.
-   * @param ip Offset of the IP header within the frame.
    * @param start Offset of the transport header within the frame.
    */
   parse(
@@ -67,14 +67,18 @@ export class GsoFrame {
     offset: number,
     frameBytes: number,
     transport: TransportProtocol,
-    ip: number,
     start: number,
     segmentBytes: number,
   ): boolean {
     const least = start + transport.minHeaderBytes;
-    if (least > frameBytes || start < ip + 20 || segmentBytes === 0) return false;
-    const isIpv6 = view.getUint8(offset + ip) >>> 4 === 6;
-    if (isIpv6 && start < ip + 40) return false;
+    if (least > frameBytes || segmentBytes === 0) return false;
+    const found = this.#transportHeader;
+    if (!found.locate(view, offset, frameBytes)) return false;
+    if (found.offset !== start || found.protocol !== transport.protocol) return false;
+    const { ipOffset: ip, isIpv6 } = found;
+    // nftables sees no ports in a packet with an invalid length, which segmentation would repair.
+    const ipBytes = isIpv6 ? 40 + view.getUint16(offset + ip + 4) : view.getUint16(offset + ip + 2);
+    if (ip + ipBytes !== frameBytes) return false;
     const headerBytes =
       transport === TCP ? start + (view.getUint8(offset + start + 12) >>> 4) * 4 : least;
     if (headerBytes < least || headerBytes > Math.min(frameBytes, MAX_HEADER_BYTES)) return false;

@@ -10,18 +10,15 @@
  * is hidden, but any 16-bit checksum misses errors at the same rate.
  * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
+import { IPV4_FRAGMENT_MASK } from '../../lib/core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { completeChecksum, DataViewCache } from './checksum.js';
 import { readU16 } from './datagram-layout.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, ETHERTYPE_QINQ, ETHERTYPE_VLAN } from './frame.js';
 import { findTransportProtocol } from './transport-protocol.js';
 
-const ETHERTYPE_VLAN = 0x8100;
-const ETHERTYPE_QINQ = 0x88a8;
 const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
-/** Mask for the IPv4 More Fragments flag and the fragment offset. */
-const FRAGMENT_MASK = 0x3fff;
 
 /**
  * Detects and completes TCP and UDP checksums that checksum offload has left incomplete. After
@@ -72,7 +69,7 @@ export class PartialChecksum {
     const version = buffer[at] as number;
     const headerBytes = (version & 0x0f) * 4;
     if (version >>> 4 !== 4 || headerBytes < IPV4_BYTES) return false;
-    if ((readU16(buffer, at + 6) & FRAGMENT_MASK) !== 0) return false;
+    if ((readU16(buffer, at + 6) & IPV4_FRAGMENT_MASK) !== 0) return false;
     if (readU16(buffer, at + 2) !== frameBytes - ip) return false;
     return this.#holdsPseudoHeaderSum(
       buffer,

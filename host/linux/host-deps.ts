@@ -405,6 +405,7 @@ export interface SysctlFiles {
 export interface HostDeps {
   readonly ip: IpConfigurator;
   readonly nft: NftTool;
+  readonly offloadGuard: OffloadGuard;
   readonly packetTracer: FirewallPacketTracer;
   readonly netns: NetnsManager;
   readonly sysctl: SysctlFiles;
@@ -414,4 +415,14 @@ export interface HostDeps {
   readonly ipv6Mapping: Ipv4ToIpv6Mapping;
   readonly engines: ContainerEngines;
   readonly env: Env;
+}
+
+/** Checks the offload requests of incoming frames. See ../firewall/offload-guard.ts. */
+export interface OffloadGuard {
+  /** Guards an interface. A failure is reported as a problem. Idempotent. */
+  attach(link: Pick<LinkState, 'index' | 'name'>): void;
+  /** Guards these interfaces, and forgets the failures of all others. */
+  reconcile(links: readonly LinkState[]): Promise<void>;
+  isAttached(index: number): boolean;
+  detach(index: number): void;
 }

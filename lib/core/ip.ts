@@ -240,3 +240,13 @@ function formatGroups(groups: readonly number[]): string {
   if (best.start < 0) return text(groups);
   return `${text(groups.slice(0, best.start))}::${text(groups.slice(best.start + best.length))}`;
 }
+
+/** Mask for the IPv4 More Fragments flag and the fragment offset. */
+export const IPV4_FRAGMENT_MASK = 0x3fff;
+/** The IPv6 extension headers with a common layout: hop-by-hop, routing and destination options. */
+export const IPV6_OPTION_HEADERS: readonly number[] = [0, 43, 60];
+/**
+ * The IP protocols whose payload the firewall reads, and whose checksums are never offloaded: ICMP,
+ * IGMP, IPv6 fragments, AH and ICMPv6.
+ */
+export const PROTOCOLS_WITHOUT_OFFLOADS: readonly number[] = [1, 2, 44, 51, 58];

@@ -109,6 +109,11 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
     '/usr/lib/binfmt.d/qemu-aarch64.conf': 'qemu-user-static',
     'mkfs.ext4': 'e2fsprogs',
   }),
+  'qemu-system-x86_64': large({
+    'qemu-system-x86_64': 'qemu-system-x86',
+    kmod: 'kmod',
+    ...STATIC_BUSYBOX,
+  }),
   qrencode: large({ qrencode: 'qrencode' }),
   // This is the server's binary under another name, in a package that starts no service.
   redis: large({ 'redis-check-rdb': 'redis-tools' }),

@@ -109,7 +109,7 @@ type InterfaceRef = Pick<WorkloadInterfaceSpec, 'netns' | 'interfaceName' | 'gua
 
 export type WorkloadConnectorDeps = Pick<
   HostDeps,
-  'ip' | 'nft' | 'netns' | 'sysctl' | 'ipv6Mapping' | 'env'
+  'ip' | 'nft' | 'offloadGuard' | 'netns' | 'sysctl' | 'ipv6Mapping' | 'env'
 > & {
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
 };
@@ -388,7 +388,7 @@ export class WorkloadConnector {
   }
 
   async #openPort(plan: WorkloadInterfaceSpec, { port, link }: WorkloadVeth): Promise<void> {
-    const { ip, netns, sysctl, portSecurity } = this.#deps;
+    const { ip, netns, sysctl, portSecurity, offloadGuard } = this.#deps;
     const { pod, alias, hairpin } = plan;
     const { name } = port;
     if (pod !== null) {
@@ -397,6 +397,7 @@ export class WorkloadConnector {
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
     }
+    offloadGuard.attach(port);
     sysctl.writeAll(netns.host, buildBridgePortSysctls(name));
     ip.change(netns.host, [
       {

@@ -3,15 +3,15 @@
  * tries to forward each GSO frame without segmenting it. If that is not possible, the frame is
  * segmented here. Segments are built in place: each header overwrites payload that has already been
  * delivered. Partial TCP and UDP checksums are left as they are, and any other partial checksum is
- * completed.
+ * completed. A workload can choose the vnet header, so each field is checked against the frame,
+ * except for `hdr_len`, which is only a hint and is never used.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum } from '../../packet/checksum.js';
 import { GsoFrame } from '../../packet/gso-frame.js';
 import { PartialChecksum } from '../../packet/partial-checksum.js';
-import { TCP, UDP } from '../../packet/transport-protocol.js';
+import { TCP, TransportHeader, UDP } from '../../packet/transport-protocol.js';
 import {
-  findNetworkHeaderOffset,
   GSO_ECN,
   GSO_NONE,
   GSO_TCPV4,
@@ -35,6 +35,7 @@ export type GsoFrameSink = (frame: GsoFrame) => number;
 export class GsoFrameSegmenter {
   readonly #gsoFrame = new GsoFrame();
   readonly #partialChecksum = new PartialChecksum();
+  readonly #transportHeader = new TransportHeader();
 
   /**
    * Delivers the frame in `buffer`, segmenting it in place if necessary. Returns the number of
@@ -52,13 +53,13 @@ export class GsoFrameSegmenter {
     const frameBytes = bytes - VNET_HEADER_BYTES;
     if (frameBytes < 14) return -1;
     const gsoType = view.getUint8(offset + VnetHeaderOffset.gsoType) & ~GSO_ECN;
+    const isPartial =
+      (view.getUint8(offset + VnetHeaderOffset.flags) & VNET_FLAG_NEEDS_CHECKSUM) !== 0;
     if (gsoType !== GSO_NONE) {
-      if (!this.#parseGsoFrame(buffer, view, offset, gsoType, frameBytes)) return -1;
+      if (!isPartial || !this.#parseGsoFrame(buffer, view, offset, gsoType, frameBytes)) return -1;
       return onGsoFrame?.(this.#gsoFrame) || this.#segment(view, sink);
     }
-    if ((view.getUint8(offset + VnetHeaderOffset.flags) & VNET_FLAG_NEEDS_CHECKSUM) !== 0) {
-      if (!this.#checkPartialChecksum(buffer, view, offset, frameBytes)) return -1;
-    }
+    if (isPartial && !this.#checkPartialChecksum(buffer, view, offset, frameBytes)) return -1;
     sink(buffer, offset + VNET_HEADER_BYTES, frameBytes);
     return 1;
   }
@@ -71,12 +72,14 @@ export class GsoFrameSegmenter {
     frameBytes: number,
   ): boolean {
     const transport = gsoType === GSO_UDP ? UDP : TCP;
-    if (transport === TCP && gsoType !== GSO_TCPV4 && gsoType !== GSO_TCPV6) return false;
+    const field = view.getUint16(offset + VnetHeaderOffset.checksumOffset, true);
+    if (field !== transport.checksumFieldOffset) return false;
     const at = offset + VNET_HEADER_BYTES;
-    const ip = findNetworkHeaderOffset(view, at, frameBytes);
     const start = view.getUint16(offset + VnetHeaderOffset.checksumStart, true);
     const segmentBytes = view.getUint16(offset + VnetHeaderOffset.gsoSize, true);
-    return this.#gsoFrame.parse(buffer, view, at, frameBytes, transport, ip, start, segmentBytes);
+    const frame = this.#gsoFrame;
+    if (!frame.parse(buffer, view, at, frameBytes, transport, start, segmentBytes)) return false;
+    return transport === UDP || gsoType === (frame.isIpv6 ? GSO_TCPV6 : GSO_TCPV4);
   }
 
   #segment(view: DataView, sink: FrameSink): number {
@@ -93,7 +96,7 @@ export class GsoFrameSegmenter {
   }
 
   /**
-   * Checks the checksum offsets in the vnet header, and returns false if they are outside the
+   * Checks the checksum offsets in the vnet header, and returns false if they do not match the
    * frame. The rest of the data plane can only complete plain TCP and UDP checksums, so any other
    * partial checksum is completed here.
    */
@@ -110,6 +113,9 @@ export class GsoFrameSegmenter {
     if (open.detect(buffer, offset + VNET_HEADER_BYTES, frameBytes)) {
       if (open.transportOffset === start && open.checksumFieldOffset === field) return true;
     }
+    const header = this.#transportHeader;
+    if (!header.locate(view, offset + VNET_HEADER_BYTES, frameBytes)) return false;
+    if (!header.allowsChecksumAt(start, field)) return false;
     // Complete the checksum now, because later stages of the data plane would not detect that it is
     // partial. This happens with tunnelled packets, for example.
     completeChecksum(view, offset + VNET_HEADER_BYTES + start, frameBytes - start, field);

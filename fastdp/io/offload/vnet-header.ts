@@ -34,8 +34,6 @@ export const GSO_UDP = 5;
 /** ECN flag that may be set in gso_type. It needs no special handling and is masked off. */
 export const GSO_ECN = 0x80;
 
-const ETHERTYPE_VLAN = 0x8100;
-const ETHERTYPE_SERVICE_VLAN = 0x88a8;
 export const IPV6_HEADER_BYTES = 40;
 export const TCP_PSH = 0x08;
 export const TCP_ACK = 0x10;
@@ -56,22 +54,4 @@ export function writeGsoHeader(
   view.setUint16(VnetHeaderOffset.gsoSize, segmentBytes, true);
   view.setUint16(VnetHeaderOffset.checksumStart, start, true);
   view.setUint16(VnetHeaderOffset.checksumOffset, transport.checksumFieldOffset, true);
-}
-
-/**
- * Returns the offset of the network header, after any VLAN tags. The EtherType is in the two
- * preceding bytes.
- */
-export function findNetworkHeaderOffset(
-  view: DataView,
-  frameAt: number,
-  frameBytes: number,
-): number {
-  let at = 14;
-  while (at + 4 <= frameBytes) {
-    const type = view.getUint16(frameAt + at - 2);
-    if (type !== ETHERTYPE_VLAN && type !== ETHERTYPE_SERVICE_VLAN) break;
-    at += 4;
-  }
-  return at;
 }

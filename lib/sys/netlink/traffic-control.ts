@@ -35,6 +35,8 @@ const TCA_BPF = { fd: 6, name: 7, flags: 8, id: 11 } as const;
 const DIRECT_ACTION = 1;
 /** The `tcm_info` value for priority 1 and all protocols (ETH_P_ALL in network byte order). */
 const ALL_PROTOCOLS_INFO = (1 << 16) | 0x0300;
+/** The same for priority 2, so that a redirect runs after the eBPF programs. */
+const REDIRECT_INFO = (2 << 16) | 0x0300;
 const ROOT_PARENT = 0xffff_ffff;
 const TBF_HANDLE = 0x1_0000;
 const TCA_TBF = { parameters: 1, rate64: 4, burst: 6 } as const;
@@ -46,7 +48,8 @@ const TC_U32_TERMINAL = 1;
 const TCA_MIRRED_PARAMETERS = 2;
 const TCA_EGRESS_REDIRECT = 1;
 const TC_ACT_STOLEN = 4;
-const HANDLE = 1;
+/** The handle of our eBPF filters. The usual value, 1, would replace another program's filter. */
+const HANDLE = 0x574e;
 const BODY_BYTES = 20;
 const CHANGE = NLM_F_REQUEST | NLM_F_ACK;
 
@@ -59,7 +62,7 @@ export interface AttachedProgram {
 }
 
 /** Return values of a tc program. See `TC_ACT_…` in linux/pkt_cls.h. */
-export const TcVerdict = { pass: 0, drop: 2 } as const;
+export const TcVerdict = { next: -1, pass: 0, drop: 2 } as const;
 
 interface LoadedProgram {
   readonly fd: number;
@@ -213,7 +216,7 @@ export function redirectIngress(device: number, target: number): void {
     action
       .attributeText(TCA_KIND, 'mirred')
       .nest(TCA_OPTIONS, (options) => options.attribute(TCA_MIRRED_PARAMETERS, mirred));
-  const place = [device, U32_HANDLE, PARENTS.in, ALL_PROTOCOLS_INFO] as const;
+  const place = [device, U32_HANDLE, PARENTS.in, REDIRECT_INFO] as const;
   const writer = message(RTM_NEWTFILTER, CHANGE | NLM_F_CREATE, ...place)
     .attributeText(TCA_KIND, 'u32')
     .nest(TCA_OPTIONS, (options) =>

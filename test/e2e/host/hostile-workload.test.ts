@@ -7,19 +7,24 @@
  *
  * @safety
  * @suite ci
+ * @tools ethtool
  */
 import assert from 'node:assert/strict';
 import { closeSync, readFileSync, readSync, truncateSync, writeSync } from 'node:fs';
+import { errorCode } from '../../../lib/core/errors.js';
 import { parseIp } from '../../../lib/core/ip.js';
 import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
 import { checkSyscall, libc } from '../../../lib/sys/libc.js';
 import { NativeMemory, SOCKADDR_BYTES } from '../../../lib/sys/native-memory.js';
+import { listAttachedPrograms } from '../../../lib/sys/netlink/traffic-control.js';
 import { withNetns } from '../../../lib/sys/netns.js';
 import {
   AF_INET6,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
+  setIntSocketOption,
+  setSocketBufferSizes,
 } from '../../../lib/sys/socket-options.js';
 import { e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import { CniRuntime } from '../../support/lab/cni.js';
@@ -28,6 +33,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NEAR_SUBNETS } from '../../support/lab/underlay.js';
 import { Workload } from '../../support/lab/workload.js';
+import { requireBpf } from '../../support/requirements.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { EtherType, ethernet, linkLocal, marked, markOf } from '../../support/traffic/frames.js';
@@ -43,6 +49,10 @@ import {
   sourceAddressOf,
   type Target,
 } from '../../support/traffic/hostile-frames.js';
+import {
+  buildRewrittenDatagrams,
+  listOffloadRequests,
+} from '../../support/traffic/offload-requests.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
@@ -57,6 +67,9 @@ const SAMPLING = searchSize(13, 1);
 const ORDINARY_KINDS = ['fragments IPv4', 'fragments IPv6', 'whole IPv4', 'whole IPv6'];
 const SERVICE_PORT = 5000;
 const ROUTER_PORT = 6784;
+const ETH_P_ALL = 3;
+const SOL_PACKET = 263;
+const PACKET_VNET_HDR = 15;
 const LLDP = { mac: '01:80:c2:00:00:0e', type: 0x88cc };
 const EAPOL = { mac: '01:80:c2:00:00:03', type: 0x888e };
 /** The prefix of the MAC addresses that attackers make up. */
@@ -114,13 +127,13 @@ function packetSocket(lab: Lab, netns: string, device: string, etherType = 0): n
  * Opens a UDP socket for all IPv4 and IPv6 addresses. Node's own sockets cannot receive from a
  * link-local address in another namespace, because they look up the name of the interface.
  */
-function serviceSocket(lab: Lab, netns: string): number {
+function serviceSocket(lab: Lab, netns: string, port = SERVICE_PORT): number {
   const open = () => libc.socket(AF_INET6, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
   const fd = checkSyscall(withNetns(`/run/netns/${netns}`, open), 'socket', 'UDP');
   lab.onClose(() => closeSync(fd));
   const local = new NativeMemory(SOCKADDR_BYTES);
   local.setShort(0, AF_INET6);
-  local.view.setUint16(2, SERVICE_PORT);
+  local.view.setUint16(2, port);
   checkSyscall(libc.bind(fd, local.bytes, SOCKADDR_BYTES), 'bind', 'UDP');
   return fd;
 }
@@ -137,6 +150,35 @@ function readMarks(fd: number): (number | null)[] {
       throw error;
     }
   }
+}
+
+/** Sends frames that start with a virtio header. Newer kernels refuse some of these headers. */
+function sendOffloaded(lab: Lab, from: Endpoint, frames: readonly Buffer[]): void {
+  const fd = packetSocket(lab, from.netns, from.device);
+  setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
+  setSocketBufferSizes(fd, 0, 1 << 22);
+  for (const frame of frames) {
+    try {
+      writeSync(fd, frame);
+    } catch (error) {
+      if (!['EINVAL', 'ENOMEM'].includes(errorCode(error))) throw error;
+    }
+  }
+}
+
+/** Returns the marks that a socket receives until shortly after all of `expected` have arrived. */
+async function collectMarks(fd: number, expected: readonly number[]): Promise<(number | null)[]> {
+  const marks: (number | null)[] = [];
+  await waitFor('the harmless frames', LIMIT_MS, () => {
+    marks.push(...readMarks(fd));
+    assert.deepEqual(
+      expected.filter((mark) => !marks.includes(mark)),
+      [],
+    );
+    return true;
+  });
+  await holdFor(SETTLE_MS);
+  return [...marks, ...readMarks(fd)];
 }
 
 /** A datagram that reached a socket. */
@@ -404,7 +446,7 @@ function listDelivered({ deliveries }: Pick<Effects, 'deliveries'>, to: Endpoint
   return [...new Set(kinds)].sort();
 }
 
-e2eOnBothPaths('every frame from a workload is filtered', [], async (lab, t) => {
+e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (lab, t) => {
   const hosts = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
   const [h1, h2] = hosts;
   // The router adopts a bridge with default options, as Weave Net 2 leaves it.
@@ -478,6 +520,74 @@ e2eOnBothPaths('every frame from a workload is filtered', [], async (lab, t) => 
       writeSync(sender, ethernet({ from: lan.mac, to: mac }, type, marked(type)));
       await waitFor(`a frame for ${mac}`, LIMIT_MS, () => readMarks(daemon).includes(type));
     }
+  });
+
+  // The router finds the ports and bridges of other programs within seconds.
+  const waitForOffloadGuard = (): Promise<unknown> => {
+    const { ifindex } = linkOf(h1.netns, 'eth1');
+    const list = () => listAttachedPrograms(ifindex, 'in');
+    return waitFor(
+      'the offload guard',
+      LIMIT_MS,
+      () => withNetns(`/run/netns/${h1.netns}`, list).length > 0,
+    );
+  };
+
+  await t.test('only harmless offload requests reach other workloads', async (t) => {
+    if (!requireBpf(t)) return;
+    await waitForOffloadGuard();
+    const violations: string[] = [];
+    for (const receiver of [near, far]) {
+      const capture = packetSocket(lab, receiver.netns, receiver.device, ETH_P_ALL);
+      setSocketBufferSizes(capture, 1 << 22, 0);
+      for (const attacker of attackers) {
+        const requests = listOffloadRequests(attacker, receiver);
+        sendOffloaded(
+          lab,
+          attacker,
+          requests.map(({ bytes }) => bytes),
+        );
+        const harmless = requests.filter(({ isHarmless }) => isHarmless).map(({ mark }) => mark);
+        const marks = await collectMarks(capture, harmless);
+        for (const { label, mark, isHarmless } of requests) {
+          if (!isHarmless && marks.includes(mark))
+            violations.push(`${attacker.label} to ${receiver.label}: ${label}`);
+        }
+      }
+    }
+    assert.deepEqual(violations, []);
+  });
+
+  await t.test('no device changes a port number after the filters', async (t) => {
+    if (!requireBpf(t)) return;
+    // Without checksum offload, the kernel does what a NIC would do.
+    const links = query<Link>('ip', h1.netns, 'address show');
+    const uplink = links.find((link) => link.addr_info.some(({ local }) => local === h1.address));
+    const vm = attackers.at(-1) as Attacker;
+    for (const device of [uplink?.ifname ?? '', vm.port])
+      runSync(['ip', 'netns', 'exec', h1.netns, 'ethtool', '-K', device, 'tx', 'off']);
+    lab.sysctl(h1.netns, 'net/ipv4/conf/docker0/forwarding', '1');
+    lab.ip(h2.netns, [`route add 172.17.0.0/16 via ${h1.address}`]);
+    const outsideVia = (bridge: string): Endpoint => ({
+      ...endpoint('outside', h1.netns, bridge),
+      netns: h2.netns,
+      ip: h2.address,
+    });
+    const paths = [
+      [pod, far],
+      [pod, vm],
+      [pod, outsideVia('weave')],
+      [unattached, outsideVia('docker0')],
+    ] as const;
+    const violations: string[] = [];
+    for (const [index, [from, to]] of paths.entries()) {
+      const port = SERVICE_PORT + 1 + index;
+      const socket = serviceSocket(lab, to.netns, port);
+      sendOffloaded(lab, from, buildRewrittenDatagrams(from, to, port));
+      const marks = await collectMarks(socket, [0]);
+      if (marks.length > 1) violations.push(`${from.label} to ${to.label}`);
+    }
+    assert.deepEqual(violations, []);
   });
 
   const assertShutOut = async (senders: readonly Attacker[]): Promise<void> => {

@@ -43,7 +43,7 @@ function takeSegments({ tap }: DataPlaneNode): Uint8Array[] {
     const start = frame[12] === 0x08 ? 34 : 54;
     const gso = new GsoFrame();
     const view = new DataView(frame.buffer);
-    assert.ok(gso.parse(frame, view, 0, frame.length, TCP, 14, start, segmentBytes));
+    assert.ok(gso.parse(frame, view, 0, frame.length, TCP, start, segmentBytes));
     assert.ok(new PartialChecksum().detect(frame, 0, frame.length), 'a wrong length or checksum');
     return Array.from({ length: gso.segmentCount }, (_, i) => {
       const [from, bytes] = [gso.payloadOffsetOf(i), gso.payloadBytesOf(i)];
@@ -280,7 +280,7 @@ test('a congestion mark on one piece marks the frame', () => {
   frame.buffer[frame.offset + 15] = Ecn.ect0;
   const { buffer, offset, headerBytes, payloadBytes } = frame;
   const view = new DataView(buffer.buffer);
-  frame.parse(buffer, view, offset, headerBytes + payloadBytes, TCP, 14, 34, BULK.segmentBytes);
+  frame.parse(buffer, view, offset, headerBytes + payloadBytes, TCP, 34, BULK.segmentBytes);
   for (const ecn of [Ecn.ect0, Ecn.ce]) {
     const pieces = intercept(here, frame);
     network.injectBatch(b, pieces.slice(0, 1), a.ip, ecn);

@@ -132,14 +132,14 @@ export interface GsoFrameSpec {
 }
 
 export function buildGsoFrame(shape: GsoFrameSpec): GsoFrame {
-  const { bytes, ipAt, transportAt } = buildIpFrame({ ...shape, id: 0xfff0 });
+  const { bytes, transportAt } = buildIpFrame({ ...shape, id: 0xfff0 });
   const lead = 10;
   const buffer = new Uint8Array(lead + bytes.length);
   buffer.set(bytes, lead);
   const view = new DataView(buffer.buffer);
   const large = new GsoFrame();
   const transport = shape.udp === true ? UDP : TCP;
-  const parts = [transport, ipAt, transportAt, shape.segmentBytes] as const;
+  const parts = [transport, transportAt, shape.segmentBytes] as const;
   const isGood = large.parse(buffer, view, lead, bytes.length, ...parts);
   if (!isGood) throw new Error('no such frame');
   return large;

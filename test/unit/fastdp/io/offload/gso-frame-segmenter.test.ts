@@ -5,6 +5,7 @@ import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-se
 import { onesComplementSum } from '../../../../../fastdp/packet/checksum.js';
 import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
 import { fc } from '../../../../support/fast-check.js';
+import { listOffloadRequests } from '../../../../support/traffic/offload-requests.js';
 import {
   buildIpFrame,
   pseudoHeaderSum,
@@ -142,11 +143,24 @@ test('completes a partial checksum and writes a zero UDP checksum as 0xffff', ()
   const vnet = { ...plain, flags: 1, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes)).frames, [right]);
 
-  // This UDP header sums to 0xffff, so its checksum (at offset 6) computes to zero.
-  const udp = new Uint8Array(14 + 8);
-  udp.set([0xff, 0xff], 14);
-  const { frames } = split(withHeader({ ...plain, flags: 1, start: 14, offset: 6 }, udp));
-  assert.deepEqual([...(frames[0] as Uint8Array).subarray(20, 22)], [0xff, 0xff]);
+  // The tunnelled UDP header sums to 0xffff, so its checksum (at offset 6) computes to zero.
+  const tunnel = buildIpFrame({ udp: true, payload: Uint8Array.of(0xff, 0xff, 0, 0, 0, 0, 0, 0) });
+  const inner = { ...plain, flags: 1, start: tunnel.headerBytes, offset: 6 };
+  const { frames } = split(withHeader(inner, tunnel.bytes));
+  assert.deepEqual([...(frames[0] as Uint8Array).subarray(-2)], [0xff, 0xff]);
+});
+
+test('accepts ordinary offload requests, and rejects those that would change a filtered field', () => {
+  const from = { mac: '02:00:00:00:00:01', ip: '10.32.0.1', ipv6: 'fe80::1' };
+  const to = { mac: '02:00:00:00:00:02', ip: '10.32.0.2', ipv6: 'fe80::2' };
+  const wrong = listOffloadRequests(from, to).filter(({ bytes, isHarmless }) => {
+    const isForwarded = split(Uint8Array.from(bytes)).count > 0;
+    return isForwarded !== isHarmless;
+  });
+  assert.deepEqual(
+    wrong.map(({ label }) => label),
+    [],
+  );
 });
 
 test('GSO segmentation leaves a frame without offload flags unchanged', () => {
@@ -165,6 +179,10 @@ test('a virtio-net header that does not match its frame is rejected without an e
   const good = { flags: 1, gsoType: 1, gsoSize: 100, start: built.transportAt, offset: 16 };
   const bad: Vnet[] = [
     { ...good, gsoType: 3 },
+    { ...good, gsoType: 4 },
+    { ...good, gsoType: 5, offset: 6 },
+    { ...good, flags: 0 },
+    { ...good, offset: 2 },
     { ...good, gsoSize: 0 },
     { ...good, start: 10 },
     { ...good, start: 60000 },

@@ -1,0 +1,77 @@
+/**
+ * Runs hostile-workload.test.ts on Debian's kernel, which accepts virtio headers that newer kernels
+ * refuse. QEMU boots the kernel of this machine's Debian release, on this machine's file system.
+ *
+ * @safety
+ * @tools qemu-system-x86_64 ethtool
+ */
+import assert from 'node:assert/strict';
+import { mkdtempSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+import { provideTree, treeScript } from '../../support/lab/machine.js';
+import { requireRealRoot, requireTool } from '../../support/requirements.js';
+import { run } from '../../support/shell.js';
+import { TOOL_CACHE } from '../../support/tool-cache.js';
+
+const KERNEL = `${TOOL_CACHE}/debian-kernel`;
+const TEST_FILE = fileURLToPath(new URL('hostile-workload.test.js', import.meta.url));
+const TIMEOUT_MS = 18 * 60_000;
+
+/** Unpacks the kernel, and builds an initramfs that mounts the root and runs `$script` there. */
+const MAKE_KERNEL = treeScript(`
+mkdir -p "$TREE.new/initramfs/host"; cd "$TREE.new"
+apt-get download $(apt-cache depends linux-image-amd64 | awk '/Depends/ { print $2 }') >&2
+dpkg-deb -x linux-image-*.deb .; rm *.deb
+test -e lib || ln -s usr/lib lib
+mv boot/vmlinuz-* kernel
+release=$(ls lib/modules)
+depmod -b . $release
+modules=$(modprobe -d "$PWD" -S $release -aD virtio_pci 9pnet_virtio 9p | awk '/^insmod/ && !seen[$2]++ { print $2 }')
+cd initramfs
+cp $(command -v busybox) $modules .
+cat > init <<END
+#!/busybox sh
+for module in $(basename -a $modules | xargs); do /busybox insmod /\\$module; done
+/busybox mount -t 9p -o ro,cache=loose,msize=512000 root /host
+exec /busybox switch_root /host /bin/sh \\$script
+END
+chmod +x init
+find . | busybox cpio -o -H newc > ../initrd`);
+
+const INIT = `
+export HOME=/root PATH=${process.env['PATH']} TMPDIR=/dev/shm
+mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
+mkdir /dev/shm; mount -t tmpfs shm /dev/shm; mount -t tmpfs run /run
+ln -s /proc/self/fd /dev/fd; ln -s fd/0 /dev/stdin
+printf '#!/bin/sh\\nexec modprobe -d ${KERNEL} "$@"\\n' > /dev/modprobe
+chmod +x /dev/modprobe; echo /dev/modprobe > /proc/sys/kernel/modprobe
+/dev/modprobe -a tun overlay
+echo "kernel: $(uname -v)"
+${process.execPath} --test-reporter=tap ${TEST_FILE} 2>&1 | cat
+echo o > /proc/sysrq-trigger; sleep 60`;
+
+test("every frame from a workload is filtered on Debian's kernel", async (t) => {
+  if (process.arch !== 'x64') return t.skip('needs an x86-64 machine');
+  if (!requireTool(t, 'qemu-system-x86_64') || !requireRealRoot(t)) return;
+  const problem = await provideTree(KERNEL, MAKE_KERNEL);
+  if (problem !== null) return t.skip(problem);
+  const script = join(mkdtempSync(join(tmpdir(), 'weave-kernel-')), 'init');
+  writeFileSync(script, INIT);
+  const { stdout, stderr } = await run(
+    [
+      ...['qemu-system-x86_64', '-cpu', 'Westmere', '-m', '1536', '-no-reboot'],
+      // The guest's clock counts instructions, so that slow emulation causes no timeouts.
+      ...['-icount', 'shift=0,sleep=off'],
+      ...['-nodefaults', '-display', 'none', '-serial', 'stdio'],
+      ...['-kernel', `${KERNEL}/kernel`, '-initrd', `${KERNEL}/initrd`],
+      ...['-append', `console=ttyS0 quiet panic=-1 mitigations=off script=${script}`],
+      ...['-virtfs', 'local,path=/,mount_tag=root,security_model=none,readonly=on,multidevs=remap'],
+    ],
+    { timeoutMs: TIMEOUT_MS },
+  );
+  t.diagnostic(/kernel: .*/.exec(stdout)?.[0] ?? 'the kernel did not boot');
+  assert.match(stdout, /# pass [1-9]\d*\s+# fail 0\s+# cancelled 0\s+# skipped 0/, stdout + stderr);
+});
