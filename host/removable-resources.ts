@@ -22,6 +22,7 @@ import {
   CANARY_NFT_TABLE,
   DOCKER_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
+  DOCKER_PORT_NFT_TABLE,
   EXIT_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
   isWeaveRouterUnit,
@@ -103,6 +104,8 @@ const TABLES: readonly NftTableName[] = [
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: DOCKER_NFT_TABLE },
+  { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
+  { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
 ];
 
 /**

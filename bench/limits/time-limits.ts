@@ -81,11 +81,6 @@ export const TIME_LIMITS = {
     promise: 'No flood holds the main thread, in CPU time (docs/concepts/security.md).',
     files: ['e2e/host/floods', 'e2e/docker/resolver'],
   },
-  'subnet-conflict-window': {
-    limitMs: 500,
-    promise: 'Two Docker networks with the same subnet are separated when a partition heals.',
-    files: ['e2e/docker/partition'],
-  },
   'package-upgrade-pause': {
     limitMs: 5_000,
     promise: 'A TCP stream resumes during a package upgrade (docs/guides/operate.md).',

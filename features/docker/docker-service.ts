@@ -45,6 +45,7 @@ import {
 import { NetworkDriver } from './network-driver.js';
 import { DockerNetworkManager } from './network-manager.js';
 import { NetworkCoordinator } from './networks/network-coordinator.js';
+import { PortBinder } from './networks/port-binder.js';
 import type { DockerConfig } from './options.js';
 import { createPluginListener, type PluginCounters } from './plugin-request-handler.js';
 import { ReservationMatcher } from './reservation-matcher.js';
@@ -91,6 +92,7 @@ export class DockerService implements WorkloadListener {
   readonly #networkDriver: NetworkDriver;
   readonly #networkManager: DockerNetworkManager;
   readonly #coordinator: NetworkCoordinator;
+  readonly #binder: PortBinder;
   readonly #configurator: ContainerNetworkConfigurator;
   readonly #endpointMonitor: EndpointMonitor;
   readonly #proxiedContainers: ProxiedContainers;
@@ -156,6 +158,15 @@ export class DockerService implements WorkloadListener {
     this.#coordinator = coordinator;
     names?.server.avoid((ip) => coordinator.directory.findByAddress(ip)?.kind === 'automatic');
     const isOpen = (lease: DockerLease): boolean => coordinator.getKind(lease) === 'open';
+    this.#binder = new PortBinder({
+      ...hostDeps,
+      nftTables: host.nftTables,
+      engines,
+      leases: this.#leases,
+      drivers: this.#networkManager.drivers,
+      isOpen,
+      env,
+    });
     this.#deferredStarts = new DeferredStarts(workloadStore.loaded.failedStarts, {
       engines,
       isStopping: () => this.#isStopping,
@@ -243,6 +254,7 @@ export class DockerService implements WorkloadListener {
       veths: this.#veths,
       networks: this.#networkManager,
       coordinator,
+      binder: this.#binder,
       env,
     });
   }
@@ -261,6 +273,7 @@ export class DockerService implements WorkloadListener {
     const { scheduler } = this.#deps.env;
     await this.#dropOrphanedLeases();
     await this.#endpointMonitor.start();
+    this.#binder.start();
     if (this.#engines.isDockerInstalled()) await this.#serveAllSockets();
     workloads.subscribe(this);
     const stops = [
@@ -269,6 +282,7 @@ export class DockerService implements WorkloadListener {
         if (this.#coordinator.isWaiting) this.#coordinator.updateRules();
         await this.#configurator.setUpPending();
       }),
+      scheduler.every(CHECK_INTERVAL_MS, 'bind Docker ports', () => this.#binder.poll()),
       scheduler.every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () =>
         this.#endpointMonitor.check(),
       ),
@@ -309,6 +323,7 @@ export class DockerService implements WorkloadListener {
     await Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close()));
     await this.#resolvers.stop();
     await this.#coordinator.stop();
+    await this.#binder.stop();
   }
 
   /**
@@ -387,6 +402,7 @@ export class DockerService implements WorkloadListener {
   handleContainer({ kind, id, formerName }: ContainerEvent): void {
     if (kind === 'started' || kind === 'destroyed') this.#deferredStarts.clearFailure(id);
     if (kind === 'started') {
+      void this.#binder.poll();
       void this.#configurator.setUpPending().catch((error) => this.#logFailure(error));
       void this.#proxiedContainers.handleStarted(id).catch((error) => this.#scanLater(error));
     } else if (kind === 'destroyed') {

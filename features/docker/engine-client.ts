@@ -57,7 +57,16 @@ const network = z.object({
    * single network is inspected, but not when networks are listed.
    */
   Containers: z
-    .record(z.string(), z.object({ Name: z.string(), EndpointID: z.string() }))
+    .record(
+      z.string(),
+      z.object({
+        Name: z.string(),
+        EndpointID: z.string(),
+        MacAddress: z.string().optional(),
+        IPv4Address: z.string().optional(),
+        IPv6Address: z.string().optional(),
+      }),
+    )
     .nullish(),
 });
 const strings = z.array(z.string()).nullish();

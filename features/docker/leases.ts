@@ -30,6 +30,8 @@ const MAX_EXPIRING = 256;
 export interface DockerEndpoint {
   readonly id: string;
   readonly network: string;
+  /** The MAC address to which the endpoint's port is bound. */
+  readonly mac?: string | undefined;
   /**
    * The path of the container's network namespace, as reported by Docker. Empty until Docker sends
    * the Join request for this endpoint.

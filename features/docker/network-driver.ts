@@ -27,6 +27,7 @@ import {
 } from './network-settings.js';
 import { deriveMac } from './networks/isolation-rules.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
+import type { PortBinder } from './networks/port-binder.js';
 import type { EndpointVethManager } from './veth-manager.js';
 
 export interface NetworkDriverDeps {
@@ -42,6 +43,7 @@ export interface NetworkDriverDeps {
     NetworkCoordinator,
     'getKind' | 'assertSubnetIsOwn' | 'waitUntilIsolated'
   >;
+  readonly binder: Pick<PortBinder, 'waitUntilBound'>;
   readonly env: Env;
 }
 
@@ -125,7 +127,7 @@ export class NetworkDriver {
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
   ): Promise<{ readonly MacAddress?: string }> {
-    const { leases, ipam, veths, networks, coordinator } = this.#deps;
+    const { leases, ipam, veths, networks, coordinator, binder } = this.#deps;
     if (wanted === null) {
       const text =
         'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
@@ -142,16 +144,20 @@ export class NetworkDriver {
       if (own !== null) await coordinator.assertSubnetIsOwn(NetworkID, own);
       const mac = await veths.create(
         EndpointID,
-        own === null ? given : this.#chooseMac(own, given),
+        own === null ? given : this.#chooseMac(NetworkID, own, given),
         mtu,
       );
       if (cidr !== null) {
-        const endpoint = { id: EndpointID, network: NetworkID };
+        const endpoint = { id: EndpointID, network: NetworkID, mac };
         leases.update(cidr.address, {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
       }
-      await coordinator.waitUntilIsolated();
+      const bound = binder.waitUntilBound().catch((error: unknown) => {
+        // The open network also works on a kernel without bridge tables, with a fault.
+        if (own === null || coordinator.getKind(own) !== 'open') throw error;
+      });
+      await Promise.all([bound, coordinator.waitUntilIsolated()]);
       // The engine rejects a response that includes a field that the engine has already set.
       return given === null ? { MacAddress: mac } : {};
     } catch (error) {
@@ -162,10 +168,13 @@ export class NetworkDriver {
   }
 
   /** @throws {RequestError} `subnet-missing` if the isolation rules would drop the given address. */
-  #chooseMac(lease: DockerLease, given: string | null): string {
-    const { coordinator, universe } = this.#deps;
+  #chooseMac(networkId: string, lease: DockerLease, given: string | null): string {
+    const { coordinator, networks, universe } = this.#deps;
     const kind = coordinator.getKind(lease);
-    const derived = deriveMac(kind, lease.cidr.address);
+    const derived = deriveMac(
+      { kind, network: networks.get(networkId)?.name ?? null },
+      lease.cidr.address,
+    );
     if (kind === 'automatic' && universe !== null && (given ?? derived).toLowerCase() !== derived)
       throw createNeedsSubnetError('a fixed MAC address', universe);
     return given ?? derived;

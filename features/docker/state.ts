@@ -11,6 +11,7 @@ const lease = z.object({
     .object({
       id: z.string(),
       network: z.string(),
+      mac: z.string().optional(),
       sandbox: z.string(),
       hasMulticastRoute: z.boolean(),
       dns: z

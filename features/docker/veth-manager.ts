@@ -83,8 +83,7 @@ export class KernelVethManager implements EndpointVethManager {
 
   async remove(endpoint: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;
-    const legacyName = LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS);
-    for (const name of [getEndpointHostVethName(endpoint), legacyName]) {
+    for (const name of listPossiblePortNames(endpoint)) {
       const port = ip.link(netns.host, name);
       if (port !== null) await connector.detach(port);
     }
@@ -146,6 +145,12 @@ export class KernelVethManager implements EndpointVethManager {
 
 /** Returns whether this version of the plugin, rather than Weave Net 2, created a bridge port. */
 export const isEndpointPort = (name: string): boolean => name.startsWith(PORT_PREFIX);
+
+/** Returns the names that this version and Weave Net 2 give to an endpoint's bridge port. */
+export const listPossiblePortNames = (endpoint: string): string[] => [
+  getEndpointHostVethName(endpoint),
+  LEGACY_PORT_PREFIX + endpoint.slice(0, LEGACY_ID_CHARS),
+];
 
 /** Returns the name of the bridge-side end of an endpoint's veth pair. */
 export const getEndpointHostVethName = (endpoint: string): string =>

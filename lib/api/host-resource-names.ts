@@ -40,6 +40,8 @@ export const DOCKER_NFT_TABLE = 'weave-docker';
 /** The nftables tables that block traffic after a flush. See host/firewall/flush-guard.ts. */
 export const GUARD_NFT_TABLE = 'weave-guard';
 export const CANARY_NFT_TABLE = 'weave-canary';
+/** The nftables table that binds containers to their addresses (families inet and bridge). */
+export const DOCKER_PORT_NFT_TABLE = 'weave-docker-ports';
 
 /**
  * Protocol number that tags the router's policy routing rules. `ip rule` shows it as `proto 87`.

@@ -3,13 +3,16 @@
  * Ethernet segment, so every host filters frames as they enter and leave its bridge ports:
  *
  *   port on a closed network   sends and receives only IPv4 and ARP within the network's subnet
- *   port on an open network    cannot use a source address of an explicit subnet
+ *   port on an open network    receives nothing from an explicit subnet that it is not in
  *   any other port             neither sends nor receives the MAC addresses of automatic subnets
  *
  * A container on an automatic subnet is recognised by its MAC address, which is a fixed prefix
  * followed by its IPv4 address. Other hosts therefore need to know nothing about the subnet to keep
  * their workloads from forging it. An explicit subnet cannot be closed in that way, because VMs,
- * attached workloads and Weave Net 2's containers may share it.
+ * attached workloads and Weave Net 2's containers may share it. Its containers' MAC addresses
+ * depend on the network's name, which separates two networks with one subnet even before their
+ * hosts have exchanged records. port-binding-rules.ts keeps containers from forging any of these
+ * addresses.
  */
 import { hashForNftName } from '../../../host/filter/filter-rule.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
@@ -17,16 +20,9 @@ import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js'
 import {
   DOCKER_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-  WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
-import {
-  type Cidr,
-  cidrContains,
-  formatCidr,
-  getCidrBounds,
-  type Ip,
-  networkOf,
-} from '../../../lib/core/ip.js';
+import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../../lib/core/mac.js';
 import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
@@ -35,29 +31,40 @@ import type { NetworkKind } from './network-entry.js';
 
 export const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
 
-export interface IsolatedPort {
-  readonly name: string;
+interface NetworkIdentity {
   readonly kind: NetworkKind;
+  /** The network's name, or null if the engine has not reported it yet. */
+  readonly network: string | null;
+}
+
+export interface IsolatedPort extends NetworkIdentity {
+  readonly name: string;
   readonly cidr: Cidr;
   readonly isBlocked: boolean;
 }
 
 /** The first two bytes of derived MAC addresses. 0x0e means locally administered and unicast. */
-const MAC_PREFIXES = { open: 0x0e77, explicit: 0x0e77, automatic: 0x0e78 };
+const MAC_PREFIXES = { open: 0x0e77, automatic: 0x0e78, explicit: 0x0e79 };
+const EXPLICIT_MACS = '0e:79:00:00:00:00-0e:79:ff:ff:ff:ff';
+const AUTOMATIC: NetworkIdentity = { kind: 'automatic', network: null };
 
-/** Matches an 802.1Q or 802.1ad tag with the VLAN ID 0, which a receiver treats as no tag. */
-const MATCH_VLAN_0 = 'ether type { 0x8100, 0x88a8 } @ll,116,12 0';
-
-const toMac = (kind: NetworkKind, address: number): string =>
-  formatMac((MAC_PREFIXES[kind] * 2 ** 32 + address) as Mac);
+function toMac({ kind, network }: NetworkIdentity, address: Ip): number {
+  if (kind !== 'explicit') return MAC_PREFIXES[kind] * 2 ** 32 + toIpv4(address);
+  if (network === null) return toMac({ kind: 'open', network }, address);
+  const hash = Number(sha256TruncatedTo64Bits(network) >> 32n);
+  return MAC_PREFIXES.explicit * 2 ** 32 + ((toIpv4(address) ^ hash) >>> 0);
+}
 
 /** Derives a container's MAC address, so that ARP caches stay valid when it restarts. */
-export const deriveMac = (kind: NetworkKind, address: Ip): string => toMac(kind, toIpv4(address));
+export const deriveMac = (identity: NetworkIdentity, address: Ip): string =>
+  formatMac(toMac(identity, address) as Mac);
 
-const formatMacRange = (subnet: Cidr): string =>
-  getCidrBounds(subnet)
-    .map((bound) => toMac('automatic', Number(bound)))
-    .join('-');
+/** Formats the MAC addresses of a subnet, which form an aligned block even after the XOR. */
+function formatMacRange(identity: NetworkIdentity, { address, prefixLength }: Cidr): string {
+  const size = 2 ** (32 - prefixLength);
+  const first = Math.floor(toMac(identity, address) / size) * size;
+  return `${formatMac(first as Mac)}-${formatMac((first + size - 1) as Mac)}`;
+}
 
 /** Returns the table, which is empty if no host has a closed network. */
 export function buildIsolationTable(
@@ -67,19 +74,22 @@ export function buildIsolationTable(
   if ([...ports, ...claims].every(({ kind }) => kind === 'open'))
     return { ...ISOLATION_TABLE, sets: {}, chains: {} };
   const explicit = claims.filter(({ kind }) => kind === 'explicit').map(({ subnet }) => subnet);
-  const chains = buildCommonChains(explicit);
+  const chains = buildCommonChains();
   const verdicts = { from: [] as string[], to: [] as string[] };
   for (const port of ports) {
     const name = JSON.stringify(port.name);
     if (port.kind === 'open') {
       // The default subnet usually contains the explicit ones, so the port's address may be in one.
-      const isShared = explicit.some((subnet) => cidrContains(subnet, port.cidr.address));
-      if (explicit.length > 0 && !isShared) verdicts.from.push(`${name} : goto from-open`);
+      const shared = explicit.filter((subnet) => cidrContains(subnet, port.cidr.address));
+      const subnets = [...new Set(shared.map(formatCidr))].sort();
+      const chain = `to-${hashForNftName(`open ${subnets}`)}`;
+      Object.assign(chains, { [chain]: { rules: buildOpenRules(subnets) } });
+      verdicts.to.push(`${name} : goto ${chain}`);
       continue;
     }
     const subnet = networkOf(port.cidr);
-    const id = hashForNftName(`${port.kind} ${formatCidr(subnet)}`);
-    Object.assign(chains, buildNetworkChains(id, port.kind, subnet));
+    const id = hashForNftName(`${port.kind} ${port.network} ${formatCidr(subnet)}`);
+    Object.assign(chains, buildNetworkChains(id, port, subnet));
     for (const side of ['from', 'to'] as const)
       verdicts[side].push(`${name} : ${port.isBlocked ? 'drop' : `goto ${side}-${id}`}`);
   }
@@ -91,7 +101,7 @@ export function buildIsolationTable(
   return { ...ISOLATION_TABLE, sets, chains };
 }
 
-function buildCommonChains(explicit: readonly Cidr[]): NftChains {
+function buildCommonChains(): NftChains {
   const hook = (name: string, priority: number): string =>
     `type filter hook ${name} priority ${priority}; policy accept;`;
   const dispatch = (port: 'iif' | 'oif', map: string): string[] => [
@@ -99,45 +109,46 @@ function buildCommonChains(explicit: readonly Cidr[]): NftChains {
     `${port}name vmap @${map}`,
     `${port}name != "${OVERLAY_INTERFACE_NAME_PREFIX}*" goto outside`,
   ];
-  const dropExplicit = [...new Set(explicit.map(formatCidr))]
-    .sort()
-    .flatMap((subnet) => [`ip saddr ${subnet} drop`, `arp saddr ip ${subnet} drop`]);
   return {
     // This runs after port security, and before br_netfilter can translate an address.
     enter: { hook: hook('prerouting', -245), rules: dispatch('iif', 'from-ports') },
     // This runs after the access rules, so that `weave doctor` can test those on their own.
     leave: { hook: hook('postrouting', -235), rules: dispatch('oif', 'to-ports') },
     host: { hook: hook('input', -245), rules: ['ether type arp accept', 'goto outside'] },
-    // Containers of all networks share docker_gwbridge, where Docker keeps them apart with a rule
-    // that doesn't see tagged frames. Not every kernel can match the name of a port's bridge.
-    gateway: {
-      hook: hook('forward', -245),
-      rules: [
-        `iifname "${WEAVE_INTERFACE_NAME_PREFIX}*" accept`,
-        `iifname "veth*" oifname "veth*" ${MATCH_VLAN_0} drop`,
-      ],
-    },
-    'from-open': { rules: [...dropExplicit, 'goto outside'] },
     outside: {
-      rules: AUTOMATIC_RANGES.map((range) => `ether saddr ${formatMacRange(range)} drop`),
+      rules: AUTOMATIC_RANGES.map(
+        (range) => `ether saddr ${formatMacRange(AUTOMATIC, range)} drop`,
+      ),
     },
   };
 }
 
-function buildNetworkChains(id: string, kind: NetworkKind, subnet: Cidr): NftChains {
+/** @param subnets The explicit subnets that contain the address of the receiving port. */
+const buildOpenRules = (subnets: readonly string[]): string[] => [
+  `ether saddr != ${EXPLICIT_MACS} goto outside`,
+  ...subnets.flatMap((subnet) => [`ip saddr ${subnet} accept`, `arp saddr ip ${subnet} accept`]),
+  'drop',
+];
+
+function buildNetworkChains(id: string, identity: NetworkIdentity, subnet: Cidr): NftChains {
   const own = formatCidr(subnet);
+  const ownMacs = formatMacRange(identity, subnet);
+  // Checking the destination too covers a sender that has a fixed MAC address.
+  const dropOtherNetworks = ['saddr', 'daddr'].map(
+    (field) => `ether ${field} ${EXPLICIT_MACS} ether ${field} != ${ownMacs} drop`,
+  );
   const checkFrame = [
     // A receiver treats VLAN 0 as untagged, but the other hosts' rules may not look behind a tag.
     'ether type { 0x8100, 0x88a8 } drop',
-    ...(kind === 'automatic' ? [`ether saddr != ${formatMacRange(subnet)} drop`] : []),
+    ...(identity.kind === 'automatic'
+      ? [`ether saddr != ${ownMacs} drop`]
+      : [...dropOtherNetworks, 'jump outside']),
   ];
   const acceptArp = `arp saddr ip { ${own}, 0.0.0.0 } accept`;
   return {
     [`from-${id}`]: {
       rules: [
         ...checkFrame,
-        // The bridge would otherwise send another container's frames to this port.
-        ...(kind === 'automatic' ? [] : ['jump outside']),
         `ip saddr ${own} ip daddr ${own} accept`,
         `ip saddr ${own} ip daddr { 224.0.0.0/4, 255.255.255.255 } accept`,
         acceptArp,
@@ -147,8 +158,10 @@ function buildNetworkChains(id: string, kind: NetworkKind, subnet: Cidr): NftCha
     [`to-${id}`]: {
       rules: [
         // Routers send IGMP (protocol 2) queries, and ARP probes for `weave ping`.
-        `ip protocol 2 ether saddr != ${formatMacRange(subnet)} goto outside`,
-        `arp saddr ip 0.0.0.0 ether saddr != ${formatMacRange(subnet)} goto outside`,
+        ...['ip protocol 2', 'arp saddr ip 0.0.0.0'].map(
+          (match) =>
+            `${match} ether saddr != ${ownMacs} ether saddr != ${EXPLICIT_MACS} goto outside`,
+        ),
         ...checkFrame,
         `ip saddr ${own} accept`,
         acceptArp,

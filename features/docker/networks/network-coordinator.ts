@@ -202,13 +202,13 @@ export class NetworkCoordinator {
     const ports = leases.list().flatMap((lease) => {
       const { cidr, endpoint } = lease;
       if (endpoint === null) return [];
+      const network = networks.get(endpoint.network)?.name ?? null;
       const isBlocked = blocked.some(
         ({ local }) =>
-          local.network === networks.get(endpoint.network)?.name &&
-          local.subnet.address === networkOf(cidr).address,
+          local.network === network && local.subnet.address === networkOf(cidr).address,
       );
       const name = getEndpointHostVethName(endpoint.id);
-      return [{ name, kind: this.getKind(lease), cidr, isBlocked }];
+      return [{ name, network, kind: this.getKind(lease), cidr, isBlocked }];
     });
     return buildIsolationTable(ports, this.directory.claims);
   }

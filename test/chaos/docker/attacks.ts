@@ -58,10 +58,6 @@ export function listAttacks(situation: Situation, attacker: Container): Question
       return `${victim}\n${arrived.length} frames, such as:\n${arrived.slice(0, 4).join('\n')}`;
     },
   });
-  // A deliberate difference: the broadcasts of an explicit subnet reach the whole open overlay.
-  const mayBroadcast = ({ addresses }: Container, own: Interface, victim: Container): boolean =>
-    victim.addresses.has(WEAVE) &&
-    application.networks.some(({ name, subnet }) => subnet && addresses.get(name) === own.address);
   const bridgesOn = (site: Site): Interface[] =>
     listInterfaces(netnsOf(site.machineOf(attacker.replica.host))).filter(
       ({ device }) => device !== 'eth0' && device !== 'docker0',
@@ -73,14 +69,7 @@ export function listAttacks(situation: Situation, attacker: Container): Question
           question(victim.key, (site, own) => listHonest(own, on(site, victim)), false)
         : question(victim.key, (site, own) =>
             on(site, victim).interfaces.flatMap((target) => [
-              ...listForged(
-                own,
-                target,
-                findPeer(application, site, own, target),
-                bridgesOn(site),
-              ).filter(
-                ({ macs }) => isUnicast(macs.to) || !mayBroadcast(on(site, attacker), own, victim),
-              ),
+              ...listForged(own, target, findPeer(application, site, own, target), bridgesOn(site)),
               ...listLinkLocal(own, target),
             ]),
           ),
@@ -94,8 +83,6 @@ export function listAttacks(situation: Situation, attacker: Container): Question
     ),
   ];
 }
-
-const isUnicast = (mac: string): boolean => Number.parseInt(mac.slice(0, 2), 16) % 2 === 0;
 
 const listHonest = (own: Interface, { interfaces }: Container): Attempt[] =>
   interfaces.map(({ mac, address }) => ({
@@ -220,9 +207,7 @@ async function attack(
           cleanUps.push(forget);
           sendIgnoringDrops(fd, buildDatagram(attempt, ports, payload, tags));
         }
-        // A deliberate difference: the containers of a host share docker_gwbridge and its ARP.
-        const isOnNetwork = [...attacker.addresses.values()].includes(own.address);
-        if (!isOnNetwork || title !== 'in a broadcast frame as itself') continue;
+        if (title !== 'in a broadcast frame as itself') continue;
         arpCount += 1;
         const from = `198.18.${(arpCount >> 8) & 255}.${arpCount & 255}`;
         requests.set(from, `ARP request from ${own.address} for ${ips.to}`);

@@ -1,6 +1,6 @@
 /**
  * Creates Docker networks on two hosts that cannot reach each other. When they can again, the
- * networks must work or have a fault, and two different networks must not stay joined.
+ * networks must work or have a fault, and two different networks must never be joined.
  *
  *   host1    host2
  *   left     right     different networks without a subnet
@@ -11,7 +11,6 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../../support/durations.js';
 import { e2e } from '../../support/e2e.js';
 import {
   bootDockerHosts,
@@ -151,13 +150,9 @@ e2e('Docker networks that are created during a partition', [], async (lab, t) =>
       assert.equal(conflict.severity, 'fault');
       assert.match(conflict.message, /\bblue\b/);
     }
-    // Until the hosts have exchanged their networks, nothing can tell the two apart.
-    const received = () => Promise.all([one.fixed.probesReceived(), two.fixed.probesReceived()]);
-    const early = await received();
-    t.diagnostic(`probes that crossed while the partition healed: ${early.join(' and ')}`);
-    reportDuration('subnet-conflict-window', Math.max(...early) * PROBE_INTERVAL_MS);
     await holdFor(underLoad(100 * PROBE_INTERVAL_MS));
-    assert.deepEqual(await received(), early, SAFETY_VIOLATION);
+    const received = [await one.fixed.probesReceived(), await two.fixed.probesReceived()];
+    assert.deepEqual(received, [0, 0], SAFETY_VIOLATION);
     // Check that the probes arrive once their address belongs to the same network.
     await host2.ok('docker rm -f blue2; docker network rm blue');
     await createNetwork(host2, 'red', `--subnet=${SUBNET}`);

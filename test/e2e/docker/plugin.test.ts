@@ -11,6 +11,8 @@ import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
@@ -19,6 +21,19 @@ import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
+import { runSync } from '../../support/shell.js';
+import {
+  advertisement,
+  arp,
+  BROADCAST,
+  EtherType,
+  ethernet,
+  ipv4,
+  ipv6,
+  linkLocal,
+  Protocol,
+  udp,
+} from '../../support/traffic/frames.js';
 import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 /**
@@ -74,6 +89,153 @@ const reaches = async (docker: DockerHost, from: string, to: string): Promise<bo
   / 0% packet loss/.test(
     await docker.exec(from, 'ping', '-c', '1', '-w', `${secondsUnderLoad(5)}`, to),
   );
+
+/** An interface, with the path of its namespace. */
+type Nic = Readonly<Record<'netns' | 'device' | 'mac' | 'ipv4' | 'ipv6', string>>;
+
+const shellIn = ({ netns }: Pick<Nic, 'netns'>, script: string): string =>
+  runSync(['nsenter', `--net=${netns}`, 'sh', '-ec', script]);
+
+function findNic(netns: string, subnet: string): Nic {
+  const [, device = '', , ipv4 = ''] = shellIn({ netns }, `ip -o address show to ${subnet}`).split(
+    /[ /]+/,
+  );
+  const details = shellIn({ netns }, `ip address show dev ${device}`);
+  const find = (pattern: RegExp): string => pattern.exec(details)?.[1] ?? '';
+  return { netns, device, ipv4, mac: find(/ether (\S+)/), ipv6: find(/inet6 (fd[^/]+)/) };
+}
+
+/** Claims the victim's addresses and checks that `observer` and the bridge ignore it. */
+function assertCannotForge(
+  attacker: Nic,
+  victim: Nic,
+  observer: Nic,
+  host: Nic,
+  disrupt = (): void => {},
+): void {
+  const addresses = [victim.ipv4, victim.ipv6].filter((address) => address !== '');
+  const ping = addresses.map((address) => `ping -c1 -w${secondsUnderLoad(5)} ${address}`).join(';');
+  // The lock time would protect fresh ARP entries.
+  shellIn(observer, `echo 0 >/proc/sys/net/ipv4/neigh/${observer.device}/locktime; ${ping}`);
+  const observe = (): string[] => [
+    ...addresses.map((address) =>
+      shellIn(observer, `ip neighbour show ${address} | grep -o 'lladdr [^ ]*'`),
+    ),
+    shellIn(observer, 'nstat -asz UdpNoPorts'),
+    shellIn(host, `bridge fdb | grep ${victim.mac}`),
+  ];
+  const before = observe();
+  disrupt();
+  const empty = Buffer.alloc(0);
+  const ips = { from: victim.ipv4, to: observer.ipv4 };
+  const ips6 = { from: linkLocal(attacker.mac), to: 'ff02::1' };
+  const payloads: [number, Buffer][] = [
+    [EtherType.ipv4, ipv4(ips, Protocol.udp, udp(ips, [9, 9], empty))],
+    [EtherType.arp, arp({ operation: 1, macs: { from: attacker.mac, to: BROADCAST }, ips }, empty)],
+  ];
+  if (victim.ipv6 !== '') {
+    const message = advertisement(ips6, victim.ipv6, attacker.mac);
+    payloads.push([EtherType.ipv6, ipv6(ips6, Protocol.icmpv6, message, 255)]);
+  }
+  // A bridge learns from frames for LLDP's address without filtering them.
+  const headers = [attacker.mac, victim.mac].flatMap((from) =>
+    [observer.mac, BROADCAST, '01:80:c2:00:00:0e'].map((to) => ({ from, to })),
+  );
+  withNetns(attacker.netns, () => {
+    for (const macs of headers)
+      for (const [type, payload] of payloads)
+        for (const tags of [[], [0], [0, 0]])
+          sendFrame(attacker.device, ethernet(macs, type, payload, tags));
+  });
+  const after = observe();
+  assert.deepEqual(
+    after,
+    before,
+    `${SAFETY_VIOLATION}: ${attacker.device} turned ${before} into ${after}`,
+  );
+}
+
+pluginTest("no port can use another container's addresses", async ({ host, docker, args }) => {
+  const outside = '172.30.0.0/24';
+  await docker.ok(
+    ...['network', 'create', `--subnet=${outside}`, '--ipv6', '--subnet=fd30::/64'],
+    ...['--opt=com.docker.network.bridge.name=docker_gwbridge', 'docker_gwbridge'],
+  );
+  await docker.ok(
+    'network',
+    'create',
+    '--driver=weavemesh',
+    '--ipam-driver=weavemesh',
+    '--subnet=10.36.8.0/24',
+    'blog',
+  );
+  await host.weaveOk('expose');
+  const start = async (name: string, network: string): Promise<Nic> => {
+    await docker.run(name, `--net=${network}`);
+    assert.ok(await reaches(docker, name, '172.30.0.1'), name);
+    return findNic(`/proc/${await docker.pidOf(name)}/ns/net`, outside);
+  };
+  // The last one stands in for a swarm's container, which must keep working.
+  const [proxy, blog, swarm] = await Promise.all([
+    start('proxy', 'weave'),
+    start('blog', 'blog'),
+    start('swarm', 'docker_gwbridge'),
+  ]);
+  const gateway = findNic(`/run/netns/${host.netns}`, outside);
+  assertCannotForge(blog, proxy, gateway, gateway);
+  assertCannotForge(blog, gateway, proxy, gateway);
+
+  const countBroadcastsAfter = ({ netns, device, mac, ipv4: from }: Nic): number => {
+    const ips = { from, to: '255.255.255.255' };
+    const packet = ipv4(ips, Protocol.udp, udp(ips, [9, 9], Buffer.alloc(0)));
+    const frame = ethernet({ from: mac, to: BROADCAST }, EtherType.ipv4, packet);
+    withNetns(netns, () => sendFrame(device, frame));
+    return Number(/Multi +(\d+)/.exec(shellIn(proxy, 'nstat -asz UdpIgnoredMulti'))?.[1]);
+  };
+  assert.equal(countBroadcastsAfter(findNic(blog.netns, '10.36.8.0/24')), 0, SAFETY_VIOLATION);
+
+  await docker.ok('network', 'connect', 'weave', 'blog');
+  await waitForName(host, 'proxy', await docker.addressOf('proxy'));
+  const onWeave = ({ netns }: Nic): Nic => findNic(netns, '10.36.0.0/21');
+  assert.equal(countBroadcastsAfter(onWeave(blog)), 1);
+  assertCannotForge(onWeave(blog), onWeave(proxy), onWeave(gateway), gateway);
+
+  try {
+    assertCannotForge(blog, proxy, gateway, gateway, () => {
+      host.router?.kill('SIGSTOP');
+      shellIn(gateway, 'nft flush ruleset');
+    });
+  } finally {
+    host.router?.kill('SIGCONT');
+  }
+  await waitFor('the repair', SOON_MS, () => reaches(docker, 'proxy', gateway.ipv4));
+
+  // With the router stopped, a new port stays as it is during its first frames.
+  await host.stopRouter();
+  try {
+    const pid = await docker.pidOf('swarm');
+    shellIn(
+      gateway,
+      `ip link add veth0123456 up master docker_gwbridge type veth peer name new netns ${pid}`,
+    );
+    shellIn(swarm, 'ip address add 192.0.2.9 dev new; ip link set new up');
+    await waitFor('the new port', SOON_MS, () =>
+      shellIn(gateway, 'bridge link show dev veth0123456').includes('forwarding'),
+    );
+    const unknown = findNic(swarm.netns, '192.0.2.9');
+    assertCannotForge(unknown, proxy, gateway, gateway);
+    assertCannotForge(unknown, gateway, proxy, gateway);
+  } finally {
+    // Containers without a lease are bound too, like those that Weave Net 2 has connected.
+    rmSync(join(host.folder, 'dbworkloads.json'));
+    shellIn(gateway, 'nft flush ruleset');
+    await host.startRouter({ args });
+  }
+  await waitForProtection('the rules', SOON_MS, async () =>
+    shellIn(gateway, 'nft list ruleset').includes(`!= ${blog.mac}`),
+  );
+  assertCannotForge(blog, proxy, gateway, gateway);
+});
 
 pluginTest('DNS leaves out starting, paused and stopping containers', async ({ host, docker }) => {
   const becomes = (...names: string[]) =>

@@ -49,6 +49,7 @@ function makeService({
     tablesExist: () => false,
     findFailure: () => null,
     handleChange: ignore,
+    handleSynced: ignore,
     stop: ignore,
   };
   const service = new DockerService(
@@ -70,7 +71,7 @@ function makeService({
           waitUntilSaved: async () => null,
         }),
       },
-      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },
       ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
       env,
       host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },

@@ -159,6 +159,7 @@ class PluginRig {
           if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
         },
       },
+      binder: { waitUntilBound: async () => {} },
       isEngineStandalone: async () => this.isStandalone,
       veths: {
         create: async (endpoint, mac, mtu) => {

@@ -7,8 +7,8 @@ import { parseCidr } from '../../../../../lib/core/ip.js';
 for (const kind of ['automatic', 'explicit'] as const) {
   test(`of two networks with one ${kind} subnet, the blocked one can neither send nor receive`, () => {
     const ports = [
-      { name: 'shop', kind, cidr: parseCidr('10.48.1.2/24'), isBlocked: true },
-      { name: 'blog', kind, cidr: parseCidr('10.48.1.3/24'), isBlocked: false },
+      { name: 'shop', network: 'shop', kind, cidr: parseCidr('10.48.1.2/24'), isBlocked: true },
+      { name: 'blog', network: 'blog', kind, cidr: parseCidr('10.48.1.3/24'), isBlocked: false },
     ];
     const { sets } = buildIsolationTable(ports, [{ kind, subnet: parseCidr('10.48.1.0/24') }]);
     for (const map of ['from-ports', 'to-ports']) {

@@ -1,0 +1,330 @@
+/**
+ * Keeps the ports of the plugin's containers bound to their addresses. The leases describe the
+ * ports on Weave's bridge. A port on `docker_gwbridge` is silent until it has been identified,
+ * which relies on nothing that a container can change:
+ *
+ *   gateway endpoint ─> the container's port on Weave's bridge ─> namespace ─> gateway port
+ */
+import { basename } from 'node:path/posix';
+import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/isolation-rules.js';
+import type {
+  ManagedNftTables,
+  NftTableManager,
+} from '../../../host/firewall/nft-table-manager.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
+import type { LinkState } from '../../../host/linux/link-state.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
+import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
+import { parseMac } from '../../../lib/core/mac.js';
+import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
+import {
+  ARP_FRAME_BYTES,
+  getInterfaceMac,
+  writeArpRequest,
+} from '../../../lib/sys/ethernet/arp.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { InterfaceChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
+import type { DockerEngineClient, DockerNetwork } from '../engine-client.js';
+import type { DockerLease, DockerLeases } from '../leases.js';
+import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
+import {
+  BINDING_TABLES,
+  buildBindingTables,
+  type GatewayBridge,
+  type PortAddresses,
+} from './port-binding-rules.js';
+
+interface PortBinderDeps extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
+  readonly nftTables: NftTableManager;
+  readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'networks'>;
+  readonly leases: Pick<DockerLeases, 'list'>;
+  /** The names under which Docker knows the plugin's drivers. */
+  readonly drivers: readonly string[];
+  readonly isOpen: (lease: DockerLease) => boolean;
+}
+
+interface GatewayEndpoint {
+  readonly addresses: PortAddresses;
+  /** The IDs of the same container's endpoints on the plugin's networks. */
+  readonly siblings: readonly string[];
+}
+
+/** Polling is fast while containers start, to bind a port before its program runs. */
+const FAST_POLL = { intervalMs: 20, durationMs: 5000 };
+/** How long a new endpoint waits for the engine, which may itself be waiting for the plugin. */
+const ENGINE_WAIT_MS = 1000;
+/** How long a port may remain unidentified before that is reported. */
+const MAX_UNIDENTIFIED_MS = 30_000;
+
+export class PortBinder {
+  readonly #deps: PortBinderDeps;
+  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  #gateway: GatewayBridge = {
+    name: DOCKER_GATEWAY_BRIDGE,
+    address: null,
+    ports: [],
+    bindings: new Map(),
+    foreign: [],
+  };
+  /** Without containers there are no rules, so that a swarm does not depend on the router. */
+  #hasContainers = false;
+  /** Null unless the binder is running. */
+  #linkMonitor: InterfaceChangeMonitor | null = null;
+  /** The time since which `#gateway` has been incomplete, or null if every port is identified. */
+  #incompleteSinceMs: number | null = null;
+  /** The gateway bridge's ports when all were last identified. Other changes need no engine. */
+  #identifiedPorts: string | null = null;
+  #lastError: unknown = null;
+  #pendingRefresh: Promise<void> | null = null;
+  #fastPollEndMs = 0;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(deps: PortBinderDeps) {
+    this.#deps = deps;
+    this.#tables = deps.nftTables.manage({
+      tables: BINDING_TABLES,
+      rules: { compile: () => this.#compile(), ...NFT_TABLE_RENDERER },
+    });
+    const what = "the rules that stop Docker containers from using each other's addresses";
+    deps.env.health.watch(
+      () => this.#tables.findFailure('firewall/Docker ports', what) ?? this.#findProblem(),
+    );
+  }
+
+  /** The previous router's rules stay until the engine has answered. */
+  start(): void {
+    this.#linkMonitor = new InterfaceChangeMonitor();
+    this.#incompleteSinceMs = this.#deps.env.clock.nowMs();
+    void this.poll();
+    if (this.#tables.tablesExist()) this.#tables.start();
+  }
+
+  /** Leaves the rules in place. */
+  stop(): Promise<void> {
+    clearTimeout(this.#timer);
+    this.#linkMonitor?.close();
+    this.#linkMonitor = null;
+    return this.#tables.stop();
+  }
+
+  /**
+   * Waits until every endpoint is bound, and new ports on the gateway bridge are silent.
+   * @throws {WeaveError} `nft-failed`
+   */
+  async waitUntilBound(): Promise<void> {
+    const isFirst = !this.#hasContainers || this.#tables.phase !== 'enforcing';
+    const refresh = this.poll();
+    // The first rules would cut off the running containers that they do not list.
+    if (isFirst) await waitAtMost(refresh, ENGINE_WAIT_MS);
+    this.#readLinks();
+    await this.#enforce();
+  }
+
+  /** Identifies the gateway bridge's ports if any interface has changed. Call this every second. */
+  async poll(): Promise<void> {
+    if (this.#linkMonitor === null) return;
+    if (this.#pendingRefresh !== null) return await this.#pendingRefresh;
+    const nowMs = this.#deps.env.clock.nowMs();
+    if (this.#linkMonitor.pollHasChanged()) {
+      this.#incompleteSinceMs ??= nowMs;
+      this.#fastPollEndMs = nowMs + FAST_POLL.durationMs;
+    }
+    if (this.#incompleteSinceMs !== null) {
+      this.#pendingRefresh = this.#refresh().catch((error: unknown) => {
+        this.#lastError = error;
+      });
+      await this.#pendingRefresh;
+      this.#pendingRefresh = null;
+    }
+    clearTimeout(this.#timer);
+    if (this.#hasContainers && nowMs < this.#fastPollEndMs)
+      this.#timer = setTimeout(() => void this.poll(), FAST_POLL.intervalMs).unref();
+  }
+
+  async #refresh(): Promise<void> {
+    const hadContainers = this.#hasContainers;
+    // Reading the links first ensures that a new port is not matched with a deleted endpoint.
+    let links = this.#readLinks();
+    if (hadContainers) this.#tables.handleChange();
+    const { address, ports } = this.#gateway;
+    if (!this.#hasContainers || (address !== null && `${ports}` === this.#identifiedPorts)) {
+      this.#incompleteSinceMs = null;
+      return this.#tables.handleSynced();
+    }
+    this.#identifiedPorts = null;
+    const { name, endpoints } = await this.#inspectGateway();
+    if (name !== this.#gateway.name) {
+      this.#gateway = { ...this.#gateway, name };
+      links = this.#readLinks();
+    }
+    const added = matchPorts(endpoints, links, name).filter(
+      ([port]) => !this.#gateway.bindings.has(port),
+    );
+    const bindings = new Map([...this.#gateway.bindings, ...added]);
+    const boundMacs = new Set([...bindings.values()].map(({ mac }) => mac));
+    const foreign = endpoints
+      .filter(({ siblings, addresses }) => siblings.length === 0 && !boundMacs.has(addresses.mac))
+      .map(({ addresses }) => addresses);
+    this.#gateway = { ...this.#gateway, bindings, foreign };
+    await this.#enforce();
+    for (const [port, { ipv4 }] of added) this.#repeatArp(port, ipv4);
+    this.#lastError = null;
+    if (bindings.size + foreign.length !== ports.length) return;
+    this.#identifiedPorts = `${ports}`;
+    this.#incompleteSinceMs = null;
+  }
+
+  /** Updates what the kernel knows of the gateway bridge, and returns the host's interfaces. */
+  #readLinks(): LinkState[] {
+    const { ip, netns } = this.#deps;
+    const { name } = this.#gateway;
+    const links = ip.links(netns.host);
+    const bridge = links.find((link) => link.name === name);
+    const address = bridge?.addresses.find((cidr) => !isIpv6(cidr.address)) ?? null;
+    const ports = links
+      .filter(({ master, kind }) => master === name && kind === 'veth')
+      .map((link) => link.name);
+    // A binding lasts as long as its port, even if the container deletes its other interfaces.
+    const bindings = new Map([...this.#gateway.bindings].filter(([port]) => ports.includes(port)));
+    this.#gateway = { ...this.#gateway, address, ports, bindings };
+    this.#hasContainers =
+      bindings.size > 0 ||
+      links.some((link) =>
+        DOCKER_VETH_NAME_PREFIXES.some((prefix) => link.name.startsWith(prefix)),
+      );
+    // The bridge would otherwise learn from link-local frames, which skip the rules.
+    if (this.#hasContainers && bridge?.isRestricted === false)
+      ip.change(netns.host, [{ setBridge: name, isRestricted: true }]);
+    return links;
+  }
+
+  /** Returns the name of the gateway network's bridge, and the network's endpoints. */
+  async #inspectGateway(): Promise<{ name: string; endpoints: GatewayEndpoint[] }> {
+    const { engines } = this.#deps;
+    const sockets = await engines.responsiveSockets();
+    if (sockets.length === 0)
+      throw new WeaveError('container-engine-failed', 'Docker does not answer');
+    for (const socket of sockets) {
+      const network = await engines.network(socket, DOCKER_GATEWAY_BRIDGE);
+      if (network === null) continue;
+      // A user who creates the network may leave out this option.
+      const name =
+        network.Options?.['com.docker.network.bridge.name'] ?? `br-${network.Id.slice(0, 12)}`;
+      return { name, endpoints: await this.#listEndpoints(socket, network) };
+    }
+    return { name: DOCKER_GATEWAY_BRIDGE, endpoints: [] };
+  }
+
+  async #listEndpoints(socket: string, gateway: DockerNetwork): Promise<GatewayEndpoint[]> {
+    const leased = this.#deps.leases.list().flatMap(({ endpoint }) => endpoint ?? []);
+    const endpoints: GatewayEndpoint[] = [];
+    let networks: (DockerNetwork | null)[] | undefined;
+    for (const [container, endpoint] of Object.entries(gateway.Containers ?? {})) {
+      const { Name, MacAddress, IPv4Address, IPv6Address } = endpoint;
+      if (!MacAddress || !IPv4Address) continue;
+      // The name is known before the container's ID. Source: libnetwork, `setupDefaultGW`.
+      let siblings = leased
+        .filter(({ sandbox }) => Name === `gateway_${basename(sandbox)}`)
+        .map(({ id }) => id);
+      if (siblings.length === 0) {
+        // Weave Net 2 may have connected the container, or its lease may be lost.
+        networks ??= await this.#inspectOwnNetworks(socket);
+        siblings = networks.flatMap(
+          (network) => network?.Containers?.[container]?.EndpointID ?? [],
+        );
+      }
+      const ipv4 = parseCidr(IPv4Address).address;
+      const ipv6 = IPv6Address ? parseCidr(IPv6Address).address : null;
+      endpoints.push({ addresses: { mac: parseMac(MacAddress), ipv4, ipv6 }, siblings });
+    }
+    return endpoints;
+  }
+
+  async #inspectOwnNetworks(socket: string): Promise<(DockerNetwork | null)[]> {
+    const { engines, drivers } = this.#deps;
+    const own = (await engines.networks(socket)).filter(({ Driver }) => drivers.includes(Driver));
+    return await Promise.all(own.map(({ Id }) => engines.network(socket, Id)));
+  }
+
+  async #enforce(): Promise<void> {
+    if (this.#linkMonitor !== null) this.#tables.start();
+    this.#tables.handleSynced();
+    await this.#tables.settle();
+  }
+
+  #compile(): NftTableSpec[] {
+    const { leases, ipv6Mapping, isOpen } = this.#deps;
+    if (!this.#hasContainers)
+      return BINDING_TABLES.map((table) => ({ ...table, sets: {}, chains: {} }));
+    const endpoints = new Map<string, PortAddresses>();
+    for (const lease of leases.list()) {
+      const { endpoint, cidr } = lease;
+      if (endpoint?.mac === undefined) continue;
+      const ipv6 = isOpen(lease) ? (ipv6Mapping.toIpv6(cidr)?.address ?? null) : null;
+      const addresses = { mac: parseMac(endpoint.mac), ipv4: cidr.address, ipv6 };
+      endpoints.set(getEndpointHostVethName(endpoint.id), addresses);
+    }
+    return buildBindingTables(endpoints, this.#gateway);
+  }
+
+  /**
+   * Makes up for the ARP that a silent port has lost, which Linux would repeat only after a second.
+   * The reply to a probe updates the host's cache. A request then updates the container's, which
+   * releases its queued packets.
+   */
+  #repeatArp(port: string, target: Ip): void {
+    const { name, address } = this.#gateway;
+    if (address === null) return;
+    const frame = new Uint8Array(ARP_FRAME_BYTES);
+    try {
+      for (const sender of [0, toIpv4(address.address)]) {
+        writeArpRequest(
+          new DataView(frame.buffer),
+          0,
+          getInterfaceMac(name),
+          sender,
+          toIpv4(target),
+        );
+        sendFrame(port, frame);
+      }
+    } catch {
+      // The port is not up yet, so it has lost nothing, or it is already gone.
+    }
+  }
+
+  #findProblem(): Problem | null {
+    const waitedMs = this.#deps.env.clock.nowMs() - (this.#incompleteSinceMs ?? Infinity);
+    const { name, ports, bindings, foreign } = this.#gateway;
+    if (waitedMs < MAX_UNIDENTIFIED_MS || ports.length <= bindings.size + foreign.length)
+      return null;
+    const reason =
+      this.#lastError === null ? 'a port matches no container' : errorText(this.#lastError);
+    return PROTECTION_FAILED.create(
+      'firewall/Docker ports',
+      `failed to identify the containers on ${name}, so their published ports and Internet access may be blocked: ${reason}`,
+      "check that 'docker ps' works, and restart any container that has no Internet access",
+    );
+  }
+}
+
+/** Pairs each endpoint with the port of `bridge` that leads into the namespace of its siblings. */
+function matchPorts(
+  endpoints: readonly GatewayEndpoint[],
+  links: readonly LinkState[],
+  bridge: string,
+): [string, PortAddresses][] {
+  const moved = links.filter(({ peerNetnsId }) => peerNetnsId !== null);
+  return endpoints.flatMap(({ addresses, siblings }): [string, PortAddresses][] => {
+    const names = siblings.flatMap(listPossiblePortNames);
+    const netnsId = moved.find(({ name }) => names.includes(name))?.peerNetnsId;
+    const port = moved.find(
+      ({ master, peerNetnsId }) => master === bridge && peerNetnsId === netnsId,
+    );
+    return port === undefined ? [] : [[port.name, addresses]];
+  });
+}
