@@ -23,6 +23,7 @@ import {
   matchInterface,
   matchNetwork,
   matchProtocol,
+  matchReservedMac,
 } from '../../lib/sys/netlink/nftables-batch.js';
 import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
@@ -205,6 +206,8 @@ function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): Flush
     ...(family === 'ip' ? [parseCidr('127.0.0.0/8')] : []),
   ];
   const inbound = [
+    // These frames skip the bridge's hooks, and arrive on the port (port-input-rules.ts).
+    matchReservedMac(),
     ...fromWorkloads,
     ...internalAddresses.map((to) => [
       ...matchNetwork('destination', to),

@@ -55,6 +55,7 @@ const NFT_TABLE_F_OWNER = 2;
 const PAYLOAD = { register: 1, base: 2, offset: 3, bytes: 4 } as const;
 const PAYLOAD_WRITE = { register: 5, checksumType: 6, checksumOffset: 7 } as const;
 const INTERNET_CHECKSUM = 1;
+const LINK_HEADER = 0;
 const NETWORK_HEADER = 1;
 const TRANSPORT_HEADER = 2;
 const BITWISE = { source: 1, target: 2, bytes: 3, mask: 4, xor: 5 } as const;
@@ -299,6 +300,12 @@ export function matchInterface(
 
 /** Returns expressions that match routed packets, but not local ones, at the postrouting hook. */
 export const matchForwarded = (): NftExpression[] => [loadMeta(META.iif), equals(u32(0), '!=')];
+
+/** Returns expressions that match frames for the reserved addresses, 01:80:c2:00:00:xx. */
+export const matchReservedMac = (): NftExpression[] => [
+  loadPayload(LINK_HEADER, 0, 5),
+  equals(Buffer.from('0180c20000', 'hex')),
+];
 
 export const matchPriorityBitClear = (bit: number): NftExpression[] => [
   loadMeta(META.priority),

@@ -119,7 +119,10 @@ function assertCannotForge(
   shellIn(observer, `echo 0 >/proc/sys/net/ipv4/neigh/${observer.device}/locktime; ${ping}`);
   const observe = (): string[] => [
     ...addresses.map((address) =>
-      shellIn(observer, `ip neighbour show ${address} | grep -o 'lladdr [^ ]*'`),
+      shellIn(
+        observer,
+        `ip neighbour show ${address} dev ${observer.device} | grep -o 'lladdr [^ ]*'`,
+      ),
     ),
     shellIn(observer, 'nstat -asz UdpNoPorts'),
     shellIn(host, `bridge fdb | grep ${victim.mac}`),
