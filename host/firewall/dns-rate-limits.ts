@@ -5,25 +5,35 @@
  *
  * Workloads are told apart by MAC address, because a workload can have any number of IP addresses.
  */
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { type Ip, ipFromBytes } from '../../lib/core/ip.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import type { NftChains, NftSets } from './nft-table-spec.js';
 
-const dynamicSet = (type: string, timeout: string) => ({
-  declaration: `type ${type}; flags dynamic, timeout; timeout ${timeout}; size 65535;`,
+const dynamicSet = (type: string, timeout: string, size = 65_535) => ({
+  declaration: `type ${type}; flags dynamic, timeout; timeout ${timeout}; size ${size};`,
 });
 
 const dropOver = (set: string, perSecond: number, burst: number): string =>
   `update @${set} { ether saddr limit rate over ${perSecond}/second burst ${burst} packets } counter drop`;
+
+const isWithin = (set: string, perSecond: number, burst: number): string =>
+  `update @${set} { ether saddr limit rate ${perSecond}/second burst ${burst} packets }`;
 
 /** @param addressType The nftables type of the family's addresses, such as `ipv4_addr`. */
 export const buildDnsRateLimitSets = (addressType: string): NftSets => ({
   'dns-clients': dynamicSet(`ether_addr . ${addressType}`, '10s'),
   'dns-new-clients': dynamicSet('ether_addr', '10s'),
   'dns-other-clients': dynamicSet('ether_addr', '10s'),
-  'dns-datagrams': dynamicSet('ether_addr', '10s'),
+  'dns-guaranteed': dynamicSet('ether_addr', '10s'),
+  'dns-preferred': dynamicSet('ether_addr', '10s'),
+  'dns-throttled': dynamicSet(addressType, '30s', 256),
   'dns-connections': dynamicSet('ether_addr', '10s'),
 });
 
-/** Returns the chain `dns`, for the packets that workloads send to the server's port. */
+/** Returns the chains from `dns` on, for the packets that workloads send to the server's port. */
 export const buildDnsRateLimitChain = (ip: string): NftChains => ({
   dns: {
     rules: [
@@ -35,9 +45,33 @@ export const buildDnsRateLimitChain = (ip: string): NftChains => ({
       `ether saddr . ${ip} saddr != @dns-clients ${dropOver('dns-other-clients', 150, 300)}`,
       // A few large datagrams would fill the receive buffer. No real query is fragmented.
       'meta l4proto 17 meta length > 1500 counter drop',
-      // A busy router on a slow CPU reads about twice this rate.
-      `meta l4proto 17 ${dropOver('dns-datagrams', 3000, 2000)}`,
+      'meta l4proto 17 goto dns-udp',
       `tcp flags & (syn | ack) == syn ${dropOver('dns-connections', 1000, 200)}`,
     ],
   },
+  // A busy router on a slow CPU reads about 6,000 datagrams per second, and a full socket drops
+  // those of all clients alike. The total must therefore be limited too. Each workload's datagrams
+  // fill three bands in turn, so that a flood displaces only other heavy traffic.
+  'dns-udp': {
+    rules: [
+      `${isWithin('dns-guaranteed', 50, 200)} accept`,
+      `${isWithin('dns-preferred', 150, 200)} limit rate 2500/second burst 1000 packets accept`,
+      'limit rate 2800/second burst 2000 packets accept',
+      `update @dns-throttled { ${ip} saddr }`,
+      'counter drop',
+    ],
+  },
 });
+
+/** Lists the clients that have recently lost queries because the total rate was too high. */
+export const listThrottledDnsClients = ({ nft, netns }: Pick<HostDeps, 'nft' | 'netns'>): Ip[] =>
+  (['ip', 'ip6'] as const).flatMap((family) => {
+    try {
+      return nft
+        .listElements(netns.host, NFT_TABLE, 'dns-throttled', family)
+        .map(({ key }) => ipFromBytes(key));
+    } catch (error) {
+      if (hasErrno(error, Errno.ENOENT)) return [];
+      throw error;
+    }
+  });

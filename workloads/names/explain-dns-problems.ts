@@ -9,13 +9,14 @@ import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import {
   CLOCK_SKEW,
   DNS_LISTEN_FAILED,
+  DNS_OVERLOADED,
   DOMAIN_CONFLICT,
   NAME_HIDDEN,
   RESOLVER_UNUSABLE,
 } from './problems.js';
 
-/** Maximum number of names in one warning. */
-const MAX_HIDDEN_NAMES = 3;
+/** Maximum number of names or addresses in one warning. */
+const MAX_LISTED = 3;
 
 export interface DnsProblemInput {
   /** The DNS domain in canonical form. */
@@ -24,6 +25,8 @@ export interface DnsProblemInput {
   readonly entries: Iterable<DnsNameEntry>;
   /** The local names that do not resolve because they are certified host names. */
   readonly hiddenNames: readonly string[];
+  /** The addresses whose queries the kernel's rate limit has recently dropped. */
+  readonly throttledClients: readonly string[];
   /**
    * The difference in seconds between a peer's clock and this host's clock. It is only set while
    * the difference is so large that the peer's DNS entries are rejected, and is null otherwise.
@@ -32,7 +35,7 @@ export interface DnsProblemInput {
 }
 
 export function explainDnsProblems(input: DnsProblemInput): Problem[] {
-  const { domain, server, entries, hiddenNames, clockSkewS } = input;
+  const { domain, server, entries, hiddenNames, throttledClients, clockSkewS } = input;
   const problems = server.failures.map((failure) =>
     DNS_LISTEN_FAILED.create(`names/${failure}`, `the DNS server cannot listen on ${failure}`),
   );
@@ -52,9 +55,13 @@ export function explainDnsProblems(input: DnsProblemInput): Problem[] {
     const text = `the upstream DNS resolver ${address} is not responding, so lookups of external names will be slow or fail`;
     problems.push(RESOLVER_UNUSABLE.create(`names/${address}`, text));
   }
+  if (throttledClients.length > 0) {
+    const text = `the DNS server is receiving too many queries, and drops some of those from ${joinLabels(throttledClients.toSorted(), MAX_LISTED)}`;
+    problems.push(DNS_OVERLOADED.create('names', text));
+  }
   if (hiddenNames.length > 0) {
     const names = hiddenNames.map((name) => name.replace(/\.$/, ''));
-    const text = `this host's DNS records for ${joinLabels(names, MAX_HIDDEN_NAMES)} are ignored because a host has that name`;
+    const text = `this host's DNS records for ${joinLabels(names, MAX_LISTED)} are ignored because a host has that name`;
     problems.push(NAME_HIDDEN.create('names', text));
   }
   if (clockSkewS !== null) {

@@ -14,6 +14,8 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
+import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limits.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { ComposeReplica } from '../../lib/core/compose-labels.js';
@@ -66,6 +68,7 @@ export interface NameServiceOptions extends NameServerOptions, HostDnsConfigurat
 }
 
 export interface NameServiceDeps extends NameServerDeps {
+  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping' | 'netns' | 'nft'>;
   readonly mesh: Mesh;
   /** The network's members, or null if it has no password. */
   readonly members: NetworkMembership | null;
@@ -251,6 +254,7 @@ export class NameService implements DnsNameOperations {
         .listLocalEntries()
         .filter(isHidden)
         .map(({ hostname }) => hostname),
+      throttledClients: listThrottledDnsClients(this.#deps.hostDeps),
       clockSkewS: this.#names.clockSkewSeconds(this.#deps.env.clock.nowMs()),
     });
   }

@@ -11,6 +11,11 @@ export const RESOLVER_UNUSABLE = defineWarning('resolver-unusable', {
   advice: 'check the name servers in /etc/resolv.conf, or in the file that --resolv-conf names',
 });
 
+export const DNS_OVERLOADED = defineWarning('dns-overloaded', {
+  meaning: 'Workloads send more DNS queries than the server accepts, so the busiest lose some.',
+  advice: "find the workloads with 'weave ps', and stop them or make them cache DNS answers",
+});
+
 export const NAME_HIDDEN = defineWarning('name-hidden', {
   meaning: "A workload's records are ignored because a host has the same name.",
   advice: "rename the workload, or run 'weave rename' on an admin",

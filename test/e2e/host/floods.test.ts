@@ -199,9 +199,16 @@ interface Attack {
 }
 
 /** Sends UDP queries in raw frames, which is several times as fast as a socket. */
-function dnsFrames({ h1 }: Stage, from: Workload, name: string, sources = [from.address]): Attack {
-  const macs = { from: macOf(from, 'ethwe'), to: macOf(h1, 'weave') };
-  const frames = sources.map((source) => {
+function dnsFrames(
+  { h1 }: Stage,
+  from: Workload,
+  name: string,
+  sources = [from.address],
+  sourceMacs: readonly string[] = [],
+): Attack {
+  const own = { from: macOf(from, 'ethwe'), to: macOf(h1, 'weave') };
+  const frames = sources.map((source, index) => {
+    const macs = { ...own, from: sourceMacs[index] ?? own.from };
     const ips = { from: source, to: GATEWAY };
     return ethernet(
       macs,
@@ -306,10 +313,22 @@ function arpFrames(from: { netns: string }, device: string): Attack {
   return { from, flood: { kind: 'frames', device, frames } };
 }
 
+/** Gives each alias its own MAC address, so that the limits see sixteen workloads. */
+function dnsFramesOfManyWorkloads(stage: Stage): Attack {
+  const macs = ALIASES.map((_, index) => `02:00:00:00:09:${10 + index}`);
+  const check = async (): Promise<void> => {
+    await waitFor('the warning', 5000, async () =>
+      /drops some of those from .*10\.36\.9\./.test((await stage.h1.weave('status')).stdout),
+    );
+  };
+  return { ...dnsFrames(stage, stage.attacker, 'db.weave.local', ALIASES, macs), check };
+}
+
 const MANY = 'many.weave.local';
 const TEMPLATE = encodeURIComponent('{{json .}}'.repeat(400));
 
 const ATTACKS: Readonly<Record<string, (stage: Stage) => Attack>> = {
+  'DNS over UDP, from many workloads': dnsFramesOfManyWorkloads,
   'DNS over UDP, with compression pointers': ({ attacker }) =>
     dnsDatagrams(attacker, buildPointerQuery()),
   'DNS over UDP, with the largest datagrams': ({ attacker }) =>

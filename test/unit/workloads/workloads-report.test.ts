@@ -208,7 +208,13 @@ test('allocator status appears in the report and the metrics', async () => {
 test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnings', () => {
   const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
   const warningsOf = (names: Partial<DnsProblemInput>): readonly string[] =>
-    explainDnsProblems({ ...dns, hiddenNames: [], clockSkewS: null, ...names }).map(formatProblem);
+    explainDnsProblems({
+      ...dns,
+      hiddenNames: [],
+      throttledClients: [],
+      clockSkewS: null,
+      ...names,
+    }).map(formatProblem);
   assert.deepEqual(warningsOf(dns), []);
   const origin = parsePeerName('7a:00:00:00:00:02');
   const entry = { origin, containerId: 'c', type: 'A', data: '10.0.0.1', version: 0 } as const;
