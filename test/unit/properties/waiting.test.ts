@@ -450,7 +450,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'cli/wait-for-first-peer.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
-    'features/kubernetes/node/membership-controller.ts #onNodeListComplete',
+    'features/kubernetes/node/membership-controller.ts waitForNodes',
     'features/kubernetes/node/rollout-coordinator.ts while',
     'features/kubernetes/node/rollout-feature.ts waitForReplacement',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
@@ -463,6 +463,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it waits for one event, reply or step of startup, which no change postpones': [
     'fastdp/io/sleeve-transport.ts waitUntilLoaded while',
     'features/docker/engine-client.ts waitUntilUnlocked',
+    'features/docker/networks/port-binder.ts waitUntilBound',
     'features/kubernetes/node/set-up-node.ts waitUntilSafeToAllocate waitForCondition',
     'features/kubernetes/node/wait-for-password.ts waitForNetworkPassword',
     'features/kubernetes/second-network/second-network-controller.ts #startWaiters',
@@ -488,6 +489,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'router/peers/lan-discovery.ts #timer',
   ],
   'a change leaves the timer running, shortens it, or does its work immediately': [
+    'features/docker/networks/port-binder.ts #timer',
     'features/kubernetes/node/membership-controller.ts #targetsTimer debounce',
     'mesh/io/happy-eyeballs.ts #nextAttemptTimer',
     'workloads/registry/container-engine-watcher.ts #timer',
