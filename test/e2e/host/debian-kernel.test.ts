@@ -1,9 +1,9 @@
 /**
- * Runs hostile-workload.test.ts on Debian's kernel, which accepts virtio headers that newer kernels
+ * Runs offload-guard.test.ts on Debian's kernel, which accepts virtio headers that newer kernels
  * refuse. QEMU boots the kernel of this machine's Debian release, on this machine's file system.
  *
  * @safety
- * @tools qemu-system-x86_64 ethtool
+ * @tools qemu-system-x86_64
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, writeFileSync } from 'node:fs';
@@ -17,7 +17,7 @@ import { run } from '../../support/shell.js';
 import { TOOL_CACHE } from '../../support/tool-cache.js';
 
 const KERNEL = `${TOOL_CACHE}/debian-kernel`;
-const TEST_FILE = fileURLToPath(new URL('hostile-workload.test.js', import.meta.url));
+const TEST_FILE = fileURLToPath(new URL('offload-guard.test.js', import.meta.url));
 const TIMEOUT_MS = 18 * 60_000;
 
 /** Unpacks the kernel, and builds an initramfs that mounts the root and runs `$script` there. */
@@ -53,7 +53,7 @@ echo "kernel: $(uname -v)"
 ${process.execPath} --test-reporter=tap ${TEST_FILE} 2>&1 | cat
 echo o > /proc/sysrq-trigger; sleep 60`;
 
-test("every frame from a workload is filtered on Debian's kernel", async (t) => {
+test("hostile offload requests are dropped on Debian's kernel", async (t) => {
   if (process.arch !== 'x64') return t.skip('needs an x86-64 machine');
   if (!requireTool(t, 'qemu-system-x86_64') || !requireRealRoot(t)) return;
   const problem = await provideTree(KERNEL, MAKE_KERNEL);
@@ -63,8 +63,6 @@ test("every frame from a workload is filtered on Debian's kernel", async (t) => 
   const { stdout, stderr } = await run(
     [
       ...['qemu-system-x86_64', '-cpu', 'Westmere', '-m', '1536', '-no-reboot'],
-      // The guest's clock counts instructions, so that slow emulation causes no timeouts.
-      ...['-icount', 'shift=0,sleep=off'],
       ...['-nodefaults', '-display', 'none', '-serial', 'stdio'],
       ...['-kernel', `${KERNEL}/kernel`, '-initrd', `${KERNEL}/initrd`],
       ...['-append', `console=ttyS0 quiet panic=-1 mitigations=off script=${script}`],
@@ -72,6 +70,6 @@ test("every frame from a workload is filtered on Debian's kernel", async (t) => 
     ],
     { timeoutMs: TIMEOUT_MS },
   );
-  t.diagnostic(/kernel: .*/.exec(stdout)?.[0] ?? 'the kernel did not boot');
+  for (const line of stdout.match(/(kernel:|without the guard).*/g) ?? []) t.diagnostic(line);
   assert.match(stdout, /# pass [1-9]\d*\s+# fail 0\s+# cancelled 0\s+# skipped 0/, stdout + stderr);
 });

@@ -10,10 +10,8 @@
  * @tools ethtool
  */
 import assert from 'node:assert/strict';
-import { closeSync, readFileSync, readSync, truncateSync, writeSync } from 'node:fs';
-import { errorCode } from '../../../lib/core/errors.js';
+import { closeSync, readFileSync, truncateSync, writeSync } from 'node:fs';
 import { parseIp } from '../../../lib/core/ip.js';
-import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
 import { checkSyscall, libc } from '../../../lib/sys/libc.js';
 import { NativeMemory, SOCKADDR_BYTES } from '../../../lib/sys/native-memory.js';
 import { listAttachedPrograms } from '../../../lib/sys/netlink/traffic-control.js';
@@ -23,7 +21,6 @@ import {
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
-  setIntSocketOption,
   setSocketBufferSizes,
 } from '../../../lib/sys/socket-options.js';
 import { e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
@@ -36,7 +33,7 @@ import { Workload } from '../../support/lab/workload.js';
 import { requireBpf } from '../../support/requirements.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
-import { EtherType, ethernet, linkLocal, marked, markOf } from '../../support/traffic/frames.js';
+import { EtherType, ethernet, linkLocal, marked } from '../../support/traffic/frames.js';
 import {
   type Attempt,
   buildFrames,
@@ -53,12 +50,18 @@ import {
   buildRewrittenDatagrams,
   listOffloadRequests,
 } from '../../support/traffic/offload-requests.js';
+import {
+  collectMarks,
+  ETH_P_ALL,
+  packetSocket,
+  readMarks,
+  SETTLE_MS,
+  sendOffloaded,
+} from '../../support/traffic/packet-sockets.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 const LIMIT_MS = 10_000;
-/** Time allowed for frames that are still in flight. */
-const SETTLE_MS = 100;
 /**
  * Without `--thorough`, an attack includes only one in this many of the tagged frames and forged
  * datagrams. The number is prime, so that the sample varies in every dimension.
@@ -67,9 +70,6 @@ const SAMPLING = searchSize(13, 1);
 const ORDINARY_KINDS = ['fragments IPv4', 'fragments IPv6', 'whole IPv4', 'whole IPv6'];
 const SERVICE_PORT = 5000;
 const ROUTER_PORT = 6784;
-const ETH_P_ALL = 3;
-const SOL_PACKET = 263;
-const PACKET_VNET_HDR = 15;
 const LLDP = { mac: '01:80:c2:00:00:0e', type: 0x88cc };
 const EAPOL = { mac: '01:80:c2:00:00:03', type: 0x888e };
 /** The prefix of the MAC addresses that attackers make up. */
@@ -115,14 +115,6 @@ function endpoint(label: string, netns: string, device: string): Endpoint {
   return { label, netns, device, mac, ip, ipv6: parseIp(linkLocal(mac)) };
 }
 
-/** Opens a packet socket that can send any frame, and that receives those of one EtherType. */
-function packetSocket(lab: Lab, netns: string, device: string, etherType = 0): number {
-  const open = () => openPacketSocket(device, etherType, () => {});
-  const fd = withNetns(`/run/netns/${netns}`, open);
-  lab.onClose(() => closeSync(fd));
-  return fd;
-}
-
 /**
  * Opens a UDP socket for all IPv4 and IPv6 addresses. Node's own sockets cannot receive from a
  * link-local address in another namespace, because they look up the name of the interface.
@@ -136,49 +128,6 @@ function serviceSocket(lab: Lab, netns: string, port = SERVICE_PORT): number {
   local.view.setUint16(2, port);
   checkSyscall(libc.bind(fd, local.bytes, SOCKADDR_BYTES), 'bind', 'UDP');
   return fd;
-}
-
-/** Returns the marks of the frames or datagrams that are waiting on a socket. */
-function readMarks(fd: number): (number | null)[] {
-  const buffer = Buffer.alloc(2048);
-  const marks: (number | null)[] = [];
-  for (;;) {
-    try {
-      marks.push(markOf(buffer.subarray(0, readSync(fd, buffer))));
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === 'EAGAIN') return marks;
-      throw error;
-    }
-  }
-}
-
-/** Sends frames that start with a virtio header. Newer kernels refuse some of these headers. */
-function sendOffloaded(lab: Lab, from: Endpoint, frames: readonly Buffer[]): void {
-  const fd = packetSocket(lab, from.netns, from.device);
-  setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
-  setSocketBufferSizes(fd, 0, 1 << 22);
-  for (const frame of frames) {
-    try {
-      writeSync(fd, frame);
-    } catch (error) {
-      if (!['EINVAL', 'ENOMEM'].includes(errorCode(error))) throw error;
-    }
-  }
-}
-
-/** Returns the marks that a socket receives until shortly after all of `expected` have arrived. */
-async function collectMarks(fd: number, expected: readonly number[]): Promise<(number | null)[]> {
-  const marks: (number | null)[] = [];
-  await waitFor('the harmless frames', LIMIT_MS, () => {
-    marks.push(...readMarks(fd));
-    assert.deepEqual(
-      expected.filter((mark) => !marks.includes(mark)),
-      [],
-    );
-    return true;
-  });
-  await holdFor(SETTLE_MS);
-  return [...marks, ...readMarks(fd)];
 }
 
 /** A datagram that reached a socket. */

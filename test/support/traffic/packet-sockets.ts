@@ -1,0 +1,75 @@
+/** Sends and receives marked frames on the interfaces of a lab's namespaces. */
+import assert from 'node:assert/strict';
+import { closeSync, readSync, writeSync } from 'node:fs';
+import { errorCode } from '../../../lib/core/errors.js';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
+import { setIntSocketOption, setSocketBufferSizes } from '../../../lib/sys/socket-options.js';
+import type { Lab } from '../lab/lab.js';
+import { holdFor, waitFor } from '../wait.js';
+import { markOf } from './frames.js';
+
+export const ETH_P_ALL = 3;
+const SOL_PACKET = 263;
+const PACKET_VNET_HDR = 15;
+const DELIVERY_LIMIT_MS = 10_000;
+/** Time allowed for frames that are still in flight. */
+export const SETTLE_MS = 100;
+
+/** Opens a packet socket that can send any frame, and that receives those of one EtherType. */
+export function packetSocket(lab: Lab, netns: string, device: string, etherType = 0): number {
+  const open = () => openPacketSocket(device, etherType, () => {});
+  const fd = withNetns(`/run/netns/${netns}`, open);
+  lab.onClose(() => closeSync(fd));
+  return fd;
+}
+
+/** Returns the marks of the frames or datagrams that are waiting on a socket. */
+export function readMarks(fd: number): (number | null)[] {
+  const buffer = Buffer.alloc(2048);
+  const marks: (number | null)[] = [];
+  for (;;) {
+    try {
+      marks.push(markOf(buffer.subarray(0, readSync(fd, buffer))));
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code === 'EAGAIN') return marks;
+      throw error;
+    }
+  }
+}
+
+/** Sends frames that start with a virtio header. Newer kernels refuse some of these headers. */
+export function sendOffloaded(
+  lab: Lab,
+  from: { netns: string; device: string },
+  frames: readonly Buffer[],
+): void {
+  const fd = packetSocket(lab, from.netns, from.device);
+  setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
+  setSocketBufferSizes(fd, 0, 1 << 22);
+  for (const frame of frames) {
+    try {
+      writeSync(fd, frame);
+    } catch (error) {
+      if (!['EINVAL', 'ENOMEM'].includes(errorCode(error))) throw error;
+    }
+  }
+}
+
+/** Returns the marks that a socket receives until shortly after all of `expected` have arrived. */
+export async function collectMarks(
+  fd: number,
+  expected: readonly number[],
+): Promise<(number | null)[]> {
+  const marks: (number | null)[] = [];
+  await waitFor('the harmless frames', DELIVERY_LIMIT_MS, () => {
+    marks.push(...readMarks(fd));
+    assert.deepEqual(
+      expected.filter((mark) => !marks.includes(mark)),
+      [],
+    );
+    return true;
+  });
+  await holdFor(SETTLE_MS);
+  return [...marks, ...readMarks(fd)];
+}
