@@ -12,6 +12,11 @@ export const FIREWALL_LOCKED = defineWarning('firewall-locked', {
   advice: "run 'weave doctor' to see which traffic is dropped, and allow it in that firewall",
 });
 
+export const HOST_PORTS_LOST = defineWarning('host-ports-lost', {
+  meaning: "A firewall reload has removed Docker's rules, or those for the host ports of pods.",
+  advice: 'restart Docker, or recreate the pods',
+});
+
 export const KERNEL_TABLE_FULL = defineWarning('kernel-table-full', {
   meaning: "The kernel's neighbour or conntrack table was full in the last five minutes.",
   advice: 'raise the sysctl that limits the size of the table',

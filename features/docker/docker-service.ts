@@ -180,6 +180,7 @@ export class DockerService implements WorkloadListener {
       leases: this.#leases,
       isWatched,
       isDockerInstalled: () => engines.isDockerInstalled(),
+      listChains: () => hostDeps.nft.listChains(hostDeps.netns.host),
       env,
     });
     this.#ipamDriver = new IpamDriver({

@@ -1,5 +1,10 @@
-/** Warns about Docker engines that have containers on the plugin's networks and do not answer. */
+/**
+ * Warns about Docker engines that have containers on the plugin's networks, and that do not answer
+ * or have lost their firewall rules.
+ */
+import { HOST_PORTS_LOST } from '../../host/problems.js';
 import type { Env } from '../../lib/core/env.js';
+import type { NftChainInfo } from '../../lib/core/nftables-types.js';
 import type { DockerLeases } from './leases.js';
 import { DOCKER_ENGINE_UNREACHABLE } from './problems.js';
 
@@ -11,6 +16,7 @@ export interface EngineOutageMonitorDeps {
   /** Reports whether the router receives an engine's events. */
   readonly isWatched: (engine: string) => boolean;
   readonly isDockerInstalled: () => boolean;
+  readonly listChains: () => readonly Pick<NftChainInfo, 'table' | 'name'>[];
   readonly env: Pick<Env, 'clock' | 'health'>;
 }
 
@@ -19,6 +25,8 @@ export class EngineOutageMonitor {
   readonly #deps: EngineOutageMonitorDeps;
   /** The time at which each current outage was first seen, by socket path. */
   readonly #downSinceMs = new Map<string, number>();
+  /** Docker's rules remain `unseen` if it uses legacy iptables, or manages no firewall. */
+  #firewallRules: 'unseen' | 'present' | 'lost' = 'unseen';
 
   constructor(sockets: readonly string[], deps: EngineOutageMonitorDeps) {
     this.#sockets = sockets;
@@ -30,6 +38,14 @@ export class EngineOutageMonitor {
         return DOCKER_ENGINE_UNREACHABLE.create(`Docker/${socket}`, text);
       }),
     );
+    deps.env.health.watch(() => {
+      if (this.#firewallRules !== 'lost') return null;
+      return HOST_PORTS_LOST.create(
+        'Docker/firewall',
+        "a firewall reload or flush removed Docker's own rules, so containers cannot reach the Internet or publish ports, and Docker's bridge networks are not isolated",
+        "run 'systemctl restart docker', which stops the containers unless live-restore is enabled",
+      );
+    });
   }
 
   /** Call this every few seconds. */
@@ -40,6 +56,18 @@ export class EngineOutageMonitor {
       if (isWatched(socket) || !this.#hasContainers(socket)) this.#downSinceMs.delete(socket);
       else if (!this.#downSinceMs.has(socket)) this.#downSinceMs.set(socket, nowMs);
     }
+    this.#checkFirewallRules();
+  }
+
+  #checkFirewallRules(): void {
+    const { isWatched, listChains } = this.#deps;
+    if (!this.#sockets.some((socket) => isWatched(socket) && this.#hasContainers(socket)))
+      this.#firewallRules = 'unseen';
+    else if (
+      listChains().some(({ table, name }) => name === 'DOCKER' || table === 'docker-bridges')
+    )
+      this.#firewallRules = 'present';
+    else if (this.#firewallRules === 'present') this.#firewallRules = 'lost';
   }
 
   /**

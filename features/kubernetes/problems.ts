@@ -21,11 +21,6 @@ export const CNI_CONFIG_EDITED = defineWarning('cni-config-edited', {
   advice: "correct the file, or delete it and restart this node's Weave Net pod",
 });
 
-export const HOST_PORTS_LOST = defineWarning('host-ports-lost', {
-  meaning: 'The firewall rules that forward host ports to running pods have been removed.',
-  advice: 'recreate those pods, because the portmap plugin adds its rules only when a pod starts',
-});
-
 export const POD_RANGE_DIFFERS = defineWarning('pod-range-differs', {
   meaning:
     "Pods are outside kube-proxy's cluster CIDR, so some Services are unreachable for them or hide their addresses.",

@@ -254,14 +254,15 @@ const formatContainerBridges = ({ containerBridges }: IsolationInput): string =>
   `{ "${containerBridges.join('", "')}" }`;
 
 /**
- * Returns the chain that keeps workloads from reaching closed Docker networks' containers at their
- * addresses on the gateway bridge. Only published ports and the replies to masqueraded connections
- * pass. Any other "reply" answers a request that the workload has forged.
+ * Returns the chain that closes containers' addresses on the gateway bridge, except for published
+ * ports and replies. Docker has a similar rule, but does not restore it after a firewall reload.
+ * A workload's "reply" to a connection that is not masqueraded answers a request that it has forged.
  */
 const gatewayChain = ({ bridge }: IsolationInput): NftChains => ({
   'to-gateway': {
     rules: [
-      `iifname != "${bridge}" return`,
+      `iifname != "${bridge}" ct direction reply return`,
+      `iifname != "${bridge}" ct state related return`,
       'ct status dnat return',
       'ct direction reply ct status snat return',
       'counter drop',

@@ -4,8 +4,8 @@
  * the pod's container ID. Source: containernetworking/plugins, plugins/meta/portmap.
  */
 
+import { HOST_PORTS_LOST } from '../../../host/problems.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import { HOST_PORTS_LOST } from '../problems.js';
 import { type CachedAttachment, readCachedAttachments } from './cni-cache.js';
 import type { HostCommandRunner } from './host-command-runner.js';
 
@@ -47,7 +47,9 @@ export class HostPortCheck {
     }
     if (lost.length === 0) return null;
     const text = `a firewall reload or flush removed the host ports of these pods: ${lost.join(', ')}`;
-    return HOST_PORTS_LOST.create('pods/host ports', text);
+    const fix =
+      'recreate those pods, because the portmap plugin adds its rules only when a pod starts';
+    return HOST_PORTS_LOST.create('pods/host ports', text, fix);
   }
 
   async #listRules(): Promise<string> {

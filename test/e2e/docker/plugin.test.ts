@@ -34,7 +34,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
+import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 /**
  * The default subnet leaves room for other networks, because a container cannot join two that
@@ -173,6 +173,10 @@ pluginTest("no port can use another container's addresses", async ({ host, docke
     'blog',
   );
   await host.weaveOk('expose');
+  // This engine manages no firewall, so an empty chain stands in for its rules.
+  const hostNetns = { netns: `/run/netns/${host.netns}` };
+  const addDockerChain = () => shellIn(hostNetns, 'iptables-nft -t nat -N DOCKER');
+  addDockerChain();
   const start = async (name: string, network: string): Promise<Nic> => {
     await docker.run(name, `--net=${network}`);
     assert.ok(await reaches(docker, name, '172.30.0.1'), name);
@@ -184,7 +188,7 @@ pluginTest("no port can use another container's addresses", async ({ host, docke
     start('blog', 'blog'),
     start('swarm', 'docker_gwbridge'),
   ]);
-  const gateway = findNic(`/run/netns/${host.netns}`, outside);
+  const gateway = findNic(hostNetns.netns, outside);
   assertCannotForge(blog, proxy, gateway, gateway);
   assertCannotForge(blog, gateway, proxy, gateway);
 
@@ -203,6 +207,8 @@ pluginTest("no port can use another container's addresses", async ({ host, docke
   assert.equal(countBroadcastsAfter(onWeave(blog)), 1);
   assertCannotForge(onWeave(blog), onWeave(proxy), onWeave(gateway), gateway);
 
+  // The router looks for Docker's rules every five seconds.
+  await holdFor(5000);
   try {
     assertCannotForge(blog, proxy, gateway, gateway, () => {
       host.router?.kill('SIGSTOP');
@@ -212,6 +218,26 @@ pluginTest("no port can use another container's addresses", async ({ host, docke
     host.router?.kill('SIGCONT');
   }
   await waitFor('the repair', SOON_MS, () => reaches(docker, 'proxy', gateway.ipv4));
+
+  // Without Docker's rules, a machine on the LAN can still only reply to a container.
+  await docker.run('lan', '--net=none');
+  const lanPid = await docker.pidOf('lan');
+  const lan = { netns: `/proc/${lanPid}/ns/net` };
+  shellIn(
+    gateway,
+    `ip link add lan up type veth peer name lan netns ${lanPid}
+     ip address add 203.0.113.1/24 dev lan; sysctl net.ipv4.ip_forward=1`,
+  );
+  shellIn(
+    lan,
+    'ip link set lan up; ip address add 203.0.113.2/24 dev lan; ip route add default via 203.0.113.1',
+  );
+  assert.ok(await reaches(docker, 'proxy', '203.0.113.2'));
+  assert.match(shellIn(lan, `ping -c1 -w1 ${proxy.ipv4} || true`), / 0 received/, SAFETY_VIOLATION);
+  const warns = async () => (await host.weave('status')).stdout.includes("Docker's own rules");
+  await waitFor('the warning', SOON_MS, warns, 1000);
+  addDockerChain();
+  await waitFor('the warning to end', SOON_MS, async () => !(await warns()), 1000);
 
   // With the router stopped, a new port stays as it is during its first frames.
   await host.stopRouter();

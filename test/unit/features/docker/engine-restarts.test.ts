@@ -111,6 +111,7 @@ test('an engine is reported if it has containers and stays unreachable', () => {
     leases: { list: () => leases },
     isWatched: () => isWatched,
     isDockerInstalled: () => isInstalled,
+    listChains: () => [],
     env,
   });
   const after = (seconds: number): string[] => {
