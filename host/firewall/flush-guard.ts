@@ -28,6 +28,7 @@ import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
 import {
   acceptVerdict,
   dropVerdict,
+  gotoViaMap,
   matchPriorityBitClear,
   NftablesBatch,
   type NftExpression,
@@ -44,6 +45,13 @@ const OWNED_TABLE = `${GUARD_NFT_TABLE} `;
 
 /** A bit of the packet's priority. Every bit of the packet's mark is used by some other program. */
 const TAG = 0x2000_0000;
+
+/**
+ * The chain in which the canaries clear the bit. They reach it through a map, because a flush
+ * unhooks chains one by one, so a canary would briefly outlive the filters. Map elements vanish
+ * before the first chain does. Source: `nf_tables_commit`, `nft_mapelem_deactivate`.
+ */
+const UNTAG_CHAIN = { table: CANARY_NFT_TABLE, name: 'untag' };
 
 /** The guard runs after the filters, so that it also catches packets in flight during the flush. */
 const HOOKS = {
@@ -247,7 +255,7 @@ export class FlushGuard {
     const isIntact = read() === this.#fingerprint;
     const hooks = this.#hooks.filter(({ isArmed }) => !isIntact || !isArmed);
     for (const family of this.#families) {
-      if (!isIntact) socket.commit(recreateTable(family, CANARY_NFT_TABLE));
+      if (!isIntact) socket.commit(recreateCanaryTable(family));
       socket.commit(buildCanaries(family, listHooks(hooks, family)));
     }
     // The commits have revealed any earlier flush, and a later one deletes the new canaries.
@@ -269,6 +277,11 @@ function recreateTable(family: GuardedFamily, table: string): NftablesBatch {
   return batch.addTable(table, { isOwned: table === OWNED_TABLE });
 }
 
+const recreateCanaryTable = (family: GuardedFamily): NftablesBatch =>
+  recreateTable(family, CANARY_NFT_TABLE)
+    .addMappedChain(UNTAG_CHAIN)
+    .addRule(UNTAG_CHAIN, setPriorityBit(TAG, false));
+
 function buildTags(family: GuardedFamily, hooks: readonly Hook[]): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
@@ -283,7 +296,7 @@ function buildCanaries(family: GuardedFamily, hooks: readonly Hook[]): NftablesB
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
     const chain = { table: CANARY_NFT_TABLE, name: `canary-${hook}`, ...HOOKS[hook] };
-    batch.addChain(chain).addRule(chain, setPriorityBit(TAG, false));
+    batch.addChain(chain).addRule(chain, gotoViaMap(UNTAG_CHAIN));
   }
   return batch;
 }

@@ -43,9 +43,19 @@ const MESSAGE = {
   deleteChain: (NFNL_SUBSYS_NFTABLES << 8) | 5,
   newRule: (NFNL_SUBSYS_NFTABLES << 8) | 6,
   deleteRules: (NFNL_SUBSYS_NFTABLES << 8) | 8,
+  newSet: (NFNL_SUBSYS_NFTABLES << 8) | 9,
+  newElements: (NFNL_SUBSYS_NFTABLES << 8) | 12,
 } as const;
 const POLICY_ACCEPT = 1;
-const META = { priority: 2, iif: 4, iifname: 6, oifname: 7, l4proto: 16, timeNs: 30 } as const;
+const META = {
+  priority: 2,
+  mark: 3,
+  iif: 4,
+  iifname: 6,
+  oifname: 7,
+  l4proto: 16,
+  timeNs: 30,
+} as const;
 const CMP_NOT_EQUAL = 1;
 const CMP_GREATER = 4;
 const BYTE_ORDER = { source: 1, target: 2, operation: 3, bytes: 4, wordBytes: 5 } as const;
@@ -59,6 +69,12 @@ const LINK_HEADER = 0;
 const NETWORK_HEADER = 1;
 const TRANSPORT_HEADER = 2;
 const BITWISE = { source: 1, target: 2, bytes: 3, mask: 4, xor: 5 } as const;
+const SET = { table: 1, name: 2, flags: 3, keyType: 4, keyBytes: 5, dataType: 6, id: 10 } as const;
+const ELEMENTS = { table: 1, set: 2, list: 3 } as const;
+const ELEMENT = { key: 1, data: 2 } as const;
+const LOOKUP = { set: 1, source: 2, target: 3 } as const;
+const NFT_SET_MAP = 8;
+const DATA_TYPE = { mark: 19, verdict: 0xffff_ff00 } as const;
 const VERDICT_REGISTER = 0;
 const REGISTER = 1;
 const INTERFACE_NAME_BYTES = 16;
@@ -132,6 +148,31 @@ export class NftablesBatch {
     return this;
   }
 
+  /** Adds a regular chain, and the one-element verdict map through which `gotoViaMap` reaches it. */
+  addMappedChain({ table, name }: NftChainRef): this {
+    this.addMessage(MESSAGE.newChain, NLM_F_CREATE)
+      .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
+      .attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
+    this.addMessage(MESSAGE.newSet, NLM_F_CREATE)
+      .attributeText(SET.table, table)
+      .attributeText(SET.name, name)
+      .attribute(SET.flags, u32(NFT_SET_MAP))
+      .attribute(SET.keyType, u32(DATA_TYPE.mark))
+      .attribute(SET.keyBytes, u32(4))
+      .attribute(SET.dataType, u32(DATA_TYPE.verdict))
+      .attribute(SET.id, u32(this.#messages.length));
+    const writeElement = (element: NetlinkWriter): void => {
+      element
+        .nest(ELEMENT.key, (key) => key.attribute(NFT_DATA_ATTRIBUTES.value, u32(0)))
+        .nest(ELEMENT.data, (data) => writeVerdict(data, GOTO, name));
+    };
+    this.addMessage(MESSAGE.newElements, NLM_F_CREATE)
+      .attributeText(ELEMENTS.table, table)
+      .attributeText(ELEMENTS.set, name)
+      .nest(ELEMENTS.list, (list) => list.nest(NFTA_LIST_ELEM, writeElement));
+    return this;
+  }
+
   deleteRules({ table, name }: NftChainRef): this {
     const writer = this.addMessage(MESSAGE.deleteRules).attributeText(
       NFT_RULE_ATTRIBUTES.table,
@@ -202,17 +243,19 @@ const DROP = 0;
 const ACCEPT = 1;
 const GOTO = -4;
 
+function writeVerdict(data: NetlinkWriter, code: number, chain?: string): void {
+  data.nest(NFT_DATA_ATTRIBUTES.verdict, (writer) => {
+    writer.attribute(NFT_VERDICT_ATTRIBUTES.code, u32(code));
+    if (chain !== undefined) writer.attributeText(NFT_VERDICT_ATTRIBUTES.chain, chain);
+  });
+}
+
 const verdict = (code: number, chain?: string): NftExpression => ({
   name: 'immediate',
   write: (inner) => {
     inner
       .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(VERDICT_REGISTER))
-      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => {
-        data.nest(NFT_DATA_ATTRIBUTES.verdict, (writer) => {
-          writer.attribute(NFT_VERDICT_ATTRIBUTES.code, u32(code));
-          if (chain !== undefined) writer.attributeText(NFT_VERDICT_ATTRIBUTES.chain, chain);
-        });
-      });
+      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => writeVerdict(data, code, chain));
   },
 });
 
@@ -264,6 +307,21 @@ const loadMeta = (key: number): NftExpression => ({
       .attribute(NFT_META_ATTRIBUTES.key, u32(key));
   },
 });
+
+/** Returns expressions that send every packet to a chain from `addMappedChain`. */
+export function gotoViaMap({ name }: NftChainRef): NftExpression[] {
+  const lookup: NftExpression = {
+    name: 'lookup',
+    write: (inner) => {
+      inner
+        .attributeText(LOOKUP.set, name)
+        .attribute(LOOKUP.source, u32(REGISTER))
+        .attribute(LOOKUP.target, u32(VERDICT_REGISTER));
+    },
+  };
+  // `nft` has no syntax for a constant key, so this is `meta mark & 0`.
+  return [loadMeta(META.mark), bitwise(u32(0)), lookup];
+}
 
 /** Returns expressions that match every packet after a Unix time. This requires Linux 5.4. */
 export function matchAfter(wallMs: number): NftExpression[] {
