@@ -5,7 +5,7 @@
  * program. This file is plain JavaScript because it runs before anything is installed or built.
  */
 import { spawnSync } from 'node:child_process';
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync, readFileSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { build } from './build.mjs';
@@ -56,10 +56,15 @@ async function requireCurrentNode() {
   process.exit(result.status ?? 1);
 }
 
-async function installAndBuild() {
-  const problem = await installPackages(root);
-  if (problem !== null) fail(problem);
-  if (!build()) fail('The build failed; see the errors above.');
+/** @param scope `runtime` or `development`; see `build`. */
+async function installAndBuild(scope) {
+  const problem = await installPackages(root, scope);
+  const isBuilt = problem === null && build(scope);
+  // After `sudo npm start`, the clone's owner must still be able to install and build the rest.
+  const { uid, gid } = statSync(root);
+  if (process.getuid() === 0 && uid !== 0)
+    spawnSync('chown', ['-hR', `${uid}:${gid}`, 'node_modules', 'dist'], { cwd: root });
+  if (!isBuilt) fail(problem ?? 'The build failed; see the errors above.');
 }
 
 /** Runs the linters of `npm run check`, and exits if one fails. */
@@ -264,7 +269,7 @@ if (asksHelp) {
   if (mode === 'router' && host.packageManager === 'apt-get') installTools(tools);
   const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
   if (problem !== null) fail(problem);
-  await installAndBuild();
+  await installAndBuild('runtime');
   if (mode === 'router') runBuilt('scripts/start.js', args);
   process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));
 } else if (verb === 'stop') {
@@ -275,7 +280,7 @@ if (asksHelp) {
       console.log('Weave Net is not running.');
       process.exit();
     }
-    await installAndBuild();
+    await installAndBuild('runtime');
   }
   runBuilt('scripts/stop.js', rest);
 } else if (verb === 'test') {

@@ -18,13 +18,14 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs';
+import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { deriveBuildVersion } from './build-version.mjs';
 
 const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
 const dist = join(projectRoot, 'dist');
-/** Path of the file that stores the digest of the sources from which `dist/` was built. */
+/** Path of the file that records from which sources `dist/` was built, and whether completely. */
 const STAMP = join(dist, '.sources');
 
 /** Configuration files that affect the build output, in addition to the sources. */
@@ -94,14 +95,18 @@ function linkPrograms() {
   }
 }
 
-/** Builds the project if needed. Returns whether `dist/` is up to date. */
-export function build() {
+/**
+ * Builds the project if needed. Returns whether `dist/` is up to date.
+ * @param scope `runtime` builds only the bundles. `development` also runs the compiler, which checks
+ *   the types and emits the tests, but needs more memory than a small server has.
+ */
+export function build(scope = 'development') {
   const files = sources();
   const given = process.env.WEAVE_BUILD_VERSION;
   const version = deriveBuildVersion(projectRoot, [...files, ...SETTINGS], given);
   // The build runs the programs to fill their code caches, and they fail without a version.
   if (!existsSync(join(dist, 'version'))) saveVersion(version);
-  if (!compile(files)) return false;
+  if (!compile(files, scope)) return false;
   saveVersion(version);
   linkPrograms();
   return true;
@@ -117,17 +122,30 @@ function saveVersion(version) {
   writeFileSync(file, `${version}\n`);
 }
 
-function compile(files) {
+function compile(files, scope) {
   const digest = computeDigest(files);
-  if (existsSync(STAMP) && readFileSync(STAMP, 'utf8') === digest) return true;
+  const stamp = existsSync(STAMP) ? readFileSync(STAMP, 'utf8') : '';
+  if ([`${scope} ${digest}`, `development ${digest}`].includes(stamp)) return true;
   console.error('Building …');
   rmSync(STAMP, { force: true });
-  const compiler = join(projectRoot, 'node_modules/.bin/tsc');
-  if (!runStep(compiler, ['-p', 'tsconfig.json'])) return false;
-  if (!runStep(compiler, ['-p', DASHBOARD])) return false;
-  removeOrphans(dist, files);
-  if (!runStep(process.execPath, [join(dist, 'scripts/bundle.js')])) return false;
-  writeFileSync(STAMP, digest);
+  if (scope === 'development') {
+    const compiler = join(projectRoot, 'node_modules/.bin/tsc');
+    if (!runStep(compiler, ['-p', 'tsconfig.json'])) return false;
+    if (!runStep(compiler, ['-p', DASHBOARD])) return false;
+    removeOrphans(dist, files);
+  }
+  const bundler = join(dist, 'scripts/bundle.js');
+  // esbuild may not have been installed yet when this module was loaded.
+  createRequire(import.meta.url)('esbuild').buildSync({
+    entryPoints: [join(projectRoot, 'scripts/bundle.ts')],
+    outfile: bundler,
+    bundle: true,
+    packages: 'external',
+    platform: 'node',
+    format: 'esm',
+  });
+  if (!runStep(process.execPath, [bundler])) return false;
+  writeFileSync(STAMP, `${scope} ${digest}`);
   return true;
 }
 

@@ -1,11 +1,9 @@
 /**
- * The second build step. It creates one bundle for the router and another for its worker thread.
- * Bundling saves 20 MB of memory and a third of the startup CPU time. It also bundles the CLI,
- * the cleanup program, the CNI plugin and the dashboard, and writes the V8 code caches.
+ * Bundles every program that `npm start` runs or installs, and writes the V8 code caches. Bundling
+ * saves the router 20 MB of memory and a third of its startup CPU time.
  *
- * The bundler reads the TypeScript sources rather than the compiled files. The compiled entry
- * points in `dist/` are not safe to use as input, because the previous build may have overwritten
- * them with bundles.
+ * The bundler reads the TypeScript sources, because `npm start` does not run the compiler. A bundle
+ * must therefore not load or start a file in `dist/` that is not written here.
  */
 import { copyFileSync, readFileSync } from 'node:fs';
 import { isBuiltin } from 'node:module';
@@ -88,7 +86,6 @@ for (const { path, source, lazySources } of CACHED_BUNDLES) {
     plugins: [requireOnFirstUse, bundleYargs],
   });
 }
-writeCodeCaches(process.execPath, dist);
 
 // The programs that start those bundles.
 await build({
@@ -98,20 +95,27 @@ await build({
   outdir: dist,
 });
 
-// The router expects its worker script in its own directory. The cleanup program uses a small part
-// of several features, whose modules would take longer to load than it takes to run.
 await build({
   ...FOR_NODE,
-  entryPoints: ['fastdp/io/data-plane.worker.ts', 'router/clean-up-main.ts'],
-  entryNames: '[name]',
+  entryPoints: [
+    // The router expects its worker script in its own directory.
+    { in: 'fastdp/io/data-plane.worker.ts', out: 'router/data-plane.worker' },
+    'router/clean-up-main.ts',
+    'cli/activate-package-main.ts',
+    'scripts/start.ts',
+    'scripts/stop.ts',
+    'scripts/demo*.ts',
+    'scripts/write-code-cache.ts',
+  ],
   absWorkingDir: root,
-  outdir: join(dist, 'router'),
+  outbase: root,
+  outdir: dist,
   // The data plane needs this package only if the host has no native libsodium.
   external: ['libsodium-wrappers'],
   banner: {
     js: "import { createRequire as requireOfBundle } from 'node:module'; const require = requireOfBundle(import.meta.url);",
   },
-  plugins: [requireOnFirstUse],
+  plugins: [requireOnFirstUse, bundleYargs],
 });
 
 // Every Kubernetes node loads the protobuf library. As a bundle of its own, it needs less memory
@@ -159,6 +163,8 @@ copyFileSync(
   join(root, 'features/dashboard/browser/index.html'),
   join(dist, 'features/dashboard/browser/index.html'),
 );
+
+writeCodeCaches(process.execPath, dist);
 
 // For `npm run coverage`, run the router and the CLI from their separate modules. In a bundle, code
 // that the bundler has left out would count as covered.

@@ -53,19 +53,14 @@ export async function installNode(root) {
   return link;
 }
 
-/**
- * Returns whether the installed packages match the lock file. Optional packages are ignored,
- * because most are for other platforms.
- */
-function packagesAreCurrent(root) {
+/** Returns whether the `wanted` entries of the lock file are installed. */
+function packagesAreCurrent(root, wanted) {
   const installedPath = join(root, 'node_modules/.package-lock.json');
   if (!existsSync(installedPath)) return false;
-  const wanted = readPackages(join(root, 'package-lock.json'));
   const installed = readPackages(installedPath);
-  return Object.entries(wanted).every(([path, { version, optional }]) => {
-    if (path === '' || optional === true) return true;
-    return installed[path]?.version === version && existsSync(join(root, path));
-  });
+  return wanted.every(
+    ([path, { version }]) => installed[path]?.version === version && existsSync(join(root, path)),
+  );
 }
 
 function readPackages(path) {
@@ -102,17 +97,28 @@ function registryAnswers(root, answerMs) {
 /**
  * Installs the npm packages if needed. Returns an error message, or null on success.
  * @param root The directory that contains the lock file.
+ * @param scope `runtime` omits the compiler, the linters and the test libraries.
  */
-export async function installPackages(root, silenceMs = SILENCE_MS, answerMs = ANSWER_MS) {
-  if (packagesAreCurrent(root)) return null;
-  const total = Object.keys(readPackages(join(root, 'package-lock.json'))).length - 1;
-  console.error(`Installing ${total} npm packages …`);
+export async function installPackages(
+  root,
+  scope = 'development',
+  silenceMs = SILENCE_MS,
+  answerMs = ANSWER_MS,
+) {
+  const withDev = scope === 'development';
+  // Optional packages are ignored, because most are for other platforms.
+  const wanted = Object.entries(readPackages(join(root, 'package-lock.json'))).filter(
+    ([path, { optional, dev, devOptional }]) =>
+      path !== '' && !optional && (withDev || !(dev || devOptional)),
+  );
+  if (packagesAreCurrent(root, wanted)) return null;
+  console.error(`Installing ${wanted.length} npm packages …`);
   // Use `npm install --no-save` rather than `npm ci`, which fails if the registry lacks the
   // optional packages for other platforms. This command also installs the locked versions and
   // leaves the lock file unchanged.
   const quiet = ['--no-save', '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=http'];
   // Include dev dependencies explicitly, because NODE_ENV=production would omit the compiler.
-  const child = npm(root, ['install', '--include=dev', ...quiet]);
+  const child = npm(root, ['install', withDev ? '--include=dev' : '--omit=dev', ...quiet]);
   const messages = [];
   let responses = 0;
   createInterface({ input: child.stderr }).on('line', (line) => {

@@ -79,7 +79,7 @@ test('an unreachable npm registry produces a clear error message', async (t) => 
   const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
-    console.log(await installPackages(${JSON.stringify(folder)}, 0, 1000));
+    console.log(await installPackages(${JSON.stringify(folder)}, 'runtime', 0, 1000));
     process.exit();`;
   // Nothing listens on this port.
   const env = {
@@ -91,7 +91,7 @@ test('an unreachable npm registry produces a clear error message', async (t) => 
   assert.match(stdout, /the npm registry is not responding/);
 });
 
-test('build tools are installed even with NODE_ENV=production', async (t) => {
+test('build tools are installed only for development, even with NODE_ENV=production', async (t) => {
   if (!requireTool(t, 'npm')) return;
   const folder = temporaryFolder(t);
   const write = (name: string, content: unknown): void =>
@@ -106,11 +106,13 @@ test('build tools are installed even with NODE_ENV=production', async (t) => {
   const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
-    console.log(await installPackages(${JSON.stringify(folder)}));`;
+    const { existsSync } = await import('node:fs');
+    process.chdir(${JSON.stringify(folder)});
+    for (const scope of ['runtime', 'development', 'runtime'])
+      console.log(await installPackages('.', scope), existsSync('node_modules/tool'));`;
   const argv = [process.execPath, '--input-type=module', '--eval', program];
   const env = { NODE_ENV: 'production', npm_config_cache: join(folder, 'cache') };
-  assert.equal((await run(argv, { env })).stdout, 'null\n');
-  assert.ok(existsSync(join(folder, 'node_modules/tool')));
+  assert.equal((await run(argv, { env })).stdout, 'null false\nnull true\nnull true\n');
 });
 
 test('a build removes compiled files whose sources were deleted', async (t) => {
