@@ -1,4 +1,4 @@
-/** Lists all `weave` subcommands, in the order in which `weave help` prints them. */
+/** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
 import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
@@ -26,14 +26,21 @@ import { trace } from './commands/trace.js';
 import { version } from './commands/version.js';
 
 export const COMMAND_GROUPS: readonly CommandGroup[] = [
-  ['Router', [setup, launch, stop, reset, status, top, events, doctor, report, bugreport, version]],
+  ['Router', [launch, stop, reset, status, top, events, doctor, report, bugreport, version]],
   ['Peers', [join, joinToken, rename, remove, password, connect, forget, rmpeer, ping, trace]],
-  ['Workloads and this host', [attach, detach, ps, expose, hide]],
+  ['Workloads and this host', [attach, detach, ps, expose, hide, setup]],
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
   ['Docker', [dockerBridgeIp, bridgeType]],
   ['Rules and routes', [allow, route]],
   ['Network policies', [npc]],
+];
+
+/** The commands that `weave --help` shows. They must fit on a screen of 24 lines by 80 columns. */
+export const EVERYDAY_GROUPS: readonly CommandGroup[] = [
+  ['Connect hosts', [launch, joinToken, join, remove, stop]],
+  ['Check the network', [status, doctor, ping, top]],
+  ['Connect and protect workloads', [ps, attach, allow, route]],
 ];
 
 export const COMMANDS: readonly Command[] = COMMAND_GROUPS.flatMap(([, commands]) => commands);

@@ -1,6 +1,6 @@
 /** Lets yargs format the help for `--help`, the man page and the command reference. */
 import type { Argv } from 'yargs';
-import { type Command, commandName } from './command-interface.js';
+import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
 
 // @types/yargs does not have this documented method yet.
@@ -9,6 +9,9 @@ declare module 'yargs' {
     usageConfiguration(configuration: { 'hide-types': boolean }): Argv<T>;
   }
 }
+
+const USAGE = '$0 <COMMAND> [ARGUMENT..]';
+const COMMAND_NAME_COLUMNS = 12;
 
 const EXAMPLE = `Example: connect two hosts, as root.
   host1# weave launch                         # prints the next command
@@ -28,10 +31,24 @@ function render<T>(parser: Argv<T>, columns: number): string {
   return help.replaceAll(/ +$/gm, '').trim();
 }
 
+/** Formats the first screen of help. yargs can group only options, so the groups are epilogues. */
+export function formatOverview(groups: readonly CommandGroup[]): string {
+  const parser = createParser([], []).usage(USAGE);
+  for (const [title, commands] of groups) {
+    const rows = commands.map(
+      (command) => `  ${commandName(command).padEnd(COMMAND_NAME_COLUMNS)}${command.describe}`,
+    );
+    parser.epilogue(`${title}:\n${rows.join('\n')}\n`);
+  }
+  parser.epilogue("'weave COMMAND --help' explains a command.");
+  parser.epilogue("'weave help --all' lists all commands and the global options.");
+  return render(parser, 80);
+}
+
 /** Formats the help for the command that `words` select, or else the list of all commands. */
 export function formatHelp(commands: readonly Command[], words: readonly string[]): string {
   const parser = createParser(commands, words)
-    .usage('$0 <COMMAND> [ARGUMENT..]')
+    .usage(USAGE)
     .options(GLOBAL_OPTIONS)
     .group(Object.keys(GLOBAL_OPTIONS), 'Global options:')
     .epilogue(EXAMPLE);

@@ -8,7 +8,13 @@ import { escapeTerminalOutput } from '../lib/core/truncate-and-escape.js';
 import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import type { CommandContext } from './command-interface.js';
 import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';
-import { COMMANDS, findCommand, REMOVED_COMMANDS, UNSUPPORTED_COMMANDS } from './command-list.js';
+import {
+  COMMANDS,
+  EVERYDAY_GROUPS,
+  findCommand,
+  REMOVED_COMMANDS,
+  UNSUPPORTED_COMMANDS,
+} from './command-list.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
 import {
   CliCommandError,
@@ -16,7 +22,7 @@ import {
   EXIT_CODES,
   toCliCommandError,
 } from './exit-codes-and-errors.js';
-import { formatHelp } from './help.js';
+import { formatHelp, formatOverview } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { SECRET } from './io/hide-secret-arguments.js';
 import { findOptionValue } from './router-arguments.js';
@@ -56,7 +62,9 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
     }
     if (argv.length === 0 || name === 'help' || asksForHelp(words)) {
       const topic = name === 'help' ? words.slice(1) : words;
-      given.stdout(`${formatHelp(ALL_COMMANDS, topic)}\n`);
+      const isOverview = topic.every((word) => word === '--help' || word === '-h');
+      const help = isOverview ? formatOverview(EVERYDAY_GROUPS) : formatHelp(ALL_COMMANDS, topic);
+      given.stdout(`${help}\n`);
       if (topic[0] === 'launch') given.stdout(`\n${given.host.readRouterHelp()}`);
       return EXIT_CODES.ok;
     }

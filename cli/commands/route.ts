@@ -113,7 +113,7 @@ const use = defineChangeCommand({
 
 export const route = defineCommand({
   command: 'route',
-  describe: 'advertise an external network through this host, or list advertised routes',
+  describe: 'advertise an external network through this host, or list routes',
   subcommands: [
     add,
     networkCommand('remove', 'stop advertising a network through this host'),

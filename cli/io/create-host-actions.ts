@@ -4,7 +4,6 @@ import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
 import { createReadStream, existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { createInterface } from 'node:readline/promises';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
@@ -37,7 +36,8 @@ import {
   waitForStartingService,
 } from './launch-daemon.js';
 import { withLaunchLock } from './launch-lock.js';
-import { askToJoin, readToken as readJoinToken } from './request-join.js';
+import { confirm, readJoinToken } from './prompts.js';
+import { askToJoin } from './request-join.js';
 import { detectUnderlayAddresses } from './underlay-address.js';
 
 const DNS_TIMEOUT_MS = 2000;
@@ -204,17 +204,6 @@ function isRouterProcess(pid: number): boolean {
     return title === 'weaver' && owners.includes(statSync(`/proc/${pid}`).uid);
   } catch {
     return false;
-  }
-}
-
-/** Asks a yes/no question that defaults to no. Returns null if stdin is not a terminal. */
-async function confirm(question: string): Promise<boolean | null> {
-  if (process.stdin.isTTY !== true) return null;
-  const terminal = createInterface({ input: process.stdin, output: process.stderr });
-  try {
-    return /^y(es)?$/i.test((await terminal.question(`${question} [y/N] `)).trim());
-  } finally {
-    terminal.close();
   }
 }
 

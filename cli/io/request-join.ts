@@ -1,8 +1,6 @@
 /** Performs the network and file I/O for `weave join`. */
 
 import { randomBytes } from 'node:crypto';
-import { readFileSync } from 'node:fs';
-import { createInterface } from 'node:readline';
 import { STATUS_BY_TRANSIENT_JOIN_ERROR } from '../../lib/api/join/join-endpoints.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
@@ -18,21 +16,6 @@ const random: Random = {
   uint64: () => randomBytes(8).readBigUInt64LE(),
   float: () => randomBytes(4).readUInt32LE() / 2 ** 32,
 };
-
-/**
- * Reads a join token from a file, or from stdin if `file` is null.
- * @throws {CliCommandError} If the file cannot be read.
- */
-export async function readToken(file: string | null): Promise<string> {
-  try {
-    if (file !== null) return readFileSync(file, 'utf8').trim();
-  } catch (error) {
-    throw new CliCommandError(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
-  }
-  if (process.stdin.isTTY) process.stderr.write('Join token: ');
-  for await (const line of createInterface({ input: process.stdin })) return line.trim();
-  return '';
-}
 
 /**
  * Redeems a join token for a host whose router is stopped. This host stays in its former network

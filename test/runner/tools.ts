@@ -32,7 +32,7 @@ export const NETWORK_TOOLS: Tool['packages'] = {
 /** Programs that come with Debian's base system or with Node, and so need no declaration. */
 export const SYSTEM_PROGRAMS: readonly string[] = [
   ...['apt-get', 'bash', 'chroot', 'dpkg-deb', 'getent', 'ldd'],
-  ...['mount', 'npm', 'perl', 'setpriv', 'tar', 'unshare'],
+  ...['mount', 'npm', 'perl', 'script', 'setpriv', 'tar', 'unshare'],
 ];
 
 const CNI_PLUGINS = { '/usr/lib/cni/portmap': 'containernetworking-plugins' };

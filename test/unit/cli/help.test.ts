@@ -10,12 +10,23 @@ const NAMES = COMMANDS.map(commandName);
 const listedCommands = (help: string): string[] =>
   help.match(/(?<=^ {2}weave )[a-z][a-z-]+/gm) ?? [];
 
-test('weave lists every command with no arguments, -h, --help or help', async (t) => {
+test('weave shows the everyday commands on one screen with no arguments, -h, --help or help', async (t) => {
   const { weave } = await fixture(t, false);
   const { stdout } = await weave(['help']);
   for (const words of [[], ['-h'], ['--help'], ['help', '-h']]) {
     assert.deepEqual(await weave(words), { code: 0, stdout, stderr: '' }, words.join(' '));
   }
+  // The empty string after the last newline stands for the line of the shell's prompt.
+  const lines = stdout.split('\n');
+  assert.ok(lines.length <= 24, stdout);
+  for (const line of lines) assert.ok(line.length <= 80, line);
+  assert.match(stdout, /^weave .*\n\nConnect hosts:\n {2}launch +start the router/);
+  assert.match(stdout, /'weave help --all'/);
+});
+
+test('weave help --all lists every command and the global options', async (t) => {
+  const { weave } = await fixture(t, false);
+  const { stdout } = await weave(['help', '--all']);
   assert.deepEqual(listedCommands(stdout), [...NAMES, 'completion']);
   assert.match(stdout, /--socket +PATH/);
   assert.match(stdout, /^Example.*\n.*weave launch/m);

@@ -382,7 +382,7 @@ test('help is printed to standard output with exit code 0', async (t) => {
     const { code, stdout, stderr } = await weave(words);
     assert.deepEqual([code, stderr], [0, ''], words.join(' '));
     assert.match(stdout, /^weave <COMMAND>/);
-    assert.match(stdout, /^ {2}weave attach \S+ +connect a workload/m);
+    assert.match(stdout, /^ {2}(weave attach \S+|attach) +connect a workload/m);
   }
   for (const words of [
     ['attach', '--help'],
