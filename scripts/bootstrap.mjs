@@ -22,8 +22,8 @@ import {
 } from './debian-packages.mjs';
 import { checkRouterTools, provideDemoTools } from './find-required-tools.mjs';
 import { installNode, installPackages } from './install-npm-packages.mjs';
-import { inspectHost, planStart } from './plan-npm-start.mjs';
-import { runDemo } from './run-demo.mjs';
+import { expectsRouter, inspectHost, planStart } from './plan-npm-start.mjs';
+import { runDemo, runLoopbackDemo } from './run-demo.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const [verb, ...rest] = process.argv.slice(2);
@@ -129,6 +129,11 @@ function buildAegis() {
   if (status !== 0) console.error('Continuing without the AEGIS-256 cipher.');
 }
 
+async function fallBackToLoopbackDemo(problems) {
+  await installAndBuild('runtime');
+  process.exit(runLoopbackDemo(root, problems));
+}
+
 function runBuilt(script, args, node = process.execPath) {
   const result = spawnSync(node, [join(root, 'dist', script), ...args], {
     cwd: root,
@@ -184,7 +189,7 @@ const SOAK_TESTS = {
 const START_HELP = `npm start [-- OPTION...]
   As root: installs what is missing, builds, launches an encrypted router on this host, and prints its
   address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
-  Without root: runs the demo.
+  Without root, or if a router cannot run here: runs the demo.
 echo TOKEN | npm start -- join PEER [OPTION...]
   Launches a router that joins PEER's network. \`npm start\` on PEER prints this command.
 npm start -- join-token
@@ -194,6 +199,7 @@ npm start -- PEER... [OPTION...]
 npm start -- --demo [--keep]
   Connects two hosts in private namespaces and measures the overlay. It needs no root and changes
   nothing outside this directory. --keep serves their dashboard until you press Ctrl+C.
+  Without namespaces or a TAP device, it connects two hosts in one process instead.
 
 \`npm stop\` stops the router. After the first start, \`./weave launch --help\` lists all options.`;
 
@@ -262,13 +268,15 @@ if (asksHelp) {
   const host = inspectHost();
   const { mode, messages, inUserNamespace } = planStart(host, args);
   if (mode === 'impossible') fail(messages.join('\n\n'));
+  if (mode === 'loopback-demo') await fallBackToLoopbackDemo(messages);
   for (const message of messages) console.error(`${message}\n`);
   // Only the tour needs ping, so later starts do not wait for apt if it could not be installed.
   const { ping: _, ...routerTools } = RUN_TOOLS;
-  const tools = existsSync('/etc/weave') ? routerTools : RUN_TOOLS;
+  const tools = host.isConfigured ? routerTools : RUN_TOOLS;
   if (mode === 'router' && host.packageManager === 'apt-get') installTools(tools);
   const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
-  if (problem !== null) fail(problem);
+  if (problem !== null && expectsRouter(host, args)) fail(problem);
+  if (problem !== null) await fallBackToLoopbackDemo([problem]);
   await installAndBuild('runtime');
   if (mode === 'router') runBuilt('scripts/start.js', args);
   process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));

@@ -105,6 +105,7 @@ function missingPackages(tools) {
 /**
  * Lists the packages that `installTools` would install, and asks the user for confirmation. Returns
  * true without asking if nothing would be installed. Returns false if stdin is not a terminal.
+ * Exits if the user presses Ctrl+D.
  */
 export async function confirmInstall(tools) {
   const wanted = missingPackages(tools);
@@ -116,12 +117,15 @@ export async function confirmInstall(tools) {
     );
     return false;
   }
-  const terminal = createInterface({ input: process.stdin, output: process.stderr });
-  terminal.once('SIGINT', () => process.exit(130));
+  const lines = createInterface({ input: process.stdin, output: process.stderr, terminal: false });
   const answer = await new Promise((resolve) => {
-    terminal.once('close', () => resolve('')).question('Install them? [y/N] ', resolve);
+    lines.once('close', resolve).question('Install them? [y/N] ', resolve);
   });
-  terminal.close();
+  lines.close();
+  if (answer === undefined) {
+    console.error('\nNo Debian packages were installed, and no tests were run.');
+    process.exit(1);
+  }
   return /^y(es)?$/i.test(answer.trim());
 }
 

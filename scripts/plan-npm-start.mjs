@@ -1,9 +1,9 @@
 /**
- * Decides what `npm start` can do on this machine: launch a router, run the demo, or neither.
+ * Decides what `npm start` can do on this machine: launch a router, run one of the demos, or fail.
  * This is plain JavaScript because it runs before anything is installed or built.
  */
 import { spawnSync } from 'node:child_process';
-import { closeSync, openSync, readFileSync } from 'node:fs';
+import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { findProgram, installAdvice, packageManager } from './find-required-tools.mjs';
 import { unshareOptions } from './run-demo.mjs';
 
@@ -88,6 +88,7 @@ export function inspectHost() {
     isRoot: process.getuid() === 0,
     hasNetAdmin: hasCapability(CAP_NET_ADMIN),
     hasSysAdmin: hasCapability(CAP_SYS_ADMIN),
+    isConfigured: existsSync('/etc/weave'),
     tunError: tunError(),
     packageManager: packageManager(),
     hasProgram: (name) => findProgram(name) !== null,
@@ -126,7 +127,7 @@ function planNamespaces(host) {
   }
   const error = host.namespaceError(true);
   if (error === null) return { inUserNamespace: true };
-  const lines = [`The demo cannot create its namespaces (${error}).`];
+  const lines = [`The full demo cannot create its namespaces (${error}).`];
   const sysctl = USER_NAMESPACE_SYSCTLS.find(
     ({ key, blocking }) => host.readSysctl(key) === blocking,
   );
@@ -135,7 +136,7 @@ function planNamespaces(host) {
     const command = `${host.isRoot ? '' : 'sudo '}sysctl -w ${sysctl.key}=${sysctl.allowing}`;
     lines.push(`    Allow user namespaces:   ${command}    # for all users, until the next boot`);
   }
-  lines.push('    In a container, the demo needs --privileged.');
+  lines.push('    In a container, the full demo needs --privileged.');
   return { problem: lines.join('\n') };
 }
 
@@ -160,8 +161,15 @@ function privilegeProblem({ isRoot, hasNetAdmin }, args) {
 }
 
 /**
- * Decides whether `npm start` launches a router or runs the demo. Returns `mode` (`router`, `demo`
- * or `impossible`), `messages` for the user, and `inUserNamespace` for the demo.
+ * Reports whether the user expects a real router, so that a demo and its exit code 0 would hide a
+ * failure: there are arguments for the router, or root is starting a host that was set up before.
+ */
+export const expectsRouter = (host, args) =>
+  !args.includes('--demo') && (args.length > 0 || (host.isRoot && host.isConfigured));
+
+/**
+ * Decides whether `npm start` launches a router or runs a demo. Returns `mode` (`router`, `demo`,
+ * `loopback-demo` or `impossible`), `messages` for the user, and `inUserNamespace` for `demo`.
  * @param host The result of `inspectHost`.
  * @param args The arguments of `npm start`.
  */
@@ -178,16 +186,18 @@ export function planStart(host, args) {
   }
   const privilege = asksDemo ? null : privilegeProblem(host, args);
   const tun = tunProblem(host, args);
-  if (!asksDemo && privilege === null) {
-    if (tun !== null) return impossible(tun);
+  if (!asksDemo && privilege === null && tun === null) {
     const limit = `This process lacks CAP_SYS_ADMIN. The router will run, but 'ip netns add' and './weave attach' will fail.\n${CONTAINER_ADVICE}`;
     return { mode: 'router', messages: host.hasSysAdmin ? [] : [limit] };
   }
-  // Do not fall back to the demo if the user passed router options.
-  if (routerArgs.length > 0) return impossible(privilege, host.isRoot && tun);
+  if (expectsRouter(host, args)) return impossible(privilege, host.isRoot && tun);
   const { problem, inUserNamespace } = planNamespaces(host);
   if (tun !== null || problem !== undefined) {
-    return impossible(privilege, privilege && 'The two-host demo cannot run either:', tun, problem);
+    // One line of container options fixes both the capabilities and the device.
+    const device = privilege?.endsWith(CONTAINER_ADVICE)
+      ? tun?.replace(`\n${CONTAINER_ADVICE}`, '')
+      : tun;
+    return { mode: 'loopback-demo', messages: [privilege, device, problem].filter(Boolean) };
   }
   const instead =
     'Running the two-host demo instead, in a user namespace. It changes nothing outside this directory.';

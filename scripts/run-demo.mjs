@@ -1,8 +1,9 @@
 /**
  * Runs demo.ts as the first process of new network, mount and PID namespaces. When that process
  * exits, the kernel removes everything that the demo created, so there is nothing to clean up.
+ * Where that is impossible, demo-loopback.ts runs instead.
  */
-import { spawn } from 'node:child_process';
+import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
@@ -23,6 +24,19 @@ async function listenForBrowsers() {
     return server;
   };
   return await listen(DASHBOARD_PORT).catch(() => listen(0));
+}
+
+/**
+ * Runs the demo that needs only Node, and returns its exit code.
+ * @param problems What this machine lacks, and how to get it. They are printed last, so that they
+ *   stay on the screen.
+ */
+export function runLoopbackDemo(root, problems) {
+  const script = join(root, 'dist/scripts/demo-loopback.js');
+  const { status } = spawnSync(process.execPath, [script], { stdio: 'inherit' });
+  const summary = '\nThat was only a demo: no router or dashboard was started. What is missing:';
+  console.error([summary, ...problems].join('\n\n'));
+  return status ?? 1;
 }
 
 /** Runs the demo and returns its exit code. */
@@ -46,5 +60,9 @@ export async function runDemo(root, { inUserNamespace, keep }) {
     process.on(signal, () => child.connected && child.disconnect());
   }
   const [code] = await once(child, 'exit');
-  return code ?? 1;
+  if (code !== 1) return code ?? 1;
+  // Some gaps, such as a missing kernel module, only show when a router starts.
+  return runLoopbackDemo(root, [
+    'The full demo failed with the error above. It needs a kernel with veth, bridge and nftables support.',
+  ]);
 }

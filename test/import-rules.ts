@@ -35,6 +35,9 @@ const MAY_IMPORT: Readonly<Record<string, readonly (string | RegExp)[]>> = {
 
 /** Returns whether one file may import another. Both paths are relative to the project's root. */
 export function mayImport(from: string, to: string): boolean {
+  // The demo runs the protocols in its own process, on the benchmarks' peers.
+  if (from.startsWith('scripts/demo-loopback.'))
+    return /^(lib\/|mesh\/|bench\/micro\/start-peer\.)/.test(to);
   const source = findRow(from);
   const target = findRow(to);
   if (source === undefined || target === undefined) return false;

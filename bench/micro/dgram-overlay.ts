@@ -1,10 +1,10 @@
 /**
  * Runs a complete data plane over a node:dgram socket, without a TAP device. It is slow, but is
- * enough for idle benchmark peers that only need to establish a connection.
+ * enough for idle benchmark peers and for scripts/demo-loopback.ts.
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { DataPlane } from '../../fastdp/data-plane.js';
-import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { systemClock } from '../../lib/core/clock.js';
 import type { AeadFactory, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
 import { type Family, parseIp } from '../../lib/core/ip.js';
@@ -54,54 +54,57 @@ class DgramPort implements DatagramPort {
 export class DgramOverlay implements OverlayTransport {
   readonly name = 'sleeve';
   onEvent: (event: TransportEvent) => void = () => {};
-  readonly #socket = createSocket('udp4');
-  readonly #plane: DataPlane;
+  /** The UDP socket, which the caller must bind. */
+  readonly socket = createSocket('udp4');
+  readonly plane: DataPlane;
   #timer: NodeJS.Timeout | null = null;
 
   constructor(
-    options: { readonly localPeer: PeerName; readonly host: string; readonly port: number },
+    localPeer: PeerName,
     deps: { readonly secretbox: Secretbox; readonly aesGcm: AeadFactory },
+    tap: TapPort = new DiscardingTapPort(),
   ) {
-    const { localPeer, host, port } = options;
-    const datagramPort = new DgramPort(this.#socket);
-    this.#plane = new DataPlane(
-      { localPeer },
-      { datagramPort, tap: new DiscardingTapPort(), ...deps },
-    );
-    this.#socket.on('error', () => {});
-    this.#socket.on('message', (message, { address, port }) => {
+    const datagramPort = new DgramPort(this.socket);
+    this.plane = new DataPlane({ localPeer }, { datagramPort, tap, ...deps });
+    this.socket.on('error', () => {});
+    this.socket.on('message', (message, { address, port }) => {
       const from = SocketAddress.of({ ip: parseIp(address), port });
-      this.#plane.handleDatagram(message, 0, message.length, from, systemClock.nowMs());
+      this.plane.handleDatagram(message, 0, message.length, from, systemClock.nowMs());
       this.#flushAndSchedule();
     });
-    this.#socket.bind(port, host);
+  }
+
+  /** Forwards an Ethernet frame as if it had been read from the TAP device. */
+  sendFrame(frame: Uint8Array): void {
+    this.plane.handleFrame(frame, 0, frame.length, systemClock.nowMs());
+    this.#flushAndSchedule();
   }
 
   prepare(peering: TransportConnectionParams): void {
-    this.#plane.prepare(peering);
+    this.plane.prepare(peering);
     this.#flushAndSchedule();
   }
 
   confirm(connId: number): void {
-    this.#plane.confirm(connId, systemClock.nowMs());
+    this.plane.confirm(connId, systemClock.nowMs());
     this.#flushAndSchedule();
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
-    this.#plane.handleControl(connId, subTag, data, systemClock.nowMs());
+    this.plane.handleControl(connId, subTag, data, systemClock.nowMs());
     this.#flushAndSchedule();
   }
 
   stop(connId: number): void {
-    this.#plane.stop(connId);
+    this.plane.stop(connId);
   }
 
   setForwarding(tables: ForwardingTables): void {
-    this.#plane.setForwarding(tables);
+    this.plane.setForwarding(tables);
   }
 
   forgetPeer(peer: PeerName): void {
-    this.#plane.forgetPeer(peer);
+    this.plane.forgetPeer(peer);
   }
 
   /**
@@ -110,18 +113,18 @@ export class DgramOverlay implements OverlayTransport {
    */
   #flushAndSchedule(): void {
     const nowMs = systemClock.nowMs();
-    this.#plane.flush(nowMs);
+    this.plane.flush(nowMs);
     if (this.#timer !== null) clearTimeout(this.#timer);
-    const dueMs = this.#plane.nextTimeoutMs() - nowMs;
+    const dueMs = this.plane.nextTimeoutMs() - nowMs;
     this.#timer = setTimeout(
       () => {
-        this.#plane.handleTimeout(systemClock.nowMs());
+        this.plane.handleTimeout(systemClock.nowMs());
         this.#flushAndSchedule();
       },
       Math.min(MAX_SLEEP_MS, Math.max(1, dueMs)),
     );
     setImmediate(() => {
-      for (let event = this.#plane.pollEvent(); event !== null; event = this.#plane.pollEvent()) {
+      for (let event = this.plane.pollEvent(); event !== null; event = this.plane.pollEvent()) {
         this.onEvent(event);
       }
     });

@@ -1,35 +1,60 @@
-/** Runs a peer with a full control plane, and a data plane without a TAP device. */
+/**
+ * Runs a peer with a full control plane, and a data plane without a TAP device. The demo of
+ * `npm start` uses it too, so it must not import development dependencies.
+ */
+import { once } from 'node:events';
+import type { TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { systemClock } from '../../lib/core/clock.js';
+import { HostKey } from '../../lib/core/crypto/host-key.js';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
 import { parseIp } from '../../lib/core/ip.js';
 import { silentLogger } from '../../lib/core/log.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
 import { systemRandom } from '../../lib/sys/random.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
-import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';
 import { DgramOverlay } from './dgram-overlay.js';
 
 const PORT = 6783;
+const FIRST_NAME = 0x8200_0001_0000;
 const ciphers = { secretbox: await loadSecretbox(), aesGcm: loadAesGcmBackend() };
 
-export interface BenchmarkPeerOptions {
-  /** The peer's short ID, which is also part of its nickname. */
+interface PeerOptions {
+  /** The peer's short ID, which is also part of its name and nickname. */
   readonly index: number;
   /** The local IP address to listen on. */
   readonly host: string;
-  /** The address of the router to connect to. */
-  readonly router: string;
-  readonly members: NetworkMembership;
+  /** The TCP and UDP port, or 0 for any free port. Defaults to 6783. */
+  readonly port?: number;
+  readonly password: NetworkPassword;
+  /** The port that receives the frames for this peer. By default, they are discarded. */
+  readonly tap?: TapPort;
 }
+
+type Identity = Pick<
+  MeshOptions,
+  'name' | 'nickname' | 'uid' | 'shortId' | 'members' | 'extraFeatures'
+>;
 
 /** Creates one mesh peer whose data plane listens on the IP address `host`. */
 export function createBenchmarkMesh(
   host: string,
-  options: Pick<MeshOptions, 'name' | 'nickname' | 'uid' | 'shortId' | 'members' | 'extraFeatures'>,
+  options: Identity,
+  createGossip?: MeshDeps['createGossip'],
+): Mesh {
+  const overlay = new DgramOverlay(options.name, ciphers);
+  overlay.socket.bind(PORT, host);
+  return createMesh(overlay, options, createGossip);
+}
+
+function createMesh(
+  overlay: DgramOverlay,
+  options: Identity,
   createGossip?: MeshDeps['createGossip'],
 ): Mesh {
   return new Mesh(
@@ -46,27 +71,32 @@ export function createBenchmarkMesh(
     },
     {
       random: systemRandom,
-      transports: [new DgramOverlay({ localPeer: options.name, host, port: PORT }, ciphers)],
+      transports: [overlay],
       log: silentLogger,
       createGossip,
     },
   );
 }
 
-/** Starts a peer that connects to one router and runs until the process exits. */
-export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise<void> {
-  const { index, host, router, members } = options;
-  const { name } = members;
-  const mesh = createBenchmarkMesh(host, {
+/** Starts a peer that runs until the process exits. */
+export async function startPeer({ index, host, port = PORT, password, tap }: PeerOptions) {
+  const name = (FIRST_NAME + index) as PeerName;
+  const nickname = `host${index}`;
+  const members = new NetworkMembership(
+    { name, nickname, hostKey: new HostKey(systemRandom.bytes(32)), password },
+    { random: systemRandom, wallMs: () => 0 },
+  );
+  const overlay = new DgramOverlay(name, ciphers, tap);
+  const mesh = createMesh(overlay, {
     name,
-    nickname: `peer${index}`,
+    nickname,
     uid: systemRandom.uint64() | 1n,
     shortId: index,
     members,
     extraFeatures: {},
   });
   const tcp = new TcpTransport(
-    { localAddresses: [parseIp(host)], listenPort: PORT },
+    { localAddresses: [parseIp(host)], listenPort: port },
     { log: silentLogger },
   );
   const runner = new MeshRunner({
@@ -80,5 +110,6 @@ export async function startBenchmarkPeer(options: BenchmarkPeerOptions): Promise
     onTargetsChanged: () => {},
   });
   await runner.start();
-  runner.connect([await resolveTarget(router)], false);
+  await once(overlay.socket.bind(tcp.port, host), 'listening');
+  return { nickname, runner, overlay, port: tcp.port };
 }

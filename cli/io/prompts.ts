@@ -1,4 +1,4 @@
-/** Asks the user for confirmation or for a join token. Commands must ask before they change state. */
+/** Asks the user for confirmation or for a join token. Ask before changing any state. */
 import { readFileSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { errorText } from '../../lib/core/errors.js';

@@ -200,3 +200,17 @@ e2e(
     assert.equal(traces, '');
   },
 );
+
+e2e(
+  'without a TAP device, npm start runs the loopback demo, but a join fails',
+  ['unshare'],
+  async () => {
+    const [demo, join, traces] = await onNewHost(`rm /dev/net/tun
+    npm start; echo "exit $?"; echo ==
+    npm start join 192.0.2.1 < /dev/null; echo "exit $?"; echo ==
+    traces`);
+    assert.match(`${demo}`, /established.*no router.*modprobe tun.*\nexit 0\n$/s);
+    assert.match(`${join}`, /^\/dev\/net\/tun is missing.*\nexit 1\n$/s);
+    assert.equal(traces, '');
+  },
+);

@@ -145,6 +145,16 @@ test('large system packages are listed and installed only after the user confirm
   };
   assert.equal(await confirm(true, 'y\n'), 'true');
   assert.equal(await confirm(true, '\n'), 'false');
-  assert.equal(await confirm(true, ''), 'false');
+  assert.equal(await confirm(true, ''), '', 'Ctrl+D exits');
   assert.equal(await confirm(false, 'y\n'), 'false');
+});
+
+test('the loopback demo shows a handshake, MAC learning and encryption without any tools', async () => {
+  const argv = [process.execPath, join(projectRoot, 'dist/scripts/demo-loopback.js')];
+  const { code, stdout, stderr } = await run(argv, { env: { PATH: '' }, timeoutMs: 120_000 });
+  assert.deepEqual([code, stderr], [0, '']);
+  assert.match(stdout, /host2 -> host1 at 127\.0\.0\.1:\d+: established, protocol 3, aes-256-gcm/);
+  assert.match(stdout, /host2's MAC table: empty.*host2's MAC table: 02:00:00:00:00:01 on host1/s);
+  assert.match(stdout, /On host1's port: +46 bytes, "Yes, and only you can read this\."/);
+  assert.match(stdout, /Replays dropped by host1: 1\. Frames delivered: 0\./);
 });
