@@ -1,5 +1,5 @@
 /**
- * The last step of installing the .deb or .rpm package on a host that runs systemd. It replaces the
+ * The last step of installing a package or a clone on a host that runs systemd. It replaces the
  * running router with the installed one, and exits with 1 if that fails, so that the package
  * manager reports the failure. It does not start a router that was stopped or never launched.
  */
@@ -68,7 +68,10 @@ async function activate(): Promise<boolean> {
       console.log("Warning: the running router was not replaced; run 'weave doctor' to see why.");
     return true;
   }
-  if (isService) return report.Version === version || (await upgradeService());
+  if (isService && report.Version !== version) return await upgradeService();
+  // Unlike a restart, a reload checks the configuration while the router is still running.
+  if (isService)
+    return process.argv[2] !== '--restart' || (systemctl('reload') && systemctl('restart'));
   if (report !== null) {
     console.log('Moving the running router to weave.service, which starts it at boot.');
     return adoptRouter();
@@ -86,7 +89,7 @@ if (!(await activate())) {
   const running = report === null ? 'No router responds' : `${report.Version} is still running`;
   console.error(
     `Weave Net ${version} is installed, but failed to start. ${running}.\n` +
-      "Run 'weave doctor', correct the cause, and install the package again.",
+      "Run 'weave doctor', correct the cause, and install it again.",
   );
   process.exitCode = 1;
 }

@@ -57,8 +57,8 @@ export interface HostActions {
   /** Whether stderr is a terminal. */
   readonly isTerminal: boolean;
   /**
-   * Whether the `weave` command is installed on the PATH, as opposed to being run from a source
-   * checkout.
+   * Whether a package or an image has put `weave` on the PATH. Otherwise this host was set up from a
+   * clone, and a new host will not have the command before its first `npm start`.
    */
   readonly isCliOnPath: boolean;
   /** The version of the CLI. */

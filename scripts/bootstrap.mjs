@@ -189,6 +189,7 @@ const SOAK_TESTS = {
 const START_HELP = `npm start [-- OPTION...]
   As root: installs what is missing, builds, launches an encrypted router on this host, and prints its
   address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
+  With systemd, it installs or upgrades weave.service and the \`weave\` command.
   Without root, or if a router cannot run here: runs the demo.
 echo TOKEN | npm start -- join PEER [OPTION...]
   Launches a router that joins PEER's network. \`npm start\` on PEER prints this command.
@@ -204,8 +205,9 @@ npm start -- --demo [--keep]
 \`npm stop\` stops the router. After the first start, \`./weave launch --help\` lists all options.`;
 
 const STOP_HELP = `npm stop [-- --purge]
-  Stops the router. The bridge, addresses and password are kept for the next \`npm start\`.
-  --purge also leaves the network and removes the bridge, nftables tables, state, password and log.`;
+  Stops the router, disables its service and removes its unused Docker networks. The bridge,
+  addresses and password are kept for the next \`npm start\`.
+  --purge also leaves the network and removes everything that \`npm start\` installed or created.`;
 
 const TEST_HELP = `npm test [-- OPTION...]
   Builds, installs a few small tools, and runs the short suite, which takes a few minutes.
@@ -284,7 +286,7 @@ if (asksHelp) {
   // Do not rebuild if a build exists, so that a compile error cannot prevent the user from stopping
   // the router.
   if (!existsSync(join(root, 'dist/scripts/stop.js'))) {
-    if (rest.length === 0 && !existsSync('/run/weave')) {
+    if (rest.length === 0 && !['/run/weave', '/etc/weave'].some(existsSync)) {
       console.log('Weave Net is not running.');
       process.exit();
     }

@@ -1,12 +1,21 @@
-/** Runs `weave` commands for `npm start` and `npm stop`, when `weave` is not on the PATH. */
+/** Runs `weave` commands for `npm start` and `npm stop`. */
 
+import { realpathSync } from 'node:fs';
 import type { CommandContext } from '../cli/command-interface.js';
 import { toCliCommandError } from '../cli/exit-codes-and-errors.js';
 import { createHostActions } from '../cli/io/create-host-actions.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
+import { PACKAGE_HOME } from '../lib/api/io/service-unit.js';
 import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { RouterClient } from '../lib/api/router-client.js';
+import { readOrNull } from '../lib/core/io/tolerant-read.js';
+
+/** Makes suggested commands use the clone's script, unless `weave` is installed. */
+const adaptAdvice = (text: string): string =>
+  readOrNull(() => realpathSync('/usr/bin/weave')) === `${PACKAGE_HOME}/weave`
+    ? text
+    : withProgramPath(text, CLONE_PROGRAM_PATH);
 
 /**
  * Creates the context for running `weave` commands from a source checkout.
@@ -18,9 +27,9 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
     // Disable the interactive output of commands, because `npm start` and `npm stop` print their
     // own summary.
     host: { ...createHostActions(), isTerminal: false },
-    stdout: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
-    redraw: (text) => process.stdout.write(withProgramPath(text, CLONE_PROGRAM_PATH)),
-    printNote: (text) => console.error(withProgramPath(text, CLONE_PROGRAM_PATH)),
+    stdout: (text) => process.stdout.write(adaptAdvice(text)),
+    redraw: (text) => process.stdout.write(adaptAdvice(text)),
+    printNote: (text) => console.error(adaptAdvice(text)),
     isJsonOutput: false,
     env: process.env,
     socketOption: socket,
@@ -40,7 +49,7 @@ export async function runMain(main: () => Promise<number>): Promise<void> {
   } catch (error) {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
-    console.error(withProgramPath(failure.message, CLONE_PROGRAM_PATH));
+    console.error(adaptAdvice(failure.message));
     process.exitCode = failure.exitCode;
   }
 }

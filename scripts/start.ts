@@ -1,9 +1,17 @@
 /**
- * `npm start`: launches an encrypted router, or joins a network, and prints this host's address,
- * the join command and the dashboard URL. Unlike `weave launch`, it prints the same summary whether
- * or not stdout is a terminal.
+ * `npm start`: installs the service, launches an encrypted router or joins a network, and prints
+ * this host's address, the join command and the dashboard URL. Unlike `weave launch`, it prints the
+ * same summary whether or not stdout is a terminal.
  */
-import { mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import {
+  accessSync,
+  constants,
+  existsSync,
+  mkdirSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { dispatchCommand } from '../cli/command-line-parser.js';
@@ -12,13 +20,15 @@ import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
 import { inviteNextHost, PUBLIC_ADDRESS_HINT } from '../cli/request-join-invitation.js';
-import { findOptionValue, removeOptionFromArgs } from '../cli/router-arguments.js';
+import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
+import { installFromSource } from '../deploy/package/source-installation.js';
 import { DEFAULT_PASSWORD_PATH } from '../lib/api/default-addresses-and-paths.js';
+import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
 import { hasStoredMembership } from '../lib/api/join/io/pending-join.js';
 import { ApiResponseError } from '../lib/api/transport.js';
+import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { formatProblem } from '../lib/core/problem.js';
-import { parseCommandLineSettings } from '../router/options/option-sources.js';
 import { readLocalFile } from '../router/options/read-local-file.js';
 import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
@@ -48,18 +58,8 @@ const createConfigInput = (argv: readonly string[]) => ({
  * Creates an empty password file for a new network. The router then writes a random password to it.
  * Returns a function that removes the file if it is still empty.
  */
-function preparePasswordFile([peer]: readonly string[]): () => void {
+function preparePasswordFile(): () => void {
   if (isPasswordConfigured(createConfigInput(args))) return () => {};
-  // The user asked to connect to an existing network but gave no password. Fail here, because a
-  // newly generated password would not match that network's password.
-  if (peer !== undefined) {
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `This host doesn't have the password of ${peer}'s network. On that host, run:\n\n` +
-        '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
-        `If that network is not encrypted, run: npm start -- --password= ${peer}`,
-    );
-  }
   const newDirectory = mkdirSync(dirname(DEFAULT_PASSWORD_PATH), { recursive: true, mode: 0o755 });
   writeFileSync(DEFAULT_PASSWORD_PATH, '', { mode: 0o600, flag: 'wx' });
   return () => {
@@ -121,8 +121,8 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
     `\n${headline} ${address}\n`,
     `${await joinInstructions()}\n`,
     `Dashboard:  ${await describeDashboard(routerArgs)}`,
-    'Status:     ./weave status',
-    'Stop:       npm stop    (npm stop -- --purge also removes the bridge, state and password)',
+    'Status:     weave status',
+    'Stop:       npm stop    (npm stop -- --purge removes everything)',
   ];
   context.stdout(`${lines.join('\n')}\n`);
   return EXIT_CODES.ok;
@@ -146,16 +146,29 @@ function addPurgeAdvice(error: unknown): never {
   throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
 }
 
+/** Installs or upgrades the service, unless a package or the user has provided one. */
+async function installService(): Promise<void> {
+  const unit = readServiceUnit();
+  if (unit === null || isSwitchOn('check-config', args)) return;
+  if (unit.state !== 'missing' && !existsSync(SOURCE_INSTALLATION_DIR))
+    console.error(
+      `This clone was not installed, because ${unit.path} belongs to another installation, such as a package. Using that one.`,
+    );
+  else if (readOrNull(() => accessSync('/usr/lib', constants.W_OK)) === null)
+    console.error('This clone was not installed, because /usr/lib is read-only.');
+  else await context.host.withLaunchLock(async () => installFromSource(context.host.version));
+}
+
 async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
   if (command === 'join-token') return await dispatchCommand(COMMANDS, args, () => context);
+  await installService();
   if (command === 'join') {
     const code = await dispatchCommand(COMMANDS, args, () => context);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
-  const { peers } = parseCommandLineSettings(args);
   const isRunning = await context.router.isRunning();
-  const removeUnusedFile = isRunning ? () => {} : preparePasswordFile(peers);
+  const removeUnusedFile = isRunning ? () => {} : preparePasswordFile();
   const outcome = await context.host
     .withLaunchLock(() => launchRouter(args, context))
     .catch((error) => (isRunning ? Promise.reject(error) : addPurgeAdvice(error)))

@@ -1,12 +1,17 @@
 /**
- * `npm stop [-- --purge]`: stops the router, and optionally removes everything that `npm start`
- * created.
+ * `npm stop [-- --purge]`: stops the router and disables its service, and optionally removes
+ * everything that `npm start` created.
  */
+import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { reset, stop } from '../cli/commands/stop.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
+import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
+import { linkFiles } from '../deploy/package/source-installation.js';
+import { DockerEngineClient } from '../features/docker/engine-client.js';
+import { removeNetworks } from '../features/docker/remove-networks.js';
 import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_DB_PREFIX,
@@ -14,13 +19,54 @@ import {
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
 } from '../lib/api/default-addresses-and-paths.js';
-import { StateFileName } from '../lib/api/host-resource-names.js';
-import { readServiceUnit } from '../lib/api/io/service-unit.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS, StateFileName } from '../lib/api/host-resource-names.js';
+import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/container-types.js';
 import { errorCode } from '../lib/core/errors.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const args = process.argv.slice(2);
 const context = createSourceCheckoutContext(null);
+const unitState = readServiceUnit()?.state ?? 'missing';
+const hasService = unitState === 'enabled' || unitState === 'disabled';
+
+function disableService(): void {
+  const argv = ['disable', '--now', '--quiet', SERVICE_UNIT];
+  if (hasService && spawnSync('systemctl', argv, { stdio: 'inherit' }).status !== 0)
+    throw new CliCommandError(EXIT_CODES.failed, `Failed to disable ${SERVICE_UNIT}.`);
+}
+
+/**
+ * Disables the service and deletes its Docker networks. With such a network and no router, Docker
+ * would wait for our plugin at each boot, and answer no command meanwhile.
+ */
+async function retireService(isRunning: boolean): Promise<void> {
+  const engines = new DockerEngineClient(DEFAULT_CONTAINER_ENGINE_SOCKETS);
+  const unused = [];
+  for (const socket of await engines.runningSockets()) {
+    for (const { Name, Driver } of await engines.networks(socket)) {
+      if (Driver !== 'weavemesh') continue;
+      if (await engines.hasContainers(socket, Name)) {
+        throw new CliCommandError(
+          EXIT_CODES.failed,
+          `Nothing was stopped, because containers use the Docker network "${Name}", and Docker would hang at boot without the router. Remove them first; 'docker ps -a -f network=${Name}' lists them.\nTo stop the router only until the next boot, run 'weave stop'. To upgrade, run only 'npm start'.`,
+        );
+      }
+      unused.push({ socket, Name });
+    }
+  }
+  for (const { socket, Name } of unused) {
+    console.log(`Removing the unused Docker network "${Name}".`);
+    // A running router then releases the network's subnet. It may recreate the default network.
+    if (isRunning) await engines.deleteNetwork(socket, Name);
+  }
+  disableService();
+  const [problem] = await removeNetworks(
+    DEFAULT_CONTAINER_ENGINE_SOCKETS,
+    DOCKER_PLUGIN_SOCKET_PATHS.mesh,
+  );
+  if (problem !== undefined) throw new CliCommandError(EXIT_CODES.failed, problem);
+}
 
 /** Removes an empty directory, unless it is a mount point or a symbolic link to another disk. */
 function removePlainDirectory(directory: string): void {
@@ -51,16 +97,19 @@ function removeRemainingFiles(): void {
   }
 }
 
-async function purge(): Promise<number> {
+async function purge(isRunning: boolean): Promise<number> {
+  // A running router must first leave the network, but a failing one must not restart meanwhile.
+  if (!isRunning) disableService();
+  const isOwnInstallation = readServiceUnit() !== null && existsSync(LINK_FILES_PATH);
   // A package or a systemd unit uses the same password file as this checkout. Keep the file in that
   // case, because their router would start unencrypted without it.
-  const hasUnit = (readServiceUnit()?.state ?? 'missing') !== 'missing';
-  if (context.host.isCliOnPath || hasUnit) {
-    const user = context.host.isCliOnPath ? 'another copy of Weave Net' : 'weave.service';
+  if (!isOwnInstallation && (context.host.isCliOnPath || unitState !== 'missing')) {
+    await dispatchCommand([reset], ['reset', '--force'], () => context);
+    disableService();
     console.log(
-      `The password file and log file were kept, because ${user} is installed on this host.`,
+      'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );
-    return await dispatchCommand([reset], ['reset', '--force'], () => context);
+    return EXIT_CODES.ok;
   }
   // Do not report where the default file's password went, because it is deleted below.
   const retirePasswordFiles = () =>
@@ -69,6 +118,8 @@ async function purge(): Promise<number> {
     ...context,
     host: { ...context.host, retirePasswordFiles },
   }));
+  disableService();
+  if (isOwnInstallation) linkFiles('remove');
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
   return EXIT_CODES.ok;
@@ -79,7 +130,8 @@ async function main(): Promise<number> {
   if (args.some((arg) => arg !== '--purge')) {
     throw new CliCommandError(EXIT_CODES.failed, 'Usage: npm stop [-- --purge]');
   }
-  if (!isPurge && !(await context.router.isRunning())) {
+  const isRunning = await context.router.isRunning();
+  if (!isPurge && !isRunning && !hasService) {
     console.log('Weave Net is not running.');
     return EXIT_CODES.ok;
   }
@@ -87,10 +139,11 @@ async function main(): Promise<number> {
     const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
     throw new CliCommandError(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
   }
-  if (isPurge) return await purge();
-  await dispatchCommand([stop], ['stop'], () => context);
+  if (isPurge) return await purge(isRunning);
+  if (hasService) await retireService(isRunning);
+  if (await context.router.isRunning()) await dispatchCommand([stop], ['stop'], () => context);
   console.log(
-    "Weave Net has stopped. The bridge, addresses and password are kept for the next 'npm start'.\n" +
+    "Weave Net has stopped. It will not start at boot. The bridge, addresses and password are kept for the next 'npm start'.\n" +
       'To remove them, run: npm stop -- --purge',
   );
   return EXIT_CODES.ok;

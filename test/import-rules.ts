@@ -14,7 +14,7 @@ const ENTRY_POINTS = /^(features|workloads|host)\/(.+\/)?(index|options|state)\.
  * contains a file applies. `features/*` stands for any one feature.
  */
 const MAY_IMPORT: Readonly<Record<string, readonly (string | RegExp)[]>> = {
-  scripts: [...CLIENT_LIB, 'router/options/', 'cli/', 'deploy/'],
+  scripts: [...CLIENT_LIB, 'router/options/', 'cli/', 'deploy/', 'features/docker/'],
   deploy: [...CLIENT_LIB, 'router/options/', 'cli/'],
   cli: CLIENT_LIB,
   'features/dashboard/browser': CLIENT_LIB,

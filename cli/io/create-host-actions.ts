@@ -11,6 +11,7 @@ import {
   DEFAULT_DB_PREFIX,
 } from '../../lib/api/default-addresses-and-paths.js';
 import { createHttpTransport } from '../../lib/api/io/http-transport.js';
+import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
 import { removeStateFiles } from '../../lib/api/io/state-files.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { ApiErrorStatus } from '../../lib/api/transport.js';
@@ -50,12 +51,16 @@ const WEAVER = resolvePackageFile(import.meta.url, 'dist/router/main.js');
 
 /**
  * Returns whether a directory of the PATH contains an installed `weave` command. A clone does not
- * count, even if the user has added it to the PATH or linked to its command.
+ * count, even if the user has added it to the PATH or linked to its command, and neither does the
+ * copy that `npm start` has installed.
  */
 const hasInstalledCli = (dir: string): boolean =>
   !dir.includes('node_modules') &&
   existsSync(join(dir, 'weave')) &&
-  !existsSync(join(realpathSync(join(dir, 'weave')), '../scripts/bootstrap.mjs'));
+  !existsSync(join(realpathSync(join(dir, 'weave')), '../scripts/bootstrap.mjs')) &&
+  !(
+    existsSync(SOURCE_INSTALLATION_DIR) && realpathSync(join(dir, 'weave')).startsWith(PACKAGE_HOME)
+  );
 
 export function createHostActions(): HostActions {
   return {

@@ -84,7 +84,7 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
     if (platform !== undefined && platform !== `linux-${architecture}`) return false;
     return !NOT_NEEDED.some((pattern) => pattern.test(path));
   };
-  cpSync(from, to, { recursive: true, filter });
+  cpSync(from, to, { recursive: true, dereference: true, filter });
 }
 
 /**
@@ -99,6 +99,7 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
   const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && path !== foreign;
   cpSync(dist, join(lib, 'dist'), {
     recursive: true,
+    dereference: true,
     filter: (source) => isNeeded(relative(dist, source)),
   });
   for (const needed of neededPackages(root)) {
@@ -125,6 +126,22 @@ function disableScripts(lib: string): void {
   }
 }
 
+/** Fills `directory` with the programs, and a copy of the Node binary `node` that runs them. */
+export function assemblePrograms(
+  root: string,
+  directory: string,
+  node: string,
+  architecture: Architecture,
+): void {
+  const lib = join(directory, 'lib');
+  mkdirSync(lib, { recursive: true });
+  copyFileSync(node, join(lib, 'node'));
+  copyRuntimeFiles(root, lib, architecture);
+  for (const { name, entry } of NODE_PROGRAMS) {
+    writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });
+  }
+}
+
 /**
  * Builds the directory `weave-linux-ARCHITECTURE` in `out`. Throws if the npm registry is
  * unreachable.
@@ -140,10 +157,8 @@ export function buildNodePrograms(
   const directory = join(out, `weave-linux-${architecture}`);
   rmSync(directory, { recursive: true, force: true });
   const lib = join(directory, 'lib');
-  mkdirSync(lib, { recursive: true });
   const node = fetchNode(architecture, cache);
-  copyFileSync(join(node, 'bin/node'), join(lib, 'node'));
-  copyRuntimeFiles(root, lib, architecture);
+  assemblePrograms(root, directory, join(node, 'bin/node'), architecture);
   if (architecture !== arch()) {
     const koromix = join(lib, 'node_modules/@koromix');
     rmSync(koromix, { recursive: true, force: true });
@@ -157,7 +172,4 @@ export function buildNodePrograms(
   stripNativeCode(lib, architecture);
   if (architecture === arch()) writeCodeCaches(join(lib, 'node'), join(lib, 'dist'));
   writeSbomAndLicences(root, directory, architecture, node);
-  for (const { name, entry } of NODE_PROGRAMS) {
-    writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });
-  }
 }

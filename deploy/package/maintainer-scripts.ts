@@ -1,6 +1,8 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
-import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
+import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
+
+export const LINK_FILES_PATH = `${SOURCE_INSTALLATION_DIR}/link-files.sh`;
 
 /**
  * A shell condition that is false in a chroot. While an image is built, the network, the router
@@ -21,7 +23,7 @@ export function renderLegacyFileCheckScript(root = ''): string {
 }
 
 /**
- * The post-install script.
+ * Returns the post-install script that the packages share with `npm start`.
  *
  * On a new installation, it creates an empty password file so that the network is encrypted by
  * default. The first `weave launch` or `weave join` stores the network password in that file.
@@ -34,21 +36,37 @@ export function renderLegacyFileCheckScript(root = ''): string {
  *
  * dpkg passes the arguments `configure OLD_VERSION`, or `abort-…` when it undoes a failed upgrade
  * or removal. rpm passes the number of installed versions.
+ * @param greeting Shell code to run on a new installation.
  */
-export const POST_INSTALL_SCRIPT = `case "$1:$2" in configure:?* | abort-* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
+export const renderPostInstallScript = (
+  greeting: string,
+): string => `case "$1:$2" in configure:?* | abort-* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
 if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASSWORD_PATH} ]; then
   mkdir -p /etc/weave
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})
-  echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."
+  ${greeting}
 fi
 ${renderLegacyFileCheckScript()}if [ -n "$original" ]; then
   echo "These Weave Net 2 files override the packaged files; move or remove them first:" $original
 fi
 if [ -d /run/systemd/system ] && ${IS_RUNNING_SYSTEM}; then
   systemctl daemon-reload
-  ${PACKAGE_HOME}/lib/node ${PACKAGE_HOME}/lib/dist/cli/activate-package-main.js
+  ${PACKAGE_HOME}/lib/node ${PACKAGE_HOME}/lib/dist/cli/activate-package-main.js $activate_option
 fi
 `;
+
+/**
+ * The packages' post-install script, which also takes over from `npm start`. A router of the same
+ * version needs a restart for that, or it would keep its own Node and lack the AEGIS-256 library.
+ */
+export const POST_INSTALL_SCRIPT = `activate_option=
+version=${PACKAGE_HOME}/lib/dist/version
+previous=${SOURCE_INSTALLATION_DIR}/current$version
+if [ -e ${LINK_FILES_PATH} ] && [ ! $version -ef $previous ]; then
+  if grep -qsxFf $version $previous; then activate_option=--restart; fi
+  sh ${LINK_FILES_PATH} hand-over
+fi
+${renderPostInstallScript(`echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."`)}`;
 
 /**
  * Shell code that makes the host leave the network when the package is removed. It releases the

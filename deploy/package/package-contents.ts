@@ -1,4 +1,4 @@
-/** The files that both the Debian and the RPM package install. */
+/** The files that the Debian package, the RPM package and `npm start` install. */
 import {
   chmodSync,
   cpSync,
@@ -32,7 +32,6 @@ export const PACKAGE_SUMMARY = 'encrypted Ethernet overlay for hosts and contain
 export const PACKAGE_DESCRIPTION = `Weave Net connects containers, virtual machines and Linux hosts to one
 encrypted Ethernet network. It needs no central server and no database.
 This package contains the router, the weave command and the CNI plugin.`;
-const HOME = PACKAGE_HOME.slice(1);
 export const PACKAGE_DOC_DIR = `usr/share/doc/${PACKAGE_NAME}`;
 
 export interface PackageTarget {
@@ -102,21 +101,30 @@ export function populatePackageTree(
   layout: DistributionInstallPaths,
 ): PackageMetadata {
   const { license } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
-  const version = readPackageVersion(import.meta.url);
   rmSync(tree, { recursive: true, force: true });
+  cpSync(programs, join(tree, PACKAGE_HOME), { recursive: true });
+  writeSystemFiles(root, tree, layout);
+  for (const file of SBOM_AND_LICENCE_FILES) {
+    renameSync(join(tree, PACKAGE_HOME, file), join(tree, PACKAGE_DOC_DIR, file));
+  }
+  return { version: toPackageManagerVersion(readPackageVersion(import.meta.url)), license };
+}
+
+/** Adds the files outside PACKAGE_HOME to `tree`, such as the units and the man pages. */
+export function writeSystemFiles(
+  root: string,
+  tree: string,
+  layout: DistributionInstallPaths,
+): void {
+  const version = readPackageVersion(import.meta.url);
   const write = (path: string, content: string | Uint8Array): void =>
     writePackageFile(tree, path, content);
-  cpSync(programs, join(tree, HOME), { recursive: true });
   mkdirSync(join(tree, 'usr/bin'), { recursive: true });
   for (const { name } of NODE_PROGRAMS) {
     symlinkSync(`../lib/${PACKAGE_NAME}/${name}`, join(tree, 'usr/bin', name));
   }
-  const unit = readFileSync(join(root, 'deploy/weave.service'), 'utf8')
-    .replace(/\/usr\/bin\/env node \S+\/main\.js/g, `/${HOME}/weaver`)
-    .replace(/^Documentation=.*/m, 'Documentation=man:weaver(8) man:weave(8)');
-  write('usr/lib/systemd/system/weave.service', unit);
-  const exitBlockUnit = readFileSync(join(root, 'deploy/weave-exit-block.service'));
-  write('usr/lib/systemd/system/weave-exit-block.service', exitBlockUnit);
+  for (const unit of ['weave.service', 'weave-exit-block.service'])
+    write(`usr/lib/systemd/system/${unit}`, readFileSync(join(root, 'deploy', unit)));
   const relayDropIn = readFileSync(join(root, 'deploy/unprivileged-relay.conf'));
   write(`usr/share/${PACKAGE_NAME}/unprivileged-relay.conf`, relayDropIn);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
@@ -136,8 +144,4 @@ export function populatePackageTree(
   for (const path of [...texts, ...listDocumentPaths(root)]) {
     write(join(PACKAGE_DOC_DIR, relative(root, path)), readFileSync(path));
   }
-  for (const file of SBOM_AND_LICENCE_FILES) {
-    renameSync(join(tree, HOME, file), join(tree, PACKAGE_DOC_DIR, file));
-  }
-  return { version: toPackageManagerVersion(version), license };
 }

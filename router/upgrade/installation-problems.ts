@@ -18,7 +18,7 @@ export interface InstallationFacts {
   readonly isService: boolean;
   /** Whether a service with `weave` in its name, such as the user's own, started this process. */
   readonly hasUnit: boolean;
-  /** Whether this program belongs to the .deb or .rpm package. */
+  /** Whether this program was installed by a package or by `npm start`. */
   readonly isPackaged: boolean;
   /** Checks the configuration with which the service would start. */
   readonly checkSettings: () => SettingsCheck;
@@ -66,7 +66,7 @@ function findMissingStart({ unit, hasUnit }: InstallationFacts): Problem[] {
   const text = `the router will not start at boot, because weave.service is ${unit.state}`;
   const advice =
     unit.state === 'missing'
-      ? "run 'npm run package' in the clone, and install the package from dist-packages/"
+      ? "run 'npm start' in the clone, or install the package"
       : `save the router's options in ${DEFAULT_CONFIG_PATH}, and enable weave.service`;
   return [NOT_AT_BOOT.create('installation', text, advice)];
 }

@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
+import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
 import { requireTool, requireTun } from '../support/requirements.js';
 import { waitFor } from '../support/wait.js';
 
@@ -33,7 +33,7 @@ test('weave launch configures the systemd service, and the settings persist acro
     /was installed by another version of Weave Net, such as Weave Net 2/,
   );
 
-  await machine.ok(`cp /opt/weave-net/deploy/weave.service ${UNIT}; systemctl daemon-reload`);
+  await machine.ok(`${INSTALL_PROJECT_UNIT}; systemctl daemon-reload`);
   await machine.ok(
     'cd /srv/files && WEAVE_MTU=1300 WEAVE_PORT=7000 weave launch --password-file pw --no-dns',
   );

@@ -11,15 +11,13 @@ import { test } from 'node:test';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { Machine } from '../support/lab/machine.js';
+import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';
 import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 60_000;
 const VERSION = readPackageVersion(import.meta.url);
 const CLONE = '/opt/weave-net';
-/** What `npm start` runs after it has built the clone. */
-const NPM_START = `node ${CLONE}/dist/scripts/start.js`;
 const SETTINGS = '/etc/weave/weave.yaml';
 /** Makes the router exit during startup if this file exists, as a faulty release would. */
 const FAULT = '/etc/weave/fault';
@@ -83,9 +81,10 @@ test('what is installed is what runs', async (t) => {
 
   await p1.ok(`systemd-id128 new > /etc/machine-id; ${connect(1)}`);
   await p2.ok(`systemd-id128 new > /etc/machine-id; ${connect(2)}`);
-  await p1.ok(`${NPM_START} --nickname=first --mtu=1300 --ipalloc-range=10.77.0.0/16`);
+  await p1.ok(`install -D -m 600 /dev/null /etc/weave/password
+    ${CLONE}/weave launch --nickname=first --mtu=1300 --ipalloc-range=10.77.0.0/16`);
   await p2.ok(
-    (await p1.ok(`${CLONE}/weave join-token`)).replace(/\| .*join/, `| ${NPM_START} join`),
+    (await p1.ok(`${CLONE}/weave join-token`)).replace(/\| .*join/, `| ${CLONE}/weave join`),
   );
   await reachesPeer();
   const before = await identity();
@@ -104,7 +103,7 @@ test('what is installed is what runs', async (t) => {
     await p2.ok(`echo 3.0.1 > /root/version; mount --bind /root/version ${CLONE}/dist/version`);
     await p2.ok(`${CLONE}/${await expectProblem('version-differs', p2, ['not-at-boot'])}`);
     assert.equal((await report(p2)).Version, '3.0.1');
-    await p2.ok(`echo 3.0.2 > /root/version; ${NPM_START}`);
+    await p2.ok(`echo 3.0.2 > /root/version; ${CLONE}/weave launch`);
     assert.equal((await report(p2)).Version, '3.0.2');
     await expectProblem('not-at-boot', p2);
   });
@@ -218,7 +217,7 @@ test('what is installed is what runs', async (t) => {
   await t.test(
     "a unit that starts a clone instead of the package's router is reported",
     async () => {
-      await p1.ok(`cp ${CLONE}/deploy/weave.service /etc/systemd/system
+      await p1.ok(`${INSTALL_PROJECT_UNIT}
       systemctl daemon-reload; systemctl reenable weave; systemctl restart weave`);
       await p1.ok(await expectProblem('not-at-boot'));
       await expectService(VERSION);

@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
+import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
 import { requireTool, requireTun } from '../support/requirements.js';
 import { waitFor } from '../support/wait.js';
 
@@ -27,7 +27,7 @@ test('the router starts, reloads and stops under systemd, and the watchdog resta
     waitFor(`${pattern}`, DEADLINE_MS, async () => pattern.test(await journal('')));
 
   await machine.ok(`
-    install -D -m 644 /opt/weave-net/deploy/weave.service /etc/systemd/system/weave.service
+    ${INSTALL_PROJECT_UNIT}
     install -D -m 600 /dev/null /etc/weave/password
     echo a-long-password-of-the-tests-5e1d > /etc/weave/password
     echo 'password-file: /etc/weave/password' > ${CONFIG}

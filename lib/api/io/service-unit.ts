@@ -20,8 +20,10 @@ export interface ServiceUnit {
   readonly overridesPackage: boolean;
 }
 
-/** The directory in which the .deb and .rpm packages install the programs. */
+/** The directory in which the packages and `npm start` install the programs. */
 export const PACKAGE_HOME = '/usr/lib/weave-net';
+/** The directory in which `npm start` tracks its installation. A package removes it. */
+export const SOURCE_INSTALLATION_DIR = '/usr/lib/weave-net-source';
 
 /**
  * Returns the state of the unit, or null if systemd does not manage this network namespace.

@@ -13,6 +13,8 @@ const UNSHARE = 'unshare --net --pid --mount --uts --fork --kill-child --mount-p
 const PRELUDE = `
   cd "$PROJECT"
   for directory in /etc /run /var/lib /var/log /dev/net; do mount -t tmpfs tmpfs $directory; done
+  # Protect this machine's own installation from a purge.
+  [ ! -d /usr/lib/weave-net-source ] || mount -t tmpfs tmpfs /usr/lib/weave-net-source
   mknod -m 666 /dev/net/tun c 10 200
   echo '127.0.0.1 localhost' > /etc/hosts
   ip link set lo up
@@ -134,8 +136,9 @@ e2e('npm start does not advertise a dashboard that failed to start', ['unshare']
 e2e('npm stop --purge keeps the password that a systemd unit needs', ['unshare'], async () => {
   const [, output] = await onNewHost(`npm start; echo ==
     mkdir -p /run/systemd/system /etc/systemd/system; cp deploy/weave.service /etc/systemd/system
+    mkdir /run/bin; ln -s /bin/true /run/bin/systemctl; PATH=/run/bin:$PATH
     npm stop --purge; ls /etc/weave`);
-  assert.match(`${output}`, /because weave\.service is installed[\s\S]*^password$/m);
+  assert.match(`${output}`, /another copy of Weave Net[\s\S]*^password$/m);
 });
 
 e2e('npm start with an unknown option leaves no password file behind', ['unshare'], async () => {

@@ -83,6 +83,9 @@ export async function provideTree(tree: string, script: string): Promise<string 
   return code === 0 ? null : `cannot build ${tree}: ${stderr.trimEnd().split('\n').at(-1)}`;
 }
 
+/** A command that installs a unit which runs the mounted project; see `hasProject`. */
+export const INSTALL_PROJECT_UNIT = `sed 's#/usr/lib/weave-net/weaver#/usr/bin/node /opt/weave-net/dist/router/main.js#' /opt/weave-net/deploy/weave.service > /etc/systemd/system/weave.service`;
+
 export interface MachineOptions {
   /**
    * Bridge to connect the machine's `host0` interface to. If omitted, the machine has no network.

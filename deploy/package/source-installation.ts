@@ -1,0 +1,59 @@
+/**
+ * Installs a clone for `npm start`. The host gets the package's files at the package's paths, so
+ * that it depends neither on the clone nor on its owner, and a package is an ordinary upgrade.
+ */
+import { spawnSync } from 'node:child_process';
+import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { CliCommandError, EXIT_CODES } from '../../cli/exit-codes-and-errors.js';
+import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { assemblePrograms } from './build-node-programs.js';
+import { type Architecture, writeCodeCaches } from './executables.js';
+import { fetchNode } from './fetch-npm-package.js';
+import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.js';
+import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.js';
+
+const architecture = process.arch as Architecture;
+
+/**
+ * Returns a Node binary that works as a copy. One from a distribution, conda or Homebrew does not,
+ * because its libraries may be removed later, or belong to a user.
+ */
+function provideNode(cache: string): string {
+  if (!/"node_shared\w*":true/.test(JSON.stringify(process.config))) return process.execPath;
+  console.error('Downloading Node.js for the service …');
+  return join(fetchNode(architecture, cache), 'bin/node');
+}
+
+/** Runs link-files.sh, which undoes an installation that fails. */
+export function linkFiles(action: 'install' | 'remove'): void {
+  // Standard input may contain a join token.
+  if (spawnSync('sh', [LINK_FILES_PATH, action], { stdio: ['ignore', 1, 2] }).status !== 0)
+    throw new CliCommandError(EXIT_CODES.failed, `Failed to ${action} Weave Net; see above.`);
+}
+
+/** Installs this clone unless its version is installed, and replaces a running router. */
+export function installFromSource(version: string): void {
+  const root = resolvePackageFile(import.meta.url, '.');
+  const tree = `${SOURCE_INSTALLATION_DIR}/new`;
+  const installed = readTextOrNull(`${PACKAGE_HOME}/lib/dist/version`)?.trim();
+  // The tree remains after an interrupted installation.
+  if (installed === version && !existsSync(tree)) return;
+  rmSync(tree, { recursive: true, force: true });
+  // Keep other users away from the copies until they belong to root.
+  mkdirSync(tree, { recursive: true, mode: 0o700 });
+  writePackageFile('/', LINK_FILES_PATH, readFileSync(`${root}deploy/package/link-files.sh`));
+  const [programs, cache] = [tree + PACKAGE_HOME, `${tree}/downloads`];
+  assemblePrograms(root, programs, provideNode(cache), architecture);
+  rmSync(cache, { recursive: true, force: true });
+  writeCodeCaches(`${programs}/lib/node`, `${programs}/lib/dist`);
+  writeSystemFiles(root, tree, { zshCompletions: 'usr/share/zsh/vendor-completions' });
+  writePackageFile(tree, 'postinst', renderPostInstallScript(''));
+  normalizeFileModes(tree);
+  linkFiles('install');
+  console.log(
+    `Installed Weave Net ${version} in ${PACKAGE_HOME}, with the 'weave' command and weave.service, which starts the router at boot.`,
+  );
+}
