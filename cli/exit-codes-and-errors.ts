@@ -37,8 +37,12 @@ export class CommandUsageError extends CliCommandError {
 
 /** The issuer of a join token did not answer, so a later attempt may succeed. */
 export class IssuerUnreachableError extends CliCommandError {
-  constructor(isTimeout: boolean, message: string) {
+  /** Whether a member answered, and said that the issuer is not connected. */
+  readonly isOffline: boolean;
+
+  constructor(isTimeout: boolean, message: string, isOffline = false) {
     super(isTimeout ? EXIT_CODES.timeout : EXIT_CODES.refused, message);
+    this.isOffline = isOffline;
   }
 }
 

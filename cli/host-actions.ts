@@ -3,7 +3,11 @@
  * cleaning up after it. Tests substitute a fake implementation.
  */
 
-import type { JoinTokenReply, NetworkWideOptions } from '../lib/api/join/join-endpoints.js';
+import type {
+  JoinPath,
+  JoinTokenReply,
+  NetworkWideOptions,
+} from '../lib/api/join/join-endpoints.js';
 import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
 import type { ContainerHostsFile } from '../lib/core/etc-hosts/container-entries.js';
 import type { Family } from '../lib/core/ip.js';
@@ -31,8 +35,8 @@ export interface LaunchedRouter {
 
 /** The result of a join that the issuer of the token has accepted. */
 export interface AcceptedJoin {
-  /** The address at which the issuer answered. */
-  readonly peer: string;
+  /** The address at which the issuer answered, or null if this host was dialled. */
+  readonly peer: string | null;
   readonly role: JoinTokenReply['role'];
   /** The peer name that this host takes because its own is in use, or null if it keeps its name. */
   readonly newName: string | null;
@@ -152,16 +156,11 @@ export interface HostActions {
   readText(file: string | null): Promise<string>;
   /**
    * Presents a join token to its issuer, and returns the reply. This host does not join yet.
-   * @param addresses The addresses of the issuer, each as `HOST[:PORT]`.
    * @param local The result of `describeLaunch`.
    * @throws {CliCommandError} If the join fails. It is an `IssuerUnreachableError` if a later
    *   attempt may succeed.
    */
-  askToJoin(
-    addresses: readonly string[],
-    token: string,
-    local: RequestedSettings,
-  ): Promise<AcceptedJoin>;
+  askToJoin(path: JoinPath, token: string, local: RequestedSettings): Promise<AcceptedJoin>;
   /** Asks a yes/no question. Returns null if stdin is not a terminal. */
   confirm(question: string): Promise<boolean | null>;
   /** Read-only access to the host's state, for `weave doctor`. */

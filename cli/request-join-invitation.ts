@@ -5,57 +5,117 @@ import {
   type JoinTokenReply,
   type JoinTokenRequest,
 } from '../lib/api/join/join-endpoints.js';
-import type { MembershipReport } from '../lib/api/status-report.js';
+import type { MembershipReport, RouterStatusReport } from '../lib/api/status-report.js';
 import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.js';
-import { formatTargetHost, replaceTargetPort } from '../lib/core/peer-target-address.js';
+import {
+  formatTargetHost,
+  isPrivateTarget,
+  parseTargetHost,
+  parseTargetPort,
+  replaceTargetPort,
+} from '../lib/core/peer-target-address.js';
 import type { CommandContext } from './command-interface.js';
 import { shellQuote } from './shell-quote.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
-  /** The `PEER` argument of `weave join`: this host's addresses, separated by commas. */
+  /** The `PEER` argument of `weave join`: members' addresses, separated by commas. */
   readonly peer: string;
   /** The complete command for the new host. It contains the token. */
   readonly command: string;
 }
 
-export const PUBLIC_ADDRESS_HINT =
-  'If the new host reaches this one only through NAT, put the public address or DNS name in place of the addresses in the command.';
+/** Maximum number of other members that a join command names. */
+const MAX_FORWARDERS = 2;
+const PLACEHOLDER = 'PUBLIC_ADDRESS';
 
 /** The token is piped from `echo`, a shell builtin, so it never appears in the process list. */
 export async function requestJoinInvitation(
   limits: JoinTokenRequest,
   context: CommandContext,
+  address?: string,
 ): Promise<JoinInvitation> {
-  const { port, ...issued } = await context.router.call(JOIN_TOKEN_ENDPOINT, limits);
-  const command = `echo ${issued.token} | ${formatJoinCommand(port, context)}`;
-  return { peer: formatOwnAddresses(port, context), command, ...issued };
+  const { port: _, ...issued } = await context.router.call(JOIN_TOKEN_ENDPOINT, limits);
+  const peer = address ?? formatJoinAddresses(await context.router.report(), context);
+  return { peer, command: `echo ${issued.token} | ${formatJoinCommand(peer, context)}`, ...issued };
 }
 
 /**
- * Issues the single-use token that `weave launch` and `npm start` print. A network should have two
- * admins, so the token is for an admin until it has, and for a worker after that.
+ * Issues the tokens that `weave launch` and `npm start` print, and returns the instructions. The
+ * least exposed host should be the admin, so only a founder that may be a server invites one.
  */
-export function inviteNextHost(
-  members: MembershipReport | null | undefined,
-  context: CommandContext,
-): Promise<JoinInvitation> {
-  const admins = (members?.Hosts ?? []).filter(
-    ({ Role, Status, HasLeft }) => Role === 'admin' && Status === 'active' && !HasLeft,
-  );
-  return requestJoinInvitation({ seconds: 3600, uses: 1, isAdmin: admins.length < 2 }, context);
+export async function inviteNextHost(context: CommandContext): Promise<string> {
+  const invite = async (intro: string, isAdmin: boolean, address?: string): Promise<string> => {
+    const { command } = await requestJoinInvitation(
+      { seconds: 3600, uses: 1, isAdmin },
+      context,
+      address,
+    );
+    return `${intro} (the token is secret, single-use and valid for an hour):\n\n    ${command}\n`;
+  };
+  const there = `run this as root ${context.host.isCliOnPath ? '' : 'in a clone '}on that host`;
+  const { Router, WeaveNet } = await context.router.report();
+  // The rotation that `weave join` suggests would revoke a token.
+  if (isPairOfAdmins(WeaveNet?.Members)) return "To add another host, run 'weave join-token'.";
+  if (WeaveNet?.Members?.Hosts.length !== 1)
+    return await invite(`To add another host, ${there}`, false);
+  if (!isBehindNat(context)) {
+    const admin = await invite(
+      `To add a second admin, such as your machine at home, ${there}`,
+      true,
+    );
+    return `${admin}\nFor hosts that you trust less, run 'weave join-token'.\n`;
+  }
+  // A cloud server with one-to-one NAT looks like a host at home.
+  const worker = await invite(`To add a worker, such as a rented server, ${there}`, false);
+  const intro =
+    "If this host is the rented server, run this at home instead, with the server's public address, to add an admin";
+  return `${worker}\n${await invite(intro, true, withPort(PLACEHOLDER, Router.Port))}`;
 }
 
-function formatOwnAddresses(port: number, { host }: CommandContext): string {
-  const addresses = host.underlayAddresses();
-  return (addresses.length > 0 ? addresses : ['THIS_HOST'])
-    .map(formatTargetHost)
-    .map((address) => (port === DEFAULT_MESH_PORT ? address : replaceTargetPort(address, port)))
-    .join(',');
+/** Returns whether the network consists of two admins, as it does after a server's invitation. */
+export const isPairOfAdmins = (members: MembershipReport | null | undefined): boolean =>
+  members?.Hosts.length === 2 &&
+  members.LegacyPeers.length === 0 &&
+  members.Hosts.every(({ Role }) => Role === 'admin');
+
+const isBehindNat = ({ host }: CommandContext): boolean =>
+  host.underlayAddresses().slice(0, 1).map(formatTargetHost).every(isPrivateTarget);
+
+const withPort = (host: string, port: number): string =>
+  port === DEFAULT_MESH_PORT
+    ? formatTargetHost(host)
+    : replaceTargetPort(formatTargetHost(host), port);
+
+/** Returns this host's public address as a shell word, or a placeholder if it is unknown. */
+export function formatPublicAddress(port: number, context: CommandContext): string {
+  const [address = PLACEHOLDER] = isBehindNat(context) ? [] : context.host.underlayAddresses();
+  return shellQuote(withPort(address, port));
+}
+
+/** Lists this host's addresses and, if it is behind NAT, the public members that it has dialled. */
+export function formatJoinAddresses(
+  { Router }: RouterStatusReport,
+  context: CommandContext,
+): string {
+  const own = context.host.underlayAddresses().map((address) => withPort(address, Router.Port));
+  const dialled = (Router.Connections ?? [])
+    .filter(({ Outbound, State }) => Outbound && State === 'established')
+    .map(({ Address }) => Address);
+  // The targets from LAN discovery contain a space, and are not addresses.
+  const forwarders = (
+    Router.Encryption && isBehindNat(context) ? [...dialled, ...(Router.Targets ?? [])] : []
+  )
+    .filter((target) => !isPrivateTarget(target) && !target.includes(' '))
+    .map((target) => withPort(parseTargetHost(target), parseTargetPort(target) ?? Router.Port));
+  return (
+    [...own, ...[...new Set(forwarders)].slice(0, MAX_FORWARDERS)].join(',') ||
+    withPort(PLACEHOLDER, Router.Port)
+  );
 }
 
 /**
  * Formats the command that a new host runs to join, without a token. If this host runs Weave Net
  * from a source checkout, the command assumes that the new host does too.
  */
-export const formatJoinCommand = (port: number, context: CommandContext): string =>
-  `${context.host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(formatOwnAddresses(port, context))}`;
+export const formatJoinCommand = (peer: string, context: CommandContext): string =>
+  `${context.host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;

@@ -10,6 +10,7 @@
  */
 
 import { LRUCache } from 'lru-cache';
+import { computeRateLimitKey } from '../lib/core/busiest-source.js';
 import { wipeBytes } from '../lib/core/bytes.js';
 import { DecodeError } from '../lib/core/errors.js';
 import { parseEndpointIp } from '../lib/core/ip.js';
@@ -27,7 +28,7 @@ import { CONTROL_TAG } from './control-message.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import type { DataCipher } from './overlay-transport.js';
-import { AcceptRateLimiter, computeRateLimitKey } from './peer/accept-rate-limiter.js';
+import { AcceptRateLimiter } from './peer/accept-rate-limiter.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
 import type { PeerAdmittedDecision } from './peer/decide-admission.js';
@@ -62,7 +63,7 @@ const BENIGN_CODES: ReadonlySet<string> = new Set([
 
 const JOIN_CLIENT = createLocalCloseReason(
   'join-client',
-  'the client is a new host that is joining the network',
+  'the peer is a new host that is joining the network',
 );
 
 const MACHINE_CLONED = createLocalCloseReason(

@@ -19,7 +19,7 @@ import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
 import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
-import { inviteNextHost, PUBLIC_ADDRESS_HINT } from '../cli/request-join-invitation.js';
+import { inviteNextHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
 import { installFromSource } from '../deploy/package/source-installation.js';
@@ -98,12 +98,7 @@ async function joinInstructions(): Promise<string> {
     return "This host is a worker. To add a host, run 'npm start -- join-token' on an admin.";
   }
   try {
-    const { command, role } = await inviteNextHost(members, context);
-    const newHost = role === 'admin' ? 'a second admin' : 'another host';
-    return (
-      `To add ${newHost}, run this as root in a clone on that host (the token is secret, single-use and valid for an hour):` +
-      `\n\n    ${command}\n\n${PUBLIC_ADDRESS_HINT}`
-    );
+    return (await inviteNextHost(context)).trimEnd();
   } catch (error) {
     if (!(error instanceof ApiResponseError)) throw error;
     return `Failed to create a join token: ${error.message}`;

@@ -3,6 +3,7 @@
  * the token's role, with a running router. Each step is skipped if its result already holds, so the
  * command can be repeated after a success or an interruption.
  */
+
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
 import {
   JOIN_ENDPOINT,
@@ -21,6 +22,7 @@ import { ApiResponseError } from '../../lib/api/transport.js';
 import { toHex } from '../../lib/core/bytes.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
+  isPrivateTarget,
   parseTargetAddress,
   parseTargetHost,
   replaceTargetPort,
@@ -35,6 +37,7 @@ import {
   toCliCommandError,
 } from '../exit-codes-and-errors.js';
 import type { AcceptedJoin } from '../host-actions.js';
+import { formatPublicAddress } from '../request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
 import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
 import {
@@ -49,15 +52,18 @@ const CONNECT_TIMEOUT_MS = 15_000;
 /** How long an existing member waits for a connection before it asks the issuer. */
 const RECONNECT_TIMEOUT_MS = 5_000;
 const RETRY_DELAYS_MS = { first: 1_000, longest: 5_000 };
+const LISTEN_MINUTES = 10;
+const NAT_ADVICE =
+  "If that host is behind NAT, give the public address of any member instead. If there is none, run 'weave stop' here and repeat this command without --wait, so that it can dial this host.";
 
 export interface JoinPlan {
-  /** The addresses of the token's issuer, each as `HOST[:PORT]`. */
+  /** The addresses of the token's issuer or of other members, each as `HOST[:PORT]`. */
   readonly addresses: readonly string[];
   readonly token: string;
   /** The router options that the user gave. */
   readonly options: readonly string[];
-  /** How long to keep trying if the issuer does not answer. */
-  readonly waitMs: number;
+  /** How long to keep trying if the issuer does not answer, or null without `--wait`. */
+  readonly waitMs: number | null;
 }
 
 /** What the command has done so far. */
@@ -75,7 +81,7 @@ export interface JoinProgress {
 export async function joinNetwork(plan: JoinPlan, context: CommandContext): Promise<JoinProgress> {
   const { host, printNote } = context;
   const progress: JoinProgress = { admittedAt: null, hasLaunched: false };
-  const deadlineMs = host.nowMs() + plan.waitMs;
+  const deadlineMs = host.nowMs() + (plan.waitMs ?? 0);
   const { first, longest } = RETRY_DELAYS_MS;
   for (let delayMs = first; ; delayMs = Math.min(2 * delayMs, longest)) {
     const isLast = host.nowMs() >= deadlineMs;
@@ -85,11 +91,11 @@ export async function joinNetwork(plan: JoinPlan, context: CommandContext): Prom
     } catch (error) {
       if (!(error instanceof IssuerUnreachableError)) throw error;
       if (isLast) {
-        const advice =
-          plan.waitMs === 0
-            ? 'If that host is still starting, add --wait 5m. If it is behind NAT, give its public address or DNS name instead.'
-            : 'The time given with --wait has run out.';
-        const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice}`;
+        if (error.isOffline) throw error;
+        const advice = plan.waitMs
+          ? 'The time given with --wait has run out.'
+          : 'If that host is still starting, add --wait 5m.';
+        const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice} ${NAT_ADVICE}`;
         throw new CliCommandError(error.exitCode, text);
       }
       if (delayMs === first) printNote(`${error.message}\nWaiting for that host to answer.`);
@@ -189,6 +195,8 @@ async function confirmMembership(
       const mayRetry = error instanceof IssuerUnreachableError && !isLast;
       if (isRejected || mayRetry || toCliCommandError(error) === null) throw error;
       context.printNote(`Warning: the router is not connected to any peer.\n${fault}`);
+      if (error instanceof IssuerUnreachableError)
+        context.printNote(`${error.message}\n${NAT_ADVICE}`);
       return;
     }
   }
@@ -210,7 +218,11 @@ async function redeemWhileRunning(
     .catch((error: unknown) => {
       const statuses = STATUS_BY_TRANSIENT_JOIN_ERROR;
       if (error instanceof ApiResponseError && Object.values(statuses).includes(error.status))
-        throw new IssuerUnreachableError(error.status === statuses['join-timeout'], error.message);
+        throw new IssuerUnreachableError(
+          error.status === statuses['join-timeout'],
+          error.message,
+          error.status === statuses['join-issuer-offline'],
+        );
       throw error;
     });
   progress.admittedAt = peer;
@@ -240,7 +252,7 @@ async function joinWhileStopped(
   const joined =
     isMember && isSameToken
       ? null
-      : await context.host.askToJoin(plan.addresses, plan.token, local).catch((error: unknown) => {
+      : await dialOrListen(plan, local, context).catch((error: unknown) => {
           if (isMember && error instanceof CliCommandError) return null;
           throw error;
         });
@@ -248,13 +260,49 @@ async function joinWhileStopped(
     return await launch(buildRepeatedArgs(plan, local, { isRunning: false }), progress, context);
   }
   const args = saveJoin(joined, plan, context);
-  progress.admittedAt = joined.peer;
+  progress.admittedAt = joined.peer ?? 'the issuer';
   await launch(args, progress, context).catch((error: unknown) => {
     const failure = toCliCommandError(error);
     if (failure === null) throw error;
     const advice =
       'This host has joined the network. Fix the problem, then run the same command again, which does not need a new token.';
     throw new CliCommandError(failure.exitCode, `${failure.message}\n${advice}`);
+  });
+}
+
+/**
+ * Presents the token. If its issuer seems to be behind NAT or a firewall, this host then waits to
+ * be dialled. It does not dial again, because providers lock servers that probe private addresses.
+ */
+async function dialOrListen(
+  plan: JoinPlan,
+  local: RequestedSettings,
+  context: CommandContext,
+): Promise<AcceptedJoin> {
+  const { host, printNote } = context;
+  try {
+    return await host.askToJoin(plan.addresses, plan.token, local);
+  } catch (error) {
+    if (!(error instanceof IssuerUnreachableError) || error.isOffline) throw error;
+    const isShielded =
+      error.exitCode === EXIT_CODES.timeout || plan.addresses.some(isPrivateTarget);
+    // Without a certificate or a peer to dial, the router would divide the address range alone.
+    const token = parseJoinToken(plan.token);
+    const isEncrypted = token !== null && !isForUnencryptedNetwork(token);
+    if (!isShielded || !isEncrypted || plan.waitMs !== null) throw error;
+    printNote(error.message);
+  }
+  const issuerPort = parseTargetAddress(plan.addresses[0] as string).port;
+  const port = Number(findOptionValue('port', plan.options) ?? issuerPort ?? DEFAULT_MESH_PORT);
+  printNote(
+    `If the host that issued the token is behind NAT, run this on it, with the public address of this host, where TCP and UDP port ${port} must be open:\n\n    weave connect ${formatPublicAddress(port, context)}\n\nOtherwise press Ctrl+C, check that a member is running with that port open, and join through its public address.\nWaiting for that connection for ${LISTEN_MINUTES} minutes.`,
+  );
+  const listener = { port, timeoutMs: LISTEN_MINUTES * 60_000, printNote };
+  return await host.askToJoin(listener, plan.token, local).catch((error: unknown) => {
+    // The advice for a failed dial does not apply.
+    throw error instanceof IssuerUnreachableError
+      ? new CliCommandError(error.exitCode, error.message)
+      : error;
   });
 }
 
@@ -281,13 +329,13 @@ function saveJoin(joined: AcceptedJoin, plan: JoinPlan, context: CommandContext)
   if (foreign !== undefined) {
     throw new CliCommandError(
       EXIT_CODES.failed,
-      `${peer} sent the option --${foreign}, which this version does not accept from other hosts; nothing was changed`,
+      `${peer ?? 'the issuer'} sent the option --${foreign}, which this version does not accept from other hosts; nothing was changed`,
     );
   }
   const args = [
     ...formatOptions(options, (name) => findOptionValue(name, plan.options) === null),
     ...plan.options,
-    formatPeer(peer, options, plan),
+    ...(peer === null ? [] : [formatPeer(peer, options, plan)]),
   ];
   const givenPath = findOptionValue('password-file', plan.options);
   const path = givenPath || DEFAULT_PASSWORD_PATH;
@@ -319,7 +367,7 @@ function buildRepeatedArgs(
     ...(isEncrypted ? [] : ['--password=']),
     ...formatOptions(options, (name) => !givenOptions.includes(name)),
     ...plan.options,
-    ...(isRunning || peers.length > 0 ? [] : [formatPeer(peer, options, plan)]),
+    ...(isRunning || peer === null || peers.length > 0 ? [] : [formatPeer(peer, options, plan)]),
   ];
 }
 

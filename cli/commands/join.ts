@@ -21,8 +21,8 @@ import { type CommandContext, defineChangeCommand } from '../command-interface.j
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import {
+  isPairOfAdmins,
   type JoinInvitation,
-  PUBLIC_ADDRESS_HINT,
   requestJoinInvitation,
 } from '../request-join-invitation.js';
 import {
@@ -120,7 +120,6 @@ export const joinToken = defineChangeCommand({
       printNote(
         `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
       );
-      printNote(PUBLIC_ADDRESS_HINT);
     }
     if (isEphemeral && !context.isJsonOutput) {
       printNote(
@@ -178,9 +177,7 @@ export const join = defineChangeCommand({
     yargs
       .positional(
         'PEER',
-        required(
-          'HOST[:PORT] of the router that issued the token; separate several of its addresses with commas',
-        ),
+        required('HOST[:PORT] of any member; separate several addresses with commas'),
       )
       .positional(
         'TOKEN',
@@ -192,7 +189,8 @@ export const join = defineChangeCommand({
       .option('token-file', { type: 'string', describe: 'FILE: read the token from this file' })
       .option('wait', {
         type: 'string',
-        describe: 'TIME: keep trying for this long, such as 5m, if PEER does not answer yet',
+        describe:
+          'TIME: keep dialling PEER for this long, such as 5m, and never wait to be dialled',
       })
       .option('password-file', {
         type: 'string',
@@ -208,6 +206,11 @@ export const join = defineChangeCommand({
     const notes = changed ? [] : ['This host has already joined the network; nothing was changed.'];
     if (admittedAt !== null) {
       notes.push(...explainNameSuffix(router));
+      if (isPairOfAdmins(extras?.Members) && !context.isJsonOutput) {
+        notes.push(
+          'Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes\n',
+        );
+      }
       const isInteractive = context.host.isTerminal && !context.isJsonOutput;
       const thisHost = isInteractive ? await waitAndDescribeOverlayAddress(context) : null;
       if (thisHost !== null) notes.push(thisHost);
@@ -236,8 +239,8 @@ async function parseJoinArguments(
   }
   for (const address of addresses)
     getTargetPortOrDefault(parseTargetAddress(address), DEFAULT_MESH_PORT);
-  const wait = findOptionValue('wait', args) ?? '0s';
-  const waitMs = parseDuration(wait);
+  const wait = findOptionValue('wait', args);
+  const waitMs = wait === null ? null : parseDuration(wait);
   if (Number.isNaN(waitMs)) {
     throw new CommandUsageError(`--wait: expected a duration such as 30s or 5m, got "${wait}"`);
   }

@@ -26,9 +26,9 @@ import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
+  formatJoinAddresses,
   formatJoinCommand,
   inviteNextHost,
-  PUBLIC_ADDRESS_HINT,
 } from '../request-join-invitation.js';
 import {
   findOptionValue,
@@ -170,7 +170,9 @@ async function describeNextSteps(
   const { Port: port, Targets: targets } = report.Router;
   if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(port, context);
   const isWorker = report.WeaveNet?.Members?.Role === 'worker';
-  const joinCommand = isWorker ? null : formatJoinCommand(port, context);
+  const joinCommand = isWorker
+    ? null
+    : formatJoinCommand(formatJoinAddresses(report, context), context);
   if (context.isJsonOutput) return joinCommand;
   if (!context.host.isTerminal || action !== 'started') {
     if (joinCommand !== null) {
@@ -197,15 +199,7 @@ async function describeNextSteps(
 
 async function showJoinLine(context: CommandContext): Promise<void> {
   try {
-    // Fetch the members again, because a new host learns of the other admins only once connected.
-    const members = (await context.router.report()).WeaveNet?.Members;
-    const issued = await inviteNextHost(members, context);
-    const command = `    ${issued.command}\n\n${PUBLIC_ADDRESS_HINT}`;
-    context.printNote(
-      issued.role !== 'admin'
-        ? `To add another host to this network, run this command on it as root within an hour:\n\n${command}`
-        : `To add a second admin, which can control the network like this host, run this command on it as root within an hour:\n\n${command}\nFor hosts that you trust less, run 'weave join-token'.`,
-    );
+    context.printNote(await inviteNextHost(context));
   } catch (error) {
     // The router is running, so failing to issue a token is not fatal.
     if (!(error instanceof ApiResponseError)) throw error;

@@ -1,7 +1,10 @@
 /** Performs the network and file I/O for `weave join`. */
 
 import { randomBytes } from 'node:crypto';
-import { STATUS_BY_TRANSIENT_JOIN_ERROR } from '../../lib/api/join/join-endpoints.js';
+import {
+  type JoinPath,
+  STATUS_BY_TRANSIENT_JOIN_ERROR,
+} from '../../lib/api/join/join-endpoints.js';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
@@ -23,7 +26,7 @@ const random: Random = {
  * @throws {CliCommandError} If the join is rejected.
  */
 export async function askToJoin(
-  addresses: readonly string[],
+  path: JoinPath,
   text: string,
   local: Pick<RequestedSettings, 'name' | 'isNameConfigured' | 'nickname' | 'dbPrefix'> & {
     readonly standing: Pick<RequestedSettings['standing'], 'hasExpired' | 'isEphemeral'>;
@@ -44,11 +47,15 @@ export async function askToJoin(
     hasExpired: local.standing.hasExpired,
     isEphemeral: local.standing.isEphemeral,
   };
-  const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, random).catch(
+  const { join, lastJoin } = await redeemJoinToken(path, token, applicant, random).catch(
     (error) => {
       if (!(error instanceof WeaveError)) throw error;
       if (error.code in STATUS_BY_TRANSIENT_JOIN_ERROR)
-        throw new IssuerUnreachableError(error.code === 'join-timeout', error.message);
+        throw new IssuerUnreachableError(
+          error.code === 'join-timeout',
+          error.message,
+          error.code === 'join-issuer-offline',
+        );
       throw new CliCommandError(EXIT_CODES.failed, error.message);
     },
   );

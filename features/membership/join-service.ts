@@ -1,7 +1,9 @@
 /**
  * Lets new hosts join with a token. This service issues and stores tokens, and handles join
- * requests on the mesh port. The protocol is in lib/api/join/exchange.ts.
+ * requests on the mesh port, or forwards them to the admin that issued their token.
+ * The protocol is in lib/api/join/exchange.ts.
  */
+
 import * as z from 'zod';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import {
@@ -12,6 +14,7 @@ import {
   type JoiningHost,
   JoinRejectionCode,
   type JoinTokenIssuer,
+  readIssuerId,
   runJoinResponder,
   SUCCESSOR_KEY_LABEL,
 } from '../../lib/api/join/exchange.js';
@@ -23,7 +26,7 @@ import type {
   RevokeJoinTokenReply,
 } from '../../lib/api/join/join-endpoints.js';
 import { formatJoinToken } from '../../lib/api/join/token.js';
-import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
+import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import type { Env } from '../../lib/core/env.js';
@@ -44,6 +47,7 @@ import type {
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
+import { JoinForwarder, type RegisterChannel } from './join-forwarder.js';
 import {
   getListedState,
   getReturnState,
@@ -97,6 +101,7 @@ export interface JoinServiceOptions {
 
 export interface JoinServiceDeps {
   readonly env: Env;
+  readonly registerChannel: RegisterChannel;
   /** This host's membership, or null if the network is not encrypted. */
   readonly members: NetworkMembership | null;
   /** Writes the membership to disk before it returns, and throws if that fails. */
@@ -134,9 +139,12 @@ export class JoinService {
   #tokens: JoinTokenRegistry | null = null;
   /**
    * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
-   * token.
+   * token. Forwarded joins have their own limit, because a member can forge their source addresses.
    */
-  readonly #rateLimiter = new AcceptRateLimiter();
+  readonly #rateLimiters = { direct: new AcceptRateLimiter(), forwarded: new AcceptRateLimiter() };
+  readonly #forwarder: JoinForwarder;
+  /** The other admins by host ID in hex. The map is rebuilt on demand after a membership change. */
+  #adminsById: Map<string, PeerName> | null = null;
   /**
    * Join connections that the rate limiter has not let through yet, by connection ID. BOUNDED by
    * the size of the rate limiter's queue.
@@ -155,8 +163,14 @@ export class JoinService {
       { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
       deps.env,
     );
+    this.#forwarder = new JoinForwarder(
+      deps.registerChannel,
+      (connection, forwarder) => this.#acceptConnection(connection, forwarder),
+      deps.env.random,
+    );
     let epoch = deps.members?.tokenEpoch ?? '';
     deps.members?.subscribe(({ caKeyChange }) => {
+      this.#adminsById = null;
       if (caKeyChange === null) return;
       const context = this.#readTokenContext();
       this.#logVoidedTokens({ ...context, epoch });
@@ -343,17 +357,27 @@ export class JoinService {
     return this.#tokens;
   }
 
-  #acceptConnection(connection: JoinClientConnection): JoinClientHandler {
+  /** @param forwarder The member that forwarded the join, which is then not forwarded again. */
+  #acceptConnection(connection: JoinClientConnection, forwarder?: PeerName): JoinClientHandler {
+    const limiter = this.#rateLimiters[forwarder === undefined ? 'direct' : 'forwarded'];
     const { remoteAddr } = connection;
     const connId = this.#nextConnId++;
-    const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
+    const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS).unref();
     let serve: ((chunk: Uint8Array) => void) | null = null;
-    const start = (early: Uint8Array): void => {
-      serve = this.#startJoinProtocol(connection);
-      if (early.length > 0) serve(early);
+    let forwarded: JoinClientHandler | undefined;
+    const start = (request: Uint8Array): void => {
+      const issuerId = readIssuerId(request);
+      if (issuerId === null) {
+        serve = (chunk) => start(concatBytes(request, chunk));
+        return;
+      }
+      const issuer = forwarder === undefined ? this.#findOtherAdmin(issuerId) : undefined;
+      if (issuer !== undefined) forwarded = this.#forwarder.forward(connection, issuer);
+      serve = forwarded?.handleBytes ?? this.#startJoinProtocol(connection, limiter, forwarder);
+      serve(request);
     };
     this.#queuedConnections.set(connId, { connection, start });
-    const rejected = this.#rateLimiter.add({ connId, remoteAddr, localAddr: '' });
+    const rejected = limiter.add({ connId, remoteAddr, localAddr: '' });
     if (rejected !== null) {
       this.#refusedCount++;
       this.#queuedConnections.get(rejected.connId)?.connection.close();
@@ -363,14 +387,26 @@ export class JoinService {
     return {
       handleBytes: (chunk) => {
         if (serve !== null) serve(chunk);
-        else if (!this.#rateLimiter.bufferEarlyBytes(connId, chunk)) connection.close();
+        else if (!limiter.bufferEarlyBytes(connId, chunk)) connection.close();
       },
       handleClosed: () => {
         clearTimeout(timer);
-        this.#rateLimiter.remove(connId);
+        forwarded?.handleClosed();
+        limiter.remove(connId);
         this.#queuedConnections.delete(connId);
       },
     };
+  }
+
+  #findOtherAdmin(hostId: Uint8Array): PeerName | undefined {
+    const { members } = this.#deps;
+    this.#adminsById ??= new Map(
+      members
+        ?.list()
+        .filter(({ name, isAdmin }) => isAdmin && name !== members.name)
+        .map(({ name, publicKey }) => [toHex(computeHostId(name, publicKey)), name]),
+    );
+    return this.#adminsById.get(toHex(hostId));
   }
 
   /**
@@ -381,21 +417,20 @@ export class JoinService {
     const nowMs = this.#deps.env.clock.nowMs();
     if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
     this.#acceptTimer = null;
-    if (this.#rateLimiter.waitingCount > 0 && this.#mayLackRevocations()) {
+    if (this.#queuedConnections.size > 0 && this.#mayLackRevocations()) {
       this.#acceptTimer = setTimeout(() => this.#startQueuedConnections(), SYNC_POLL_MS).unref();
       return;
     }
-    for (
-      let next = this.#rateLimiter.take(nowMs);
-      next !== null;
-      next = this.#rateLimiter.take(nowMs)
-    ) {
-      const { connId } = next.connection;
-      const waiting = this.#queuedConnections.get(connId);
-      this.#queuedConnections.delete(connId);
-      waiting?.start(next.earlyBytes);
+    const limiters = Object.values(this.#rateLimiters);
+    for (const limiter of limiters) {
+      for (let next = limiter.take(nowMs); next !== null; next = limiter.take(nowMs)) {
+        const { connId } = next.connection;
+        const waiting = this.#queuedConnections.get(connId);
+        this.#queuedConnections.delete(connId);
+        waiting?.start(next.earlyBytes);
+      }
     }
-    const atMs = this.#rateLimiter.nextTimeoutMs(nowMs);
+    const atMs = Math.min(...limiters.map((limiter) => limiter.nextTimeoutMs(nowMs)));
     if (atMs === Infinity) return;
     this.#acceptTimer = setTimeout(
       () => this.#startQueuedConnections(),
@@ -409,7 +444,7 @@ export class JoinService {
    */
   #mayLackRevocations(): boolean {
     const { members, isSynced } = this.#deps;
-    if (members === null || isSynced()) return false;
+    if (!members?.isAdmin || isSynced()) return false;
     return members.list().some(({ name, isAdmin }) => isAdmin && name !== members.name);
   }
 
@@ -417,9 +452,14 @@ export class JoinService {
    * Starts the server side of the join protocol for a connection. Returns the function that handles
    * the bytes received on that connection.
    */
-  #startJoinProtocol(connection: JoinClientConnection): (chunk: Uint8Array) => void {
+  #startJoinProtocol(
+    connection: JoinClientConnection,
+    limiter: AcceptRateLimiter,
+    forwarder?: PeerName,
+  ): (chunk: Uint8Array) => void {
     const { clock, random } = this.#deps.env;
-    const { remoteAddr } = connection;
+    const via = forwarder === undefined ? '' : ` via ${this.#nameOf(forwarder)}`;
+    const remoteAddr = `${connection.remoteAddr}${via}`;
     const { identity } = this.#options;
     const issuer: JoinTokenIssuer = {
       identity,
@@ -437,7 +477,7 @@ export class JoinService {
       connection.close();
       if (exchange.result === 'joined') {
         this.#joinedCount++;
-        this.#rateLimiter.refundToken(remoteAddr, clock.nowMs());
+        limiter.refundToken(connection.remoteAddr, clock.nowMs());
         return;
       }
       this.#refusedCount++;

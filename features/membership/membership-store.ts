@@ -36,6 +36,7 @@ import { DecodeError, errorText, RequestError, WeaveError } from '../../lib/core
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type {
@@ -161,6 +162,9 @@ export class MembershipStore {
       this.members === null ? this.#loadState(options) : this.#buildFileContent(this.members);
     const members = this.#restore(options, state);
     this.members = members;
+    members.subscribe(({ caKeyChange }) => {
+      if (caKeyChange !== null) this.#discardRetiredPassword(members);
+    });
     this.reusableToken = toHex(members.psk) === state?.psk ? state.reusableToken : null;
     if (join !== null && join.grant?.caKey === members.caKey) this.#finishJoin(join);
     this.handleMembershipChanged();
@@ -390,6 +394,17 @@ export class MembershipStore {
     this.reusableToken = join.reusableToken;
     // A worker must not keep a password that would later move it back to another network.
     if (this.members?.isAdmin === false && this.#password !== null) this.#writePasswordFile('');
+  }
+
+  /** Empties the password file if another admin's rotation has made this host a worker. */
+  #discardRetiredPassword(members: NetworkMembership): void {
+    const password = this.#password;
+    const file = this.#passwordFile;
+    if (password === null || file === null || this.#options.isKubernetesNode) return;
+    if (members.rotatedBy === members.name || members.classifyPassword(password) !== 'retired')
+      return;
+    // The operator may already have put the new password into the file.
+    if (readTextOrNull(file)?.trim() === decodeUtf8(password.text)) this.#writePasswordFile('');
   }
 
   #saveSync(content: MembersFileContent): void {

@@ -135,7 +135,7 @@ export class RejoinService {
       former,
     };
     const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, env.random);
-    const { peer } = lastJoin;
+    const peer = lastJoin.peer as string;
     if (join.grant?.psk !== toHex(psk)) {
       throw new WeaveError('join-invalid', `${peer} sent a certificate for another network`);
     }
@@ -209,7 +209,7 @@ export class RejoinService {
     await this.#connect(stored.issuerAddress);
   }
 
-  /** Connects to the host that issued the join token, on the same port as the join request. */
+  /** Connects to the member through which this host joined, on the port of the join request. */
   #connect(peer: string): Promise<void> {
     const port = getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
     return this.#deps.connect(port === this.#options.port ? peer : replaceTargetPort(peer, port));

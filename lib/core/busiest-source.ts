@@ -1,4 +1,5 @@
 /** Chooses whose entries to evict from a table that untrusted clients share. */
+import { isIpv6, networkOf, parseEndpoint } from './ip.js';
 
 /**
  * Returns the entries of the source that has the most, in their original order. If a full table
@@ -14,4 +15,14 @@ export function listBusiestSourceEntries<T>(entries: Iterable<readonly [T, strin
     if (own.push(entry) > busiest.length) busiest = own;
   }
   return busiest;
+}
+
+/**
+ * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
+ * customer usually controls a whole /64.
+ */
+export function computeRateLimitKey(remoteAddr: string): string {
+  const ip = parseEndpoint(remoteAddr)?.ip ?? null;
+  if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
+  return networkOf({ address: ip, prefixLength: 64 }).address;
 }

@@ -5,7 +5,14 @@
 
 import { parseUnicastIpOrNull } from './cidr-validation.js';
 import { RequestError } from './errors.js';
-import { formatEndpoint, type Ip, isIpv6, isLinkLocal, parseIpOrNull } from './ip.js';
+import {
+  formatEndpoint,
+  type Ip,
+  isIpv6,
+  isLinkLocal,
+  isPrivateAddress,
+  parseIpOrNull,
+} from './ip.js';
 
 /** A peer address to connect to. Its host name has not been resolved yet. */
 export interface ParsedPeerAddress {
@@ -146,4 +153,10 @@ export function getTargetPortOrDefault(
 export function replaceTargetPort(text: string, port: number): string {
   const { ip, host } = parseTargetAddress(text);
   return ip === null ? `${host}:${port}` : formatEndpoint({ ip, port });
+}
+
+/** Returns whether a target is a private or loopback address, which differs from site to site. */
+export function isPrivateTarget(text: string): boolean {
+  const ip = parseIpOrNull(parseTargetHost(text));
+  return ip !== null && (isPrivateAddress(ip) || ip.startsWith('127.'));
 }

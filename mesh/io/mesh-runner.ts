@@ -64,10 +64,10 @@ export class MeshRunner {
   readonly #deps: MeshRunnerDeps;
   #joinProtocol: JoinProtocol | null = null;
   /**
-   * Remote addresses of inbound connections that have sent nothing yet. The size of the map is
+   * Remote addresses of connections that have received nothing yet. The size of the map is
    * limited by the number of sockets.
    */
-  readonly #inboundAwaitingFirstBytes = new Map<number, string>();
+  readonly #awaitingFirstBytes = new Map<number, string>();
   /**
    * Join clients by connection ID. The size of the map is limited by the join protocol's own
    * connection limit.
@@ -99,11 +99,14 @@ export class MeshRunner {
     mesh.onPending = () => this.#schedulePendingWork();
     await tcp.listen({
       onAccepted: (socket) => {
-        this.#inboundAwaitingFirstBytes.set(socket.connId, socket.remoteAddr);
+        this.#awaitingFirstBytes.set(socket.connId, socket.remoteAddr);
         this.#deliverInput(() => mesh.handleAccepted(socket, clock.nowMs()));
       },
-      onDialed: (socket, direct) =>
-        this.#deliverInput(() => mesh.handleDialed(socket, direct, clock.nowMs())),
+      onDialed: (socket, direct) => {
+        // A new host that cannot reach this router waits to be dialled, and then asks to join.
+        this.#awaitingFirstBytes.set(socket.connId, socket.remoteAddr);
+        this.#deliverInput(() => mesh.handleDialed(socket, direct, clock.nowMs()));
+      },
       onDialFailed: (target, failure, address) =>
         this.#deliverInput(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
       onBytes: (connId, chunk) => {
@@ -114,7 +117,7 @@ export class MeshRunner {
       },
       onWritable: (connId) => this.#deliverInput(() => mesh.handleWritable(connId, clock.nowMs())),
       onClosed: (connId, error) => {
-        this.#inboundAwaitingFirstBytes.delete(connId);
+        this.#awaitingFirstBytes.delete(connId);
         const client = this.#joinClients.get(connId);
         this.#joinClients.delete(connId);
         if (client !== undefined) client.handleClosed();
@@ -271,15 +274,15 @@ export class MeshRunner {
   }
 
   /**
-   * Checks whether a new inbound connection is from a `weave join` client, by comparing its first
+   * Checks whether a new connection is with a `weave join` client, by comparing its first
    * bytes with the join protocol's greeting. Returns the handler for the client, or null for any
    * other connection.
    */
   #detectJoinClient(connId: number, chunk: Uint8Array): JoinClientHandler | null {
-    const remoteAddr = this.#inboundAwaitingFirstBytes.get(connId);
+    const remoteAddr = this.#awaitingFirstBytes.get(connId);
     const protocol = this.#joinProtocol;
     if (remoteAddr === undefined) return null;
-    this.#inboundAwaitingFirstBytes.delete(connId);
+    this.#awaitingFirstBytes.delete(connId);
     if (protocol === null) return null;
     const { greeting, open } = protocol;
     if (!equalBytes(chunk.subarray(0, greeting.length), greeting)) return null;

@@ -9,9 +9,8 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
+import { computeRateLimitKey, listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
 import { concatBytes } from '../../lib/core/bytes.js';
-import { isIpv6, networkOf, parseEndpoint } from '../../lib/core/ip.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;
@@ -25,7 +24,7 @@ export const MAX_QUEUED_CONNECTIONS = 500;
 /**
  * Maximum number of bytes to buffer for a connection that is waiting for the rate limiter.
  * Legitimate clients send less than this before they wait for a reply: 7 bytes for a router, and
- * 1,264 bytes for `weave join`.
+ * about 1,300 bytes for `weave join`.
  */
 export const MAX_QUEUED_CONNECTION_BUFFER_BYTES = 2048;
 
@@ -162,14 +161,4 @@ export class AcceptRateLimiter {
   nextTimeoutMs(nowMs: number): number {
     return this.#queue.length === 0 ? Infinity : this.#bucket.nextTokenMs(nowMs);
   }
-}
-
-/**
- * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
- * customer usually controls a whole /64.
- */
-export function computeRateLimitKey(remoteAddr: string): string {
-  const ip = parseEndpoint(remoteAddr)?.ip ?? null;
-  if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
-  return networkOf({ address: ip, prefixLength: 64 }).address;
 }

@@ -32,6 +32,7 @@ import {
   type DialError,
   DialTarget,
   type DialTargetState,
+  INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
   SELF_DIAL_BACKOFF_MS,
@@ -445,6 +446,8 @@ export class Dialer {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
+        // A host that is joining is about to start its router.
+        if (reason.code === 'join-client') target.backoffMs = INITIAL_DIAL_BACKOFF_MS;
         // This router has connected to itself. Do not give up on the address, because an attacker
         // on the path may have reflected the connection. Retry slowly instead.
         if (reason.code === CLOSE_CODE_CONNECTED_TO_SELF) {

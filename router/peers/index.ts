@@ -91,6 +91,7 @@ export function createPeerManagementFeature(
     {
       env,
       members,
+      registerChannel: (channel) => mesh.registerChannel(channel),
       isNameWithheld: (...request) => hostNaming?.isNameWithheld(...request) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),

@@ -103,6 +103,8 @@ export class PeerConnectionService {
   readonly #deps: PeerConnectionServiceDeps;
   /** The evidence that this host is a clone. A network without a password needs none. */
   readonly #machineBinding: MachineBinding | undefined;
+  /** Whether this host has joined but met no member yet. It may have no peer to dial. */
+  readonly #isNewMember: boolean;
   #isConnecting = false;
   #syncDoneAtMs = Infinity;
 
@@ -112,7 +114,9 @@ export class PeerConnectionService {
     const { targets, neighbours } = this.#chooseTargets();
     this.initialTargets = targets;
     const members = context.members.members?.list() ?? [];
+    this.#isNewMember = members.length === 1 && members[0]?.admittedBy !== deps.localPeer;
     this.hasStoredPeers =
+      this.#isNewMember ||
       neighbours.some(({ hasLeft }) => !hasLeft) ||
       members.some(({ name }) => name !== deps.localPeer);
     this.#machineBinding = this.#bindToMachine();
@@ -152,7 +156,8 @@ export class PeerConnectionService {
     const nowMs = this.#context.env.clock.nowMs();
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
-    const isExpecting = this.targetCount() + this.#context.store.state.neighbours.length > 0;
+    const isExpecting =
+      this.#isNewMember || this.targetCount() + this.#context.store.state.neighbours.length > 0;
     const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
     this.#syncDoneAtMs = Math.min(this.#syncDoneAtMs, nowMs + waitMs);
     return nowMs >= this.#syncDoneAtMs;

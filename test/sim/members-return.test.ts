@@ -46,6 +46,7 @@ function start(t: TestContext) {
       env: testEnv({ clock }),
       members,
       saveMembers: () => {},
+      registerChannel: () => ({ unicast: () => false }),
       isNameWithheld: (...request) => naming.isNameWithheld(...request),
       isReachable: (name) => mesh.canReach(name),
       canGossipWith: (name) => mesh.canGossipWith(name),

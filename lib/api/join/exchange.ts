@@ -5,7 +5,7 @@
  *
  * The four messages are listed below by sender. `‖` denotes concatenation.
  *
- *   host     "wjoin" ‖ version (1 byte, always 3) ‖ token ID (8 bytes) ‖ Noise hello
+ *   host     "wjoin" ‖ version (1 byte, always 3) ‖ token ID (8) ‖ issuer ID (16) ‖ Noise hello
  *   router   "wjoin" ‖ status (1 byte) ‖ identity
  *   host     identity
  *   router   status (1 byte) ‖ encrypted JSON of `NetworkSecrets`
@@ -25,8 +25,10 @@
  *
  * The router first sends its usual peer greeting ("weave" and two bytes), which the host skips.
  */
+
 import { concatBytes, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { deriveKey } from '../../core/crypto/cpace.js';
+import { HOST_ID_BYTES } from '../../core/crypto/host-id-size.js';
 import {
   computeHostId,
   type HostKey,
@@ -50,6 +52,7 @@ import { type JoinToken, TOKEN_ID_BYTES } from './token.js';
 /** The first bytes sent by a joining host. */
 export const JOIN_GREETING = encodeUtf8('wjoin');
 const VERSION = 3;
+const ISSUER_OFFSET = JOIN_GREETING.length + 1 + TOKEN_ID_BYTES;
 const PEER_GREETING = encodeUtf8('weave');
 const PEER_VERSIONS_BYTES = 2;
 const NAME_BYTES = 6;
@@ -78,12 +81,15 @@ export const JoinRejectionCode = {
   legacyNameHeld: 13,
   revoked: 14,
   removed: 15,
+  issuerOffline: 16,
 } as const;
 export type JoinRejectionCode = (typeof JoinRejectionCode)[keyof typeof JoinRejectionCode];
 
 const REFUSAL_TEXTS: Readonly<Record<number, string>> = {
   [JoinRejectionCode.unknownToken]:
-    'the token is unknown: either this router did not issue it, or the router has been reset since then',
+    "the token is unknown: it was copied incorrectly, or no current admin of this network issued it; get a new token from 'weave join-token'",
+  [JoinRejectionCode.issuerOffline]:
+    "the admin that issued the token is not connected; start it, or run 'weave doctor' there, and then repeat this command",
   [JoinRejectionCode.expired]:
     "the token has expired, or the clock on the issuing host is wrong; get a new token from 'weave join-token'",
   [JoinRejectionCode.usedUp]:
@@ -214,7 +220,8 @@ export class JoinExchange<T> {
    * @param chunk The received bytes. The joining host omits this argument in its first call,
    *   because it sends the first message.
    * @throws {ProtocolError} `join-refused`, `join-key-revoked`, `join-name-held`,
-   *   `join-unsupported`, `join-tampered` or `join-impostor`. These are only thrown on the joining host.
+   *   `join-issuer-offline`, `join-unsupported`, `join-tampered` or `join-impostor`.
+   *   These are only thrown on the joining host.
    */
   handleBytes(chunk: Uint8Array = new Uint8Array(0)): Uint8Array {
     this.#input = concatBytes(this.#input, chunk);
@@ -229,6 +236,12 @@ export class JoinExchange<T> {
     }
     return concatBytes(...output);
   }
+}
+
+/** Reads the issuer's host ID from the start of a request. Returns null if more bytes are needed. */
+export function readIssuerId(request: Uint8Array): Uint8Array | null {
+  const id = request.subarray(ISSUER_OFFSET, ISSUER_OFFSET + HOST_ID_BYTES);
+  return id.length === HOST_ID_BYTES ? id : null;
 }
 
 export type JoinOutcome = 'joined' | 'refused';
@@ -271,6 +284,8 @@ function* admitHost(issuer: JoinTokenIssuer, random: Random): Steps<JoinOutcome>
   yield JOIN_GREETING;
   if (version !== VERSION) throw new JoinRejectedError(JoinRejectionCode.version);
   const id = yield TOKEN_ID_BYTES;
+  // Skip the issuer's ID, which only serves to route the request.
+  yield HOST_ID_BYTES;
   const noise = startNoise(
     issuer.identity,
     id,
@@ -304,7 +319,7 @@ export function* runJoinInitiator(
 ): Steps<NetworkSecrets> {
   const noise = startNoise(identity, id, secret, true, random);
   const hello = frame(noise.write(encodeUtf8(toDnsLabel(identity.nickname ?? '') ?? '')));
-  yield concatBytes(JOIN_GREETING, Uint8Array.of(VERSION), id, hello);
+  yield concatBytes(JOIN_GREETING, Uint8Array.of(VERSION), id, issuer, hello);
   let greeting = yield JOIN_GREETING.length;
   if (equalBytes(greeting, PEER_GREETING)) {
     yield PEER_VERSIONS_BYTES;
@@ -364,7 +379,10 @@ const STATUS_OK = Uint8Array.of(0);
 function expectStatusOk([reason = 0]: Uint8Array, code = 'join-refused'): void {
   if (reason === 0) return;
   const text = REFUSAL_TEXTS[reason] ?? `the router sent unknown rejection code ${reason}`;
-  throw new ProtocolError(code, text);
+  throw new ProtocolError(
+    reason === JoinRejectionCode.issuerOffline ? 'join-issuer-offline' : code,
+    text,
+  );
 }
 
 function startNoise(

@@ -77,9 +77,19 @@ export const JOIN_ENDPOINT = definePostEndpoint<JoinRequest, JoinReply>('/join',
 });
 
 export interface JoinRequest {
-  /** The addresses of the router that issued the token, each as `HOST[:PORT]`. */
+  /** The addresses of the token's issuer or of other members, each as `HOST[:PORT]`. */
   readonly addresses: readonly string[];
   readonly token: string;
+}
+
+/** The addresses that a new host dials, each as `HOST[:PORT]`, or how it waits to be dialled. */
+export type JoinPath = readonly string[] | JoinListener;
+
+export interface JoinListener {
+  readonly port: number;
+  readonly timeoutMs: number;
+  /** Reports the first refusal by an unauthenticated router, which does not end the wait. */
+  readonly printNote: (text: string) => void;
 }
 
 /** Maximum number of addresses at which a host looks for the issuer of its token. */
@@ -89,6 +99,7 @@ export const MAX_ISSUER_ADDRESSES = 16;
 export const STATUS_BY_TRANSIENT_JOIN_ERROR: Readonly<Record<string, number>> = {
   'join-unreachable': 502,
   'join-closed': 502,
+  'join-issuer-offline': 424,
   'join-timeout': 504,
 };
 
@@ -108,8 +119,8 @@ export interface LastJoin {
   readonly tokenId: string;
   /** The network's public CA key at the time, or null if the network is not encrypted. */
   readonly caKey: string | null;
-  /** The address at which the issuer answered. */
-  readonly peer: string;
+  /** The address at which the issuer answered, or null if this host was dialled. */
+  readonly peer: string | null;
   /** The options that this host copied from the network. */
   readonly options: NetworkWideOptions;
 }

@@ -71,7 +71,7 @@ e2e(
       { SECOND: second },
     );
     assert.equal(idle, 'Weave Net is not running.\n');
-    for (const output of [first, again, joined]) assert.match(`${output}`, SUMMARY);
+    for (const output of [first, again]) assert.match(`${output}`, SUMMARY);
     assert.match(`${first}`, /^To add a second admin, /m);
     assert.match(`${joined}`, /^To add another host, /m);
     assert.match(`${again}`, /already running/);

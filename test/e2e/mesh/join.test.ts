@@ -137,10 +137,12 @@ e2e(
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
     await joinWith(h2, h1, await issueToken(h1, '--admin'));
+    const oldPassword = passwordOf(h2);
     await h1.weaveOk('password', 'rotate', '--yes');
     const warning = /is not the current network password and is ignored/;
-    await waitStatus(h2, warning);
+    await waitFor('an empty password file', DEADLINE_MS, () => passwordOf(h2) === '');
     await h2.weaveOk('stop');
+    writeFileSync(passwordFile(h2), oldPassword);
     await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
     await waitConnections(h2, 1);
     await waitStatus(h2, warning);

@@ -2,9 +2,11 @@
  * Tests that `weave join` contacts a router over TCP and changes local state only after it is
  * admitted.
  */
+
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { type AddressInfo, createServer, type Socket } from 'node:net';
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -18,11 +20,13 @@ import {
 } from '../../../lib/api/join/exchange.js';
 import { storeHostKey } from '../../../lib/api/join/io/host-key-file.js';
 import { readPendingJoin } from '../../../lib/api/join/io/pending-join.js';
+import type { JoinPath } from '../../../lib/api/join/join-endpoints.js';
 import { formatJoinToken } from '../../../lib/api/join/token.js';
 import { computeHostId, HostKey } from '../../../lib/core/crypto/host-key.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../lib/sys/random.js';
 import { hostKeyOf } from '../../support/members.js';
+import { waitFor } from '../../support/wait.js';
 
 const GRANT = { psk: '11'.repeat(16), caKey: '22'.repeat(32), certificate: '33', password: null };
 const NAME = '02:00:00:00:00:02';
@@ -56,7 +60,7 @@ async function network(t: TestContext, ...refusals: (JoinRejectionCode | 'lost')
   const token = { id, secret, issuer: computeHostId(identity.name, identity.hostKey.publicKey) };
   const peer = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const dbPrefix = `${folder}/`;
-  const ask = (isNameConfigured = false, addresses = [peer], hasExpired = false) =>
+  const ask = (isNameConfigured = false, addresses: JoinPath = [peer], hasExpired = false) =>
     askToJoin(addresses, formatJoinToken(token), {
       name: NAME,
       isNameConfigured,
@@ -151,4 +155,56 @@ test('a host joins once, at the first address at which the issuer answers', asyn
   await assert.rejects(ask(false, [unrelated.peer, closed]), IssuerUnreachableError);
   assert.equal((await ask(false, [hanging, closed, unrelated.peer, peer, peer])).peer, peer);
   assert.deepEqual([requests.length, unrelated.requests.length], [1, 0]);
+});
+
+/** Makes the host wait to be dialled, and returns a function that dials it from a given address. */
+async function listen(
+  t: TestContext,
+  ask: Awaited<ReturnType<typeof network>>['ask'],
+  timeoutMs: number,
+) {
+  const probe = createServer().listen(0);
+  const { port } = probe.address() as AddressInfo;
+  await once(probe.close(), 'close');
+  const notes: string[] = [];
+  const joined = ask(false, { port, timeoutMs, printNote: (text) => notes.push(text) });
+  const dial = async (localAddress: string): Promise<Socket> => {
+    const socket = connect({ host: '127.0.0.1', port, localAddress }).on('error', () => {});
+    t.after(() => socket.destroy());
+    await once(socket, 'connect');
+    return socket;
+  };
+  return { joined, notes, dial };
+}
+
+test('a flood, forged refusals and another network do not keep the issuer from a waiting host', async (t) => {
+  const { peer, requests, ask } = await network(t);
+  const unrelated = await network(t);
+  const { joined, notes, dial } = await listen(t, ask, 30_000);
+  const dialFrom = async (router: string, source: string): Promise<Socket> => {
+    const socket = await dial(source);
+    return socket.pipe(connect(Number(router.split(':')[1]), '127.0.0.1')).pipe(socket);
+  };
+  const forger = await waitFor('the listener', 10_000, () => dial('127.0.0.2'));
+  await once(forger.end('wjoin\x02').resume(), 'close');
+  await once(await dialFrom(unrelated.peer, '127.0.0.3'), 'close');
+  assert.equal(notes.length, 1);
+
+  let handshakes = 0;
+  const startMs = performance.now();
+  for (let i = 0; i < 400; i++)
+    (await dial(`127.0.1.${1 + (i % 4)}`)).once('data', () => handshakes++);
+  await dialFrom(peer, '127.0.0.4');
+  assert.equal((await joined).peer, null);
+  assert.ok(handshakes <= 2 + (performance.now() - startMs) / 45, `${handshakes} handshakes`);
+  assert.deepEqual([requests.length, unrelated.requests.length], [1, 0]);
+  await assert.rejects(dial('127.0.0.2'), /ECONNREFUSED/);
+});
+
+test('a host that is not dialled in time frees its port and changes nothing', async (t) => {
+  const { dbPrefix, ask } = await network(t);
+  const { joined, dial } = await listen(t, ask, 1);
+  await assert.rejects(joined, /did not connect; allow TCP and UDP port/);
+  await assert.rejects(dial('127.0.0.2'), /ECONNREFUSED/);
+  assert.deepEqual(readdirSync(dbPrefix), []);
 });

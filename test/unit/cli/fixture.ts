@@ -2,6 +2,7 @@
  * Test fixture that runs the CLI against a real API server backed by a fake router, or with no
  * router running.
  */
+
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -17,6 +18,7 @@ import type {
 } from '../../../cli/host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
+import type { JoinPath } from '../../../lib/api/join/join-endpoints.js';
 import type { RequestedSettings } from '../../../lib/api/settings-endpoint.js';
 import { silentLogger } from '../../../lib/core/log.js';
 import type { ConnectionError } from '../../../lib/health/connection-problems.js';
@@ -199,7 +201,8 @@ export class FakeHost implements HostActions {
     return text;
   }
 
-  async askToJoin([peer = '']: readonly string[], token: string): Promise<AcceptedJoin> {
+  async askToJoin(path: JoinPath, token: string): Promise<AcceptedJoin> {
+    const peer = 'port' in path ? null : (path[0] ?? '');
     this.asked.push(`${peer} ${token}`);
     if (this.joinReply instanceof Error) throw this.joinReply;
     const { role } = this.joinReply;

@@ -302,7 +302,21 @@ test('weave join refuses --password, which would overwrite the password that it 
 test('join-token prints every address, and quotes the brackets that a shell would expand', async (t) => {
   const { host, weave } = await fixture(t);
   host.underlayAddresses = () => ['10.0.2.15', '2001:db8::1:1234'];
-  const { stdout, stderr } = await weave(['join-token']);
-  assert.match(stderr, /public address or DNS name/);
+  const { stdout } = await weave(['join-token']);
   assert.match(stdout, / join '10\.0\.2\.15,\[2001:db8::1:1234\]'\n$/);
+});
+
+test('weave join dials a private address once, and then waits to be dialled', async (t) => {
+  const { host, weave } = await fixture(t, false);
+  const token = `weave-${'A'.repeat(54)}`;
+  host.joinReply = new IssuerUnreachableError(false, 'no route');
+  assert.match((await weave(['join', '10.0.0.2', token])).stderr, /^ +weave connect 192.0.2.1$/m);
+  assert.deepEqual(host.asked, [`10.0.0.2 ${token}`, `null ${token}`]);
+  host.underlayAddresses = () => ['172.31.0.5'];
+  const { stderr } = await weave(['join', '10.0.0.2:7000', token]);
+  assert.match(stderr, /^ +weave connect PUBLIC_ADDRESS:7000$/m);
+  assert.doesNotMatch(
+    (await weave(['join', '10.0.0.2', token, '--wait=0s'])).stderr,
+    /weave connect/,
+  );
 });

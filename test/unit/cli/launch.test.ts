@@ -17,6 +17,7 @@ import {
 import { RouterClient } from '../../../lib/api/router-client.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import { RequestError } from '../../../lib/core/errors.js';
+import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../features/membership/member-rig.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';
@@ -67,7 +68,7 @@ test('when run in a terminal, weave launch prints a join command if a join token
   };
   const { stderr } = await weave(['launch']);
   assert.match(stderr, /^ {4}echo weave-TOKEN \| weave join 192\.0\.2\.1$/m);
-  assert.match(stderr, /^To add a second admin, .*trust less, run 'weave join-token'\.$/ms);
+  assert.match(stderr, /^To add another host, /m);
   const made = await fixture(t, false);
   setRouterPid(made.control, 42);
   made.host.isTerminal = true;
@@ -78,6 +79,34 @@ test('when run in a terminal, weave launch prints a join command if a join token
   const outcome = await made.weave(['launch']);
   assert.equal(outcome.code, 0);
   assert.match(outcome.stderr, /Failed to create a join token: the disk is full/);
+});
+
+test('only a founder that may be a public server invites an admin', async (t) => {
+  for (const [address, roles, expected] of [
+    ['192.0.2.1', ['admin'], ['admin 192.0.2.1']],
+    ['192.168.1.2', ['admin'], ['worker 192.168.1.2', 'admin PUBLIC_ADDRESS']],
+    ['192.0.2.1', ['admin', 'worker'], ['worker 192.0.2.1']],
+    ['192.168.1.2', ['admin', 'admin'], []],
+  ] as const) {
+    const { control, host, weave, startRouter } = await fixture(t, false);
+    setRouterPid(control, 42);
+    const { base } = control.reporter;
+    const Hosts = roles.map((Role) => ({ Role }));
+    const Members = { Role: 'admin', Status: 'member', Hosts, LegacyPeers: [], Removed: [] };
+    control.reporter.base = {
+      ...base,
+      WeaveNet: preserveEmptyJsonArrays({ ...base.WeaveNet, Members }) as never,
+    };
+    const issue = t.mock.method(control.peers, 'issueJoinToken');
+    host.isTerminal = true;
+    host.underlayAddresses = () => [address];
+    host.onSleep = startRouter;
+    const { stderr } = await weave(['launch']);
+    const invited = [...stderr.matchAll(/\| weave join (\S+)/g)].map(
+      ([, peer], index) => `${issue.mock.calls[index]?.result?.role} ${peer}`,
+    );
+    assert.deepEqual(invited, expected, stderr);
+  }
 });
 
 test('when run in a terminal, weave launch warns if it creates a network without a password', async (t) => {

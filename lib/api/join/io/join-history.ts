@@ -16,7 +16,7 @@ const historySchema = z.object({
     .object({
       tokenId: z.string(),
       caKey: z.string().nullable(),
-      peer: z.string(),
+      peer: z.string().nullable(),
       options: z.record(z.string(), z.string()),
     })
     .nullable(),

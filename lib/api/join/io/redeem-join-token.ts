@@ -3,12 +3,15 @@
  * exchange. This code runs in the local router, or in the CLI if the router is stopped. It only
  * records the request in the join history; the caller saves the result.
  */
-import { connect } from 'node:net';
+
+import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
+import { computeRateLimitKey } from '../../../core/busiest-source.js';
 import { equalBytes, fromHex, toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
 import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
+import { formatEndpoint, parseIpOrNull } from '../../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
 import {
   formatPeerName,
@@ -16,7 +19,11 @@ import {
   parsePeerName,
   peerNameFromBytes,
 } from '../../../core/peer-name.js';
-import { parseTargetAddress, replaceTargetPort } from '../../../core/peer-target-address.js';
+import {
+  isPrivateTarget,
+  parseTargetAddress,
+  replaceTargetPort,
+} from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
 import {
@@ -25,7 +32,12 @@ import {
   type NetworkSecrets,
   runJoinInitiator,
 } from '../exchange.js';
-import { type LastJoin, STATUS_BY_TRANSIENT_JOIN_ERROR } from '../join-endpoints.js';
+import {
+  type JoinListener,
+  type JoinPath,
+  type LastJoin,
+  STATUS_BY_TRANSIENT_JOIN_ERROR,
+} from '../join-endpoints.js';
 import { deriveTokenId } from '../repeated-join.js';
 import { formatJoinToken, type JoinToken } from '../token.js';
 import { readHostKey } from './host-key-file.js';
@@ -35,6 +47,9 @@ import { joinGrantSchema, type PendingJoin, readPendingJoin } from './pending-jo
 const TIMEOUT_MS = 10_000;
 /** The head start of each address over the next, as in Happy Eyeballs (RFC 8305). */
 const HEAD_START_MS = 250;
+/** A waiting host starts one handshake in this interval, as a router does. */
+const ACCEPT_INTERVAL_MS = 50;
+const MAX_QUEUED_SOURCES = TIMEOUT_MS / ACCEPT_INTERVAL_MS;
 
 /** The errors which show that the issuer has not admitted the identity in a request. */
 const REFUSALS = ['join-refused', 'join-key-revoked', 'join-name-held'];
@@ -83,11 +98,10 @@ export interface RedeemedJoinToken {
  *
  * Each identity is stored before it is sent. If the join is interrupted, the next one presents the
  * same identity, which the issuer admits again without charging the token.
- * @param addresses The addresses of the issuer, each as `HOST[:PORT]`.
  * @throws {WeaveError} With code `state-unwritable`, or with the codes of `requestJoin`.
  */
 export async function redeemJoinToken(
-  addresses: readonly string[],
+  path: JoinPath,
   token: JoinToken,
   applicant: JoinApplicant,
   random: Random,
@@ -127,9 +141,13 @@ export async function redeemJoinToken(
       const hostKey = new HostKey(fromHex(hostKeySeed));
       const hasEphemeralKey = applicant.isEphemeral === true && hostKeySeed === formerSeed;
       const identity = { ...applicant, name: parsePeerName(name), hostKey, hasEphemeralKey };
-      const { peer, secrets } = await requestJoin(addresses, token, identity, random, remember);
+      const { peer, secrets } =
+        'port' in path
+          ? { peer: null, secrets: await awaitIssuer(path, token, identity, random, remember) }
+          : await requestJoin(path, token, identity, random, remember);
       const { grant, isReusable, options } = secrets;
       const isKept =
+        peer !== null &&
         grant !== null &&
         (isReusable || equalBytes(token.id, deriveTokenId(token.secret, grant.caKey, 'ephemeral')));
       const join = {
@@ -159,6 +177,8 @@ export async function redeemJoinToken(
   }
 }
 
+const isRefusal = ({ code }: WeaveError): boolean =>
+  code === 'join-refused' || code === 'join-issuer-offline';
 const isTransient = ({ code }: WeaveError): boolean => code in STATUS_BY_TRANSIENT_JOIN_ERROR;
 
 /** Returns a random peer name that is a locally administered unicast MAC address. */
@@ -188,7 +208,10 @@ export async function requestJoin(
     attempts.map(async ({ peer, controller: { signal } }, index) => {
       if (index > 0) await sleep(index * HEAD_START_MS, null, { signal });
       const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
-      const secrets = await runExchange(peer, exchange, signal, () => {
+      const target = parseTargetAddress(peer);
+      const port = Number(target.port ?? DEFAULT_MESH_PORT);
+      const socket = connect({ host: target.host, port, signal, ...SLOW_LINK_CONNECT_OPTIONS });
+      const secrets = await runExchange(socket, replaceTargetPort(peer, port), exchange, () => {
         for (const other of attempts)
           if (other.controller.signal !== signal) other.controller.abort();
         beforeIdentity();
@@ -197,29 +220,91 @@ export async function requestJoin(
     }),
   );
   const errors: WeaveError[] = [];
+  let refusal: WeaveError | undefined;
   for (const [index, result] of results.entries()) {
     if (attempts[index]?.controller.signal.aborted) continue;
     if (result.status === 'fulfilled') return result.value;
     errors.push(result.reason);
+    if (isRefusal(result.reason) && !isPrivateTarget(addresses[index] as string))
+      refusal ??= result.reason;
   }
-  // An address such as 10.0.2.15 can belong to an unrelated router, whose refusal means nothing
+  if (refusal !== undefined) throw refusal;
+  // A private address can belong to an unrelated router, whose refusal means nothing
   // while the issuer may still come up at another address.
   const { code } = errors.find(isTransient) ?? (errors[0] as WeaveError);
   throw new WeaveError(code, errors.map(({ message }) => message).join('\n'));
 }
 
+/**
+ * Listens on the mesh port until a router dials this host and the token's issuer authenticates
+ * itself. Any client can connect, so source addresses are served in turn, and a failure before
+ * that authentication ends only its own connection.
+ * @throws {WeaveError} With the codes of `requestJoin`.
+ */
+function awaitIssuer(
+  { port, timeoutMs, printNote }: JoinListener,
+  token: JoinToken,
+  identity: JoiningIdentity,
+  random: Random,
+  beforeIdentity: () => void,
+): Promise<NetworkSecrets> {
+  const sockets = new Set<Socket>();
+  const queuedBySource = new Map<string, { socket: Socket; where: string }>();
+  const server = createServer((socket) => {
+    sockets.add(socket.on('error', () => {}).on('close', () => sockets.delete(socket)));
+    const ip = parseIpOrNull(socket.remoteAddress ?? '');
+    if (ip === null || queuedBySource.size >= MAX_QUEUED_SOURCES) return void socket.destroy();
+    const where = formatEndpoint({ ip, port: socket.remotePort ?? 0 });
+    const source = computeRateLimitKey(where);
+    queuedBySource.get(source)?.socket.destroy();
+    queuedBySource.set(source, { socket, where });
+  });
+  let timer: NodeJS.Timeout;
+  let issuer: Socket | undefined;
+  let hasPrinted = false;
+  const stopWaiting = (): void => {
+    clearInterval(timer);
+    server.close();
+    for (const socket of sockets) if (socket !== issuer) socket.destroy();
+  };
+  const deadlineMs = performance.now() + timeoutMs;
+  return new Promise<NetworkSecrets>((resolve, reject) => {
+    server.listen(port).on('error', (error) => {
+      if (!server.listening) reject(new WeaveError('join-listen-failed', errorText(error)));
+    });
+    timer = setInterval(() => {
+      if (performance.now() > deadlineMs) {
+        const text = `the token's issuer did not connect; allow TCP and UDP port ${port} in the firewalls of this host and its provider, and repeat both commands`;
+        return reject(new WeaveError('join-timeout', text));
+      }
+      const [next] = queuedBySource;
+      if (next === undefined) return;
+      const [source, { socket, where }] = next;
+      queuedBySource.delete(source);
+      if (socket.destroyed) return;
+      const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
+      runExchange(socket, where, exchange, () => {
+        issuer = socket;
+        stopWaiting();
+        beforeIdentity();
+      }).then(resolve, (error: WeaveError) => {
+        if (socket === issuer) return reject(error);
+        if (hasPrinted || !isRefusal(error)) return;
+        hasPrinted = true;
+        printNote(`${error.message}\nStill waiting; press Ctrl+C to stop.`);
+      });
+    }, ACCEPT_INTERVAL_MS);
+  }).finally(stopWaiting);
+}
+
 /** Runs the exchange over TCP. `onAuthenticated` is called once the issuer has proved its key. */
 function runExchange(
-  peer: string,
+  socket: Socket,
+  where: string,
   exchange: JoinExchange<NetworkSecrets>,
-  signal: AbortSignal,
   onAuthenticated: () => void,
 ): Promise<NetworkSecrets> {
-  const target = parseTargetAddress(peer);
-  const port = Number(target.port ?? DEFAULT_MESH_PORT);
-  const where = replaceTargetPort(peer, port);
   return new Promise((resolve, reject) => {
-    const socket = connect({ host: target.host, port, signal, ...SLOW_LINK_CONNECT_OPTIONS });
     const fail = (code: string, message: string): void => {
       socket.destroy();
       reject(new WeaveError(code, message));
@@ -231,7 +316,7 @@ function runExchange(
       fail('join-timeout', text);
     }, TIMEOUT_MS);
     const advance = (chunk?: Uint8Array): void => {
-      if (signal.aborted) return;
+      if (socket.destroyed) return;
       try {
         const output = exchange.handleBytes(chunk);
         // This host's only message after the hello is its identity.
@@ -248,7 +333,8 @@ function runExchange(
         else fail('join-invalid', `${where} sent an invalid reply to the join request`);
       }
     };
-    socket.on('connect', () => advance());
+    if (socket.connecting) socket.on('connect', () => advance());
+    else advance();
     socket.on('data', advance);
     socket.on('error', (error) =>
       fail('join-unreachable', `cannot reach ${where}: ${errorText(error)}`),

@@ -1,4 +1,5 @@
 /** Tests the service that admits hosts with a join token. */
+
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -22,10 +23,12 @@ import {
 import { silentLogger } from '../../../../lib/core/log.js';
 import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../../lib/sys/random.js';
+import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import {
   ACCEPT_INTERVAL_MS,
   ACCEPT_RATE_LIMIT_BURST,
+  MAX_QUEUED_CONNECTIONS,
 } from '../../../../mesh/peer/accept-rate-limiter.js';
 import { testEnv } from '../../../support/env.js';
 import { replicate } from './member-rig.js';
@@ -54,6 +57,10 @@ function serve(t: TestContext, name = ISSUER) {
   const members = membersOf(PASSWORD);
   const reachable = new Set<PeerName>();
   const saved = { state: members.state() };
+  const gossip = {
+    channel: { name: '' } as PartialGossipChannel,
+    send: (_payload: Uint8Array): boolean => false,
+  };
   const start = (known = members): JoinService =>
     new JoinService(
       { dbPrefix: `${folder}/`, identity, networkOptions: {} },
@@ -63,6 +70,10 @@ function serve(t: TestContext, name = ISSUER) {
           log: { ...silentLogger, info: record, warn: record },
         }),
         members: known,
+        registerChannel: (channel) => {
+          gossip.channel = channel;
+          return { unicast: (_peer, payload) => gossip.send(payload) };
+        },
         isNameWithheld: () => false,
         saveMembers: () => {
           saved.state = known.state();
@@ -80,6 +91,7 @@ function serve(t: TestContext, name = ISSUER) {
       ),
     );
   return {
+    gossip,
     restart,
     folder,
     reachable,
@@ -488,4 +500,129 @@ test('limits log output for join attempts with an unknown token', (t) => {
   }
   assert.equal(service.counters['join-attempts-refused'], 50);
   assert.equal(lines.length, 10);
+});
+
+/** Connects an issuer to another member. `wire` records their messages, and can alter them. */
+function serveThroughMember(t: TestContext) {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const [issuer, member] = [serve(t), serve(t, HOST)];
+  replicate(issuer.members, member.members);
+  const wire = { seen: [] as Uint8Array[], alter: (_payload: Uint8Array): void => {} };
+  for (const [from, to] of [
+    [issuer, member],
+    [member, issuer],
+  ] as const) {
+    from.gossip.send = (payload) => {
+      wire.seen.push(payload);
+      wire.alter(payload);
+      to.gossip.channel.onGossipUnicast?.(payload, from.members.name, 0);
+      return true;
+    };
+  }
+  const advance = (turns: number): void => {
+    for (let turn = 0; turn < turns; turn++) {
+      for (const { time } of [issuer, member]) time.nowMs += ACCEPT_INTERVAL_MS;
+      t.mock.timers.tick(ACCEPT_INTERVAL_MS);
+    }
+  };
+  return { issuer, member, wire, advance };
+}
+
+test('a member that forwards a join can neither read nor replay it', (t) => {
+  const { issuer, member, wire } = serveThroughMember(t);
+  const token = tokenOf(issuer.service, ADMIN);
+  const host = { name: peerNameFromNumber(3), hostKey: newKey() };
+  const { password, certificate } = joinAs(t, member.service, token, host);
+  assert.equal(password, PASSWORD);
+  const seen = Buffer.concat(wire.seen);
+  assert.ok(seen.includes(Buffer.from(token.id)));
+  for (const secret of [
+    PASSWORD,
+    certificate,
+    token.secret,
+    host.hostKey.publicKey.subarray(0, 32),
+  ])
+    assert.ok(!seen.includes(Buffer.from(secret)));
+  for (const payload of [...wire.seen]) member.gossip.send(payload);
+  assert.deepEqual(issuer.service.counters, {
+    'hosts-joined-by-token': 1,
+    'join-attempts-refused': 1,
+  });
+});
+
+test('a member cannot redeem or use up a token with what it has seen of a join', (t) => {
+  const { issuer, member } = serveThroughMember(t);
+  const token = tokenOf(issuer.service);
+  const guess = { ...token, secret: member.members.psk };
+  assert.throws(startJoin(t, member.service, guess).proceed, /token is unknown/);
+  assert.ok(startJoin(t, member.service, token).proceed());
+});
+
+test('a join fails if the forwarding member alters any of its four messages', (t) => {
+  const { issuer, member, wire, advance } = serveThroughMember(t);
+  const token = tokenOf(issuer.service, ANY);
+  for (const message of [1, 2, 3, 4]) {
+    for (const position of [0.2, 0.5, 0.999]) {
+      wire.seen = [];
+      wire.alter = (payload) => {
+        const at = Math.floor(position * payload.length);
+        if (payload === wire.seen[message]) payload[at] = (payload[at] as number) ^ 1;
+      };
+      assert.throws(
+        startJoin(t, member.service, token).proceed,
+        /is unknown|authentication failed/,
+      );
+      advance(1);
+    }
+  }
+});
+
+test('a member forwards a flood at a limited rate, and an honest join in its turn', (t) => {
+  const { issuer, member, wire, advance } = serveThroughMember(t);
+  const token = tokenOf(issuer.service);
+  const header = concatBytes(encodeUtf8('wjoin\x03'), token.id, token.issuer);
+  for (let i = 0; i < 1000; i++) {
+    const client = member.service.protocol.open({
+      remoteAddr: '192.0.2.66:1',
+      write() {},
+      close() {},
+    });
+    client.handleBytes(header);
+    for (let chunk = 0; chunk < 40; chunk++) client.handleBytes(Uint8Array.of(255));
+  }
+  assert.ok(wire.seen.length <= 18 * ACCEPT_RATE_LIMIT_BURST, `${wire.seen.length} messages`);
+  const honest = startJoin(t, member.service, token);
+  advance(3);
+  assert.ok(honest.proceed());
+});
+
+test('a flood through other members delays neither direct joins nor other forwarded sources', (t) => {
+  const { issuer, member, wire, advance } = serveThroughMember(t);
+  const token = tokenOf(issuer.service, ANY);
+  const flood = (sourceOf: (i: number) => string): void => {
+    for (let i = 0; i < 1000; i++) {
+      const open = concatBytes(Uint8Array.of(0), systemRandom.bytes(8), encodeUtf8(sourceOf(i)));
+      issuer.gossip.channel.onGossipUnicast?.(open, peerNameFromNumber(9), 0);
+    }
+  };
+  const countClosed = (): number => wire.seen.filter(([kind]) => kind === 3).length;
+  flood(() => '192.0.2.66:1');
+  assert.equal(countClosed(), 1000 - ACCEPT_RATE_LIMIT_BURST - MAX_QUEUED_CONNECTIONS);
+  const honest = startJoin(t, member.service, token);
+  advance(3);
+  assert.ok(honest.proceed());
+  flood((i) => `10.0.${i >> 8}.${i & 255}:1`);
+  assert.ok(startJoin(t, issuer.service, token).proceed());
+  advance(201);
+  assert.equal(countClosed(), 2001);
+});
+
+test('a member reports an issuer to which it has no route, or that stays silent', (t) => {
+  const { issuer, member, advance } = serveThroughMember(t);
+  for (const hasRoute of [false, true]) {
+    member.gossip.send = () => hasRoute;
+    const { proceed } = startJoin(t, member.service, tokenOf(issuer.service));
+    advance(hasRoute ? 180 : 1);
+    assert.throws(proceed, { code: 'join-issuer-offline' });
+  }
 });

@@ -184,6 +184,8 @@ test('a retired password is ignored with a warning, and a reload with the curren
   issuer.prepareRotation().apply();
   first.members.receive([...issuer.store.records.values()], 'gossip');
   first.store.handleMembershipChanged();
+  assert.deepEqual([host.readPassword(), problemLines(host.health)], ['', []]);
+  writeFileSync(host.passwordFile, PASSWORD);
   const { store, members } = await host.start();
   assert.deepEqual([members.status, members.isAdmin], ['member', false]);
   assert.match(problemLines(host.health).join(), /not the current network password and is ignored/);

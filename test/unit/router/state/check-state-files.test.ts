@@ -82,6 +82,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     {
       env: testEnv(),
       members: null,
+      registerChannel: () => ({ unicast: () => false }),
       isNameWithheld: () => false,
       saveMembers: () => {},
       isReachable: () => false,

@@ -124,7 +124,7 @@ test('a host whose join token is refused receives the reason', () => {
   const refused = (text: RegExp) => (error: unknown) =>
     error instanceof ProtocolError && text.test(error.message);
   const because = (reason: JoinRejectionCode) => router({ findTokenSecret: () => reason });
-  assert.throws(() => join(because(JoinRejectionCode.unknownToken)), refused(/did not issue/));
+  assert.throws(() => join(because(JoinRejectionCode.unknownToken)), refused(/token is unknown/));
   assert.throws(() => join(because(JoinRejectionCode.expired)), refused(/expired/));
   assert.throws(() => join(because(JoinRejectionCode.usedUp)), refused(/already been used/));
   assert.throws(
@@ -138,7 +138,7 @@ test('a host whose join token is refused receives the reason', () => {
 });
 
 test('rejects a host that has the token secret but sends an invalid ML-KEM key', () => {
-  const head = concatBytes(JOIN_GREETING, Uint8Array.of(3), TOKEN.id);
+  const head = concatBytes(JOIN_GREETING, Uint8Array.of(3), TOKEN.id, TOKEN.issuer);
   // Send an invalid ML-KEM key using the Noise `s` token, which encrypts it the same way as
   // `e1`.
   const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as X25519KeyPair;
