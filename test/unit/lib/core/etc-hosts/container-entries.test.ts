@@ -39,8 +39,9 @@ test('a stopped container engine does not hide the containers of another engine'
 
 test('an internal error of the engine does not mean that the container is missing', async (t) => {
   if (!requireRoot(t)) return;
+  // Root owns this file's private temporary directory, even in a user namespace.
   const find = (status: number) =>
-    findContainerHostsFile('web', ['/'], async () => ({ status, body: '{}' }));
+    findContainerHostsFile('web', [tmpdir()], async () => ({ status, body: '{}' }));
   await assert.rejects(find(500), /HTTP 500/);
   assert.equal(await find(404), null);
 });
