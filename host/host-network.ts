@@ -159,6 +159,7 @@ export class HostNetwork {
         dockerBridges: options.dockerBridges,
         trustedSubnets: options.trustedSubnets,
         expectNpc: options.portSecurity.expectNpc,
+        isKubernetesNode: options.isKubernetesNode,
       },
       {
         ...deps,

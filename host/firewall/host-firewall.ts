@@ -59,6 +59,7 @@ export interface HostFirewallOptions {
   readonly dnsPort: number | null;
   /** Whether network policies are enabled. */
   readonly expectNpc: boolean;
+  readonly isKubernetesNode: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets: readonly Cidr[];
 }
@@ -102,6 +103,8 @@ export class HostFirewall {
   readonly #transitTables: ManagedNftTables<readonly NftTableSpec[]>;
   /** The input from which the host's tables were last compiled. */
   #rulesetInput: HostRulesetInput | null = null;
+  /** The bridge's addresses at that time, including those that another program has added. */
+  #bridgeAddresses: readonly Cidr[] = [];
 
   constructor(options: HostFirewallOptions, deps: HostFirewallDeps) {
     const { nftTables, links, onRepaired } = deps;
@@ -111,6 +114,7 @@ export class HostFirewall {
     const compile = (): NftTableSpec[] => {
       const current = links();
       this.#rulesetInput = this.#inputFor(current);
+      this.#bridgeAddresses = current.find(({ name }) => name === options.bridge)?.addresses ?? [];
       nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, current));
       return buildHostTables(this.#rulesetInput);
     };
@@ -265,7 +269,8 @@ export class HostFirewall {
       bridge,
       bridgeMac,
       hasIpv6: this.#deps.hasIpv6,
-      overlayCidrs: exposures.map(({ cidr }) => cidr),
+      overlayCidrs: [...exposures.map(({ cidr }) => cidr), ...this.#bridgeAddresses],
+      isKubernetesNode: this.#options.isKubernetesNode || this.#options.expectNpc,
       lans: this.#lans,
       usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),
     });

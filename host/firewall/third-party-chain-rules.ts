@@ -4,7 +4,7 @@
  * Source: docs/weave-net-2/host-network.md 6; nft(8).
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { NFT_TABLE, TRANSIT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
@@ -98,7 +98,7 @@ export function selectThirdPartyFilterChains(
     const place = toThirdPartyChainRef(chain);
     const hook = HOOKS.get(chain.hook?.number as 1);
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
-    if (place.family !== 'inet' && place.table === NFT_TABLE) return [];
+    if (place.family !== 'inet' && [NFT_TABLE, TRANSIT_NFT_TABLE].includes(place.table)) return [];
     return [{ ...place, hook, dropsByDefault: chain.hook.dropsByDefault }];
   });
 }

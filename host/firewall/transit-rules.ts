@@ -1,8 +1,8 @@
 /**
  * Builds the nftables tables that limit transit traffic, which is traffic that arrives from another
  * host over the overlay and that this host would route onwards. A host routes such traffic only to
- * the networks that it advertises with `weave route add`. Traffic from the host's own workloads is
- * not affected.
+ * the networks that it advertises with `weave route add`. The same limit applies to the addresses
+ * of its other interfaces. Traffic from the host's own workloads is not affected.
  *
  * The IP hooks cannot see the bridge port on which a packet arrived, so three steps are needed:
  *
@@ -11,12 +11,13 @@
  *   ip prerouting      Records the source MAC address of marked packets, and clears the mark. This
  *                      runs first, because other programs can overwrite marks with CONNMARK.
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
+ *                      `hostAddressChains` does the same for local delivery and for DNAT.
  */
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   TRANSIT_NFT_TABLE,
 } from '../../lib/api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../lib/core/ip.js';
 import type { NftTableName } from '../linux/host-deps.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
@@ -33,6 +34,8 @@ export interface TransitRulesInput {
   readonly lans: RoutedLanSubnets;
   /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
   readonly usesConntrack: boolean;
+  /** Whether all of this host's addresses are open to the overlay, as Kubernetes requires. */
+  readonly isKubernetesNode: boolean;
 }
 
 export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] as const).map(
@@ -47,20 +50,35 @@ export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] 
 export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
 const TRANSIT_MARK = '0x574e5452';
+/**
+ * The conntrack mark bit of a connection that began on the bridge with a source address from
+ * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies".
+ */
+const FOREIGN_SOURCE_MARK = 0x80;
+const IS_GENUINE_REPLY = `ct direction reply ct mark & ${FOREIGN_SOURCE_MARK} == 0`;
+/** If a forged request is masqueraded, its "replies" go to an overlay address and are not recorded. */
+const IS_SUSPECT_REPLY = `ct mark & ${FOREIGN_SOURCE_MARK} != 0 ct direction reply ct status snat`;
+
+/** The destinations that belong to the bridge itself, whichever subnets it has. */
+const ON_LINK_NETWORKS = {
+  ip: [MULTICAST_NETWORK, '255.255.255.255'],
+  ip6: ['ff00::/8', 'fe80::/10'],
+};
 
 export function buildTransitTables(input: TransitRulesInput): NftTableSpec[] {
   const name = TRANSIT_NFT_TABLE;
   const declaration = 'type ether_addr; flags dynamic, timeout; timeout 2s; size 65535;';
   const sets = { 'remote-senders': { declaration } };
   const tables: NftTableSpec[] = [
-    { family: 'bridge', name, sets: {}, chains: bridgeChain(input) },
+    { family: 'bridge', name, sets: {}, chains: bridgeChains(input) },
     { family: 'ip', name, sets, chains: ipChains(4, input) },
   ];
   if (input.hasIpv6) tables.push({ family: 'ip6', name, sets, chains: ipChains(6, input) });
   return tables;
 }
 
-function bridgeChain({ bridgeMac, overlayCidrs, lans }: TransitRulesInput): NftChains {
+function bridgeChains(input: TransitRulesInput): NftChains {
+  const { bridgeMac, overlayCidrs, lans } = input;
   const allowed = [...overlayCidrs, ...lans.offeredLans];
   const accept = (family: Family, match: string): string[] =>
     formatUniqueSubnets(allowed.filter(({ address }) => ipFamily(address) === family)).map(
@@ -84,13 +102,24 @@ function bridgeChain({ bridgeMac, overlayCidrs, lans }: TransitRulesInput): NftC
         `meta mark set ${TRANSIT_MARK}`,
       ],
     },
+    // Linux answers ARP for all of its addresses, and `weave ping` takes an answer for success.
+    ...(!input.isKubernetesNode && {
+      input: {
+        hook: 'type filter hook input priority 0; policy accept;',
+        rules: [
+          ...accept(4, 'arp daddr ip'),
+          `arp operation request iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" drop`,
+        ],
+      },
+    }),
   };
 }
 
 function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { bridge, lans, usesConntrack } = input;
   const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
-  const toInternet = family === 4 ? `ip daddr != ${nonPublic}` : 'ip6 daddr 2000::/3';
+  const internet = family === 4 ? `!= ${nonPublic}` : '2000::/3';
+  const exit = lans.isExitNode === true ? [internet] : [];
   const offered = family === 4 ? formatUniqueSubnets(lans.offeredLans) : [];
   const overlay = formatUniqueSubnets(
     input.overlayCidrs.filter(({ address }) => ipFamily(address) === family),
@@ -99,6 +128,7 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
     ({ address }) => ipFamily(address) === family,
   );
   const ip = family === 4 ? 'ip' : 'ip6';
+  const networks = [...overlay, ...offered];
   return {
     prerouting: {
       hook: 'type filter hook prerouting priority -390; policy accept;',
@@ -106,6 +136,8 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
     },
     'record-sender': {
       rules: [
+        // Without conntrack, fragments are reassembled later, when the record may have expired.
+        ...(family === 4 ? ['ip frag-off & 0x3fff != 0 counter drop'] : []),
         'update @remote-senders { ether saddr } meta mark set 0 accept',
         // If the `remote-senders` set is full, the update above fails. Drop the packet in that
         // case.
@@ -116,6 +148,9 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
       hook: 'type filter hook forward priority -10; policy accept;',
       rules: [
         'tcp flags & syn == syn jump clamp-mss',
+        ...(usesConntrack
+          ? [`${IS_SUSPECT_REPLY} iifname "${bridge}" oifname != "${bridge}" counter drop`]
+          : []),
         `ether saddr @remote-senders iifname "${bridge}" goto transit`,
       ],
     },
@@ -123,19 +158,70 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
       rules: [
         // With br_netfilter, bridged frames also traverse the forward hook.
         `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
-        ...[...overlay, ...offered].map((network) => `${ip} daddr ${network} accept`),
+        ...networks.map((network) => `${ip} daddr ${network} accept`),
         // Accept connections that DNAT has translated, because they go to a service that the
         // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
         // Services, and the service import rules of Weave Net 2.
-        ...(usesConntrack ? ['ct direction reply accept', 'ct status dnat accept'] : []),
+        ...(usesConntrack ? [`${IS_GENUINE_REPLY} accept`, 'ct status dnat accept'] : []),
         ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
-        ...(lans.isExitNode === true ? [`${toInternet} accept`] : []),
+        ...exit.map((range) => `${ip} daddr ${range} accept`),
         'counter drop',
       ],
     },
+    ...(!input.isKubernetesNode && hostAddressChains(ip, networks, exit, input)),
     ...clampMssChain(bridge),
     ...(family === 4 &&
       lans.hasEnabledForwarding === true && { [ENABLED_FORWARDING_CHAIN]: { rules: [] } }),
+  };
+}
+
+/**
+ * Returns the chains that close this host's other addresses, and the ports that are published on
+ * them, to other hosts. They list what is open, so that a new address is closed from the start.
+ * @param networks The overlay subnets and the offered LANs.
+ * @param exit The public range if this host is an exit node.
+ */
+function hostAddressChains(
+  ip: 'ip' | 'ip6',
+  networks: readonly string[],
+  exit: readonly string[],
+  { bridge, bridgeMac, usesConntrack }: TransitRulesInput,
+): NftChains {
+  const filterBy = (destination: string): string[] => [
+    ...[...networks, ...exit, ...ON_LINK_NETWORKS[ip]].map((to) => `${destination} ${to} accept`),
+    // Frames to other MAC addresses can reach the host too, but their senders are not recorded.
+    `ether daddr ${bridgeMac} ether saddr != @remote-senders accept`,
+    'counter drop',
+  ];
+  const onlyFromBridge = `iifname != "${bridge}" accept`;
+  const tracked = [
+    'ct status dnat ct direction original accept',
+    `${IS_GENUINE_REPLY} accept`,
+    `${IS_SUSPECT_REPLY} counter drop`,
+  ];
+  return {
+    input: {
+      hook: 'type filter hook input priority -10; policy accept;',
+      rules: [onlyFromBridge, ...(usesConntrack ? tracked : []), ...filterBy(`${ip} daddr`)],
+    },
+    ...(usesConntrack && {
+      'after-dnat': {
+        // With br_netfilter, this also sees bridged frames, which DNAT diverts to the host.
+        hook: 'type filter hook prerouting priority 200; policy accept;',
+        rules: [
+          onlyFromBridge,
+          'ct state new jump check-source',
+          'ct status dnat ct direction original goto published',
+        ],
+      },
+      'check-source': {
+        rules: [
+          ...networks.map((network) => `${ip} saddr ${network} return`),
+          `ct mark set ct mark | ${FOREIGN_SOURCE_MARK}`,
+        ],
+      },
+      published: { rules: filterBy(`ct original ${ip} daddr`) },
+    }),
   };
 }
 

@@ -17,6 +17,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -87,7 +88,7 @@ async function expectForgeryDropped(lab: Lab, client: Member, source: string, to
 function publishPort({ lab, netns }: Host, server: Member): void {
   lab.nft(
     netns,
-    `table ip engine { chain in {
+    `add table ip engine; delete table ip engine; table ip engine { chain in {
       type nat hook prerouting priority -100
       meta l4proto { 6, 17 } th dport ${PUBLISHED} dnat to ${server.ipv4}:${IPP}
     }; }`,
@@ -124,6 +125,58 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     outsider,
     targets,
   }) => expectClosed(outsider, targets),
+
+  "a host's other addresses are open to other hosts only as a route": async (fixture, lab) => {
+    const { h1, h2, host, near, far, outsider } = fixture;
+    const lanAddress = '172.21.1.1';
+    const own = [lanAddress, 'fd21:1::1', '203.0.113.7'];
+    const targets = own.map((address): Target => [host, address]);
+    targets.push([outsider, lanAddress, PUBLISHED]);
+    publishPort(h1, outsider);
+    const thief = await Member.attach(h2, ['thief'], [IPP]);
+    lab.ip(h1.netns, ['addr add 203.0.113.7 dev lo']);
+    lab.ip(thief.netns, [
+      `route replace default via ${host.ipv4}`,
+      `route add fd21::/16 via ${host.ipv6}`,
+    ]);
+    for (const address of own) await expectOpen(near, address);
+    for (const address of [host.ipv4, host.ipv6]) await expectOpen(thief, address);
+    await expectClosed(thief, targets);
+    for (const command of [['ping'], ['trace', 'thief']])
+      assert.match((await h2.weave(...command, lanAddress)).stderr, /cannot probe/);
+
+    // The thief forges a request from each victim, so that its own datagrams look like replies.
+    const send = (mac: string, from: string, to: string, port: number, text: string): void => {
+      const datagram = udp({ from, to }, [IPP, port], Buffer.from(text));
+      const packet = ipv4({ from, to }, Protocol.udp, datagram);
+      thief.sendFrame(ethernet({ from: thief.mac, to: mac }, EtherType.ipv4, packet));
+    };
+    lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', '1');
+    for (const [index, mac] of [host.mac, near.mac, 'ff:ff:ff:ff:ff:ff'].entries()) {
+      for (const victim of [outsider.ipv4, lanAddress]) {
+        const accomplice = index === 0 ? thief.ipv4 : `10.36.0.24${index}`;
+        send(mac, victim, accomplice, IPP, 'request');
+        send(host.mac, accomplice, victim, IPP, `stolen reply ${index}`);
+      }
+      for (const port of [IPP, PUBLISHED])
+        send(mac, '10.36.0.249', lanAddress, port, `stolen ${mac}`);
+    }
+    send(host.mac, thief.ipv4, host.ipv4, IPP, 'masqueraded reply');
+    thief.send(host.ipv4, PUBLISHED, 'last');
+    await waitFor('the port on the overlay address', 5000, () => outsider.heard.has('last'));
+    const heard = [host, outsider].flatMap((server) => [...server.heard]);
+    assert.deepEqual(
+      heard.filter((text) => text.startsWith('stolen')),
+      [],
+    );
+    assert.equal(outsider.heard.has('masqueraded reply'), false);
+
+    await h1.weaveOk('route', 'add', '172.21.1.0/24');
+    for (const port of [IPP, PUBLISHED]) await expectOpen(thief, lanAddress, port);
+    await h1.weaveOk('route', 'remove', '172.21.1.0/24');
+    await expectClosed(thief, targets);
+    publishPort(h1, far);
+  },
 
   'with a DROP policy, only replies and published ports pass': async (fixture, lab) => {
     const { h1, host, outsider, near, far, targets } = fixture;
