@@ -61,6 +61,8 @@ export class DataPlaneCounters {
   keyChanges = 0;
   /** Number of TCP SYN and SYN-ACK packets whose MSS was clamped. */
   mssClamped = 0;
+  /** Number of frames that exceeded the path MTU, and could not be delivered in fragments. */
+  lostToMtu = 0;
   /** Number of frames that were marked with ECN instead of being dropped as `queueDelay`. */
   congestionMarks = 0;
   /** Traffic counters for each neighbour. An entry is removed when its peer leaves the network. */

@@ -624,6 +624,7 @@ export class DataPlane {
       macsNotLearnt: this.#macs.notLearntCount,
       unicastArpRequests: this.#arpConverter?.unicastCount ?? 0,
       mssClamped: this.#counters.mssClamped,
+      lostToMtu: this.#counters.lostToMtu,
       congestionMarks: this.#counters.congestionMarks,
       streams: this.#multicastSelector.counters.status(nowMs),
     };

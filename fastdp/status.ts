@@ -109,6 +109,7 @@ export interface DataPlaneStatus {
   /** Number of ARP and NDP requests that were sent as unicast instead of being flooded. */
   readonly unicastArpRequests: number;
   readonly mssClamped: number;
+  readonly lostToMtu: number;
   /** Number of frames that were marked with ECN because their flow kept a standing queue. */
   readonly congestionMarks: number;
   readonly streams: readonly MulticastStreamStats[];

@@ -410,12 +410,6 @@ export class HostNetwork {
     return this.#deps.ipv6Mapping.range !== null && (this.#checkedMtu ?? Infinity) < IPV6_MIN_MTU;
   }
 
-  /** The bridge's current MTU, or null if the bridge is missing. */
-  get bridgeMtu(): number | null {
-    const { ip, netns } = this.#deps;
-    return ip.link(netns.host, this.#options.bridge)?.mtu ?? null;
-  }
-
   #findProblems(): Problem[] {
     const problems = this.#kernelTableMonitor.problems();
     if (this.hasLostIpv6) {

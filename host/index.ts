@@ -92,7 +92,6 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     report: () => ({
       extendedFields: {
         Ports: host.portSecurity.report(),
-        BridgeMtu: host.bridgeMtu,
         OpenAddresses: host.exposures().flatMap(({ cidr, open }) => (open ? [cidr] : [])),
       },
       diagnostics: { Host: host.counters() },

@@ -8,18 +8,14 @@ import {
   type PingTarget,
 } from '../../lib/api/ping-endpoint.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { DEFAULT_MTU } from '../../lib/core/limits.js';
+import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/absent-hosts.js';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
-import {
-  adviseLowerMtu,
-  appendHostProblem,
-  suggestWorkloadMtu,
-} from '../../lib/health/problem-list.js';
+import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
@@ -353,9 +349,12 @@ function summariseSweep(
   const finding = fitting.some(({ bytes }) => bytes > most)
     ? `Packets above ${most} bytes are lost: the path MTU between the hosts has dropped. The router adapts within seconds once workloads send larger packets, and fragments them.`
     : `Packets of up to ${most} bytes get through. Larger packets are fragmented, which reduces throughput.`;
-  const suggested = suggestWorkloadMtu(most, workloadMtu);
+  const suggested = Math.max(most, workloadMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0);
   if (suggested >= workloadMtu) return finding;
-  const action = adviseLowerMtu(suggested, isPodNetwork);
+  // All hosts need the lower MTU, because a bridge silently drops frames that exceed its own.
+  const action = isPodNetwork
+    ? `set WEAVE_MTU=${suggested} in the weave-net DaemonSet`
+    : `run '${formatSetMtuCommand(suggested)}' on all hosts`;
   const limit = suggested > most ? ` IPv6 needs an MTU of at least ${suggested}.` : '';
   return `${finding} To lower the workload MTU, ${action}.${limit}`;
 }

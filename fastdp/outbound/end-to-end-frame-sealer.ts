@@ -20,7 +20,13 @@ import { SEALED_FRAME_HEADER_BYTES, SEALED_FRAME_OVERHEAD_BYTES } from '../packe
 import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
 import { clampMss } from './clamp-mss.js';
 import type { OutboundDatagramBuilder } from './datagram-builder.js';
-import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import {
+  chooseMtuAction,
+  type FragmentSink,
+  fragmentFrame,
+  isLostToMtu,
+  MtuAction,
+} from './fragment.js';
 import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
@@ -65,6 +71,7 @@ export class EndToEndFrameSealer implements FragmentSink {
     const mtu = Math.min(lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, lifecycle, false);
+    if (isLostToMtu(fit, frame, mtu, lifecycle)) counters.lostToMtu += 1;
     if (fit === MtuAction.df || fit === MtuAction.nonDf)
       return this.#seal(target, pair, fit === MtuAction.df, frame);
     this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);

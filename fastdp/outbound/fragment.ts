@@ -63,6 +63,16 @@ export function chooseMtuAction(
   return MtuAction.nonDf;
 }
 
+/** Returns whether the action drops the frame, or relies on fragments that are not known to arrive. */
+export const isLostToMtu = (
+  action: MtuAction,
+  frame: Frame,
+  mtu: number,
+  path: Pick<LinkLifecycle, 'isKernelFragmentationTrusted'>,
+): boolean =>
+  frame.bytes > mtu + ETHERNET_HEADER_BYTES &&
+  (action === MtuAction.nonDf ? !path.isKernelFragmentationTrusted : action !== MtuAction.fragment);
+
 export interface FragmentSink {
   /**
    * Receives one fragment as a complete frame, valid only during the call. Returns false to stop

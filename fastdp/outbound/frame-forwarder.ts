@@ -38,7 +38,13 @@ import type { OutboundDatagramBuilder } from './datagram-builder.js';
 import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
 import { FloodedFrameResendBuffer, isRequestFromMacOwner } from './flooded-frame-resend-buffer.js';
-import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import {
+  chooseMtuAction,
+  type FragmentSink,
+  fragmentFrame,
+  isLostToMtu,
+  MtuAction,
+} from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-link-selector.js';
 import { SendTarget } from './send-target.js';
 
@@ -332,6 +338,7 @@ export class FrameForwarder implements FragmentSink {
     const checksum = frame.mayHavePartialChecksum ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, lifecycle, isBroadcast);
+    if (isLostToMtu(fit, frame, mtu, lifecycle)) this.#counters.lostToMtu += 1;
     const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
     if (frame.mayHavePartialChecksum && !(isUnfragmented && link.allowsPartialChecksums))
       this.completeChecksum(frame);

@@ -423,8 +423,6 @@ export interface MulticastStatusReport {
 export interface ExtendedStatusReport {
   /** Everything that the router knows to be wrong, most severe first. */
   readonly Problems: readonly Problem[];
-  /** The MTU of the bridge, or null if the bridge is missing. */
-  readonly BridgeMtu?: number | null;
   /** This host's addresses, in CIDR notation, whose subnets `weave expose` has opened. */
   readonly OpenAddresses?: readonly string[];
   readonly Connections: readonly {

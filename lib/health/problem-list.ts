@@ -4,7 +4,6 @@
  */
 
 import type { RouterStatusReport } from '../api/status-report.js';
-import { IPV6_MIN_MTU } from '../core/limits.js';
 import {
   areaOf,
   compareSeverities,
@@ -14,7 +13,7 @@ import {
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { listConnections } from './list-connections.js';
-import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY, PATH_MTU } from './problems.js';
+import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY } from './problems.js';
 import { findRuleProblems } from './rules/find-rule-problems.js';
 import { findRulesAcrossSubnets } from './shared-subnets.js';
 
@@ -41,7 +40,6 @@ export function assembleProblems(
   return removeDuplicateProblems([
     ...(rejection === null ? hosts.flatMap(({ problem }) => problem ?? []) : [rejection]),
     ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
-    ...findPathMtuProblems(report, hosts),
     ...findRuleProblems(report),
     ...findRulesAcrossSubnets(report),
     ...findMulticastProblems(report),
@@ -120,46 +118,6 @@ function findNetworkRejection(
  * for later starts.
  */
 export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
-
-/** All hosts need the lower MTU, because a bridge silently drops frames that exceed its own. */
-export const adviseLowerMtu = (mtu: number, isPodNetwork: boolean): string =>
-  isPodNetwork
-    ? `set WEAVE_MTU=${mtu} in the weave-net DaemonSet`
-    : `run '${formatSetMtuCommand(mtu)}' on all hosts`;
-
-/** Returns the workload MTU to advise for a path. The advice never disables IPv6. */
-export const suggestWorkloadMtu = (pathMtu: number, bridgeMtu: number): number =>
-  Math.max(pathMtu, bridgeMtu >= IPV6_MIN_MTU ? IPV6_MIN_MTU : 0);
-
-/**
- * Returns a warning for each connection that would benefit from a lower bridge MTU. All warnings
- * suggest the same MTU, which is based on the smallest path MTU.
- *
- * If the bridge MTU is at least 1280, the minimum for IPv6, the suggestion never goes below 1280.
- * On a path with a smaller MTU, the data plane clamps the TCP MSS and fragments IPv6 packets, so a
- * bridge MTU of 1280 is not a problem.
- */
-function findPathMtuProblems(
-  { WeaveNet: extras }: RouterStatusReport,
-  hosts: readonly HostHealth[],
-): Problem[] {
-  const bridgeMtu = extras?.BridgeMtu ?? 0;
-  const lowestMtu = suggestWorkloadMtu(0, bridgeMtu);
-  const narrow = hosts.flatMap(({ nickname, connection }) => {
-    const { State, Attrs } = connection ?? {};
-    const mtu = State === 'established' ? Number(Attrs?.['mtu'] ?? 0) : 0;
-    return mtu > 0 && Math.max(mtu, lowestMtu) < bridgeMtu ? { nickname, mtu } : [];
-  });
-  const suggested = Math.max(lowestMtu, Math.min(...narrow.map(({ mtu }) => mtu)));
-  const isPodNetwork = extras?.PodNetwork != null;
-  const senders = isPodNetwork ? 'pods' : 'workloads';
-  const fix = adviseLowerMtu(suggested, isPodNetwork);
-  return narrow.map(({ nickname, mtu }) => {
-    const limit = mtu < lowestMtu ? `, and IPv6 needs at least ${lowestMtu}` : '';
-    const text = `${senders} send packets that are larger than the path MTU of ${mtu}. Workloads use the bridge MTU, which is currently ${bridgeMtu}${limit}`;
-    return PATH_MTU.create(`${HOST_AREA}/${nickname}`, text, fix);
-  });
-}
 
 /**
  * Returns a warning for each workload whose multicast traffic is being dropped. The warning names

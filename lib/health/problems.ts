@@ -65,11 +65,6 @@ export const DIRECT_LINK_ONLY = defineWarning('direct-link-only', {
     'bring back a public host that both hosts can connect to, or check their connections to it',
 });
 
-export const PATH_MTU = defineWarning('path-mtu', {
-  meaning: 'Workloads send packets that are larger than the path MTU.',
-  advice: "find the path MTU with 'weave ping HOST --sweep', and lower --mtu to it",
-});
-
 export const NOT_A_MEMBER = defineFault('not-a-member', {
   meaning: 'The network rejects this host, for example because it was removed or has expired.',
   advice:

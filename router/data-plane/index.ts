@@ -26,7 +26,7 @@ import type { RouterConfig } from '../options/router-config.js';
 import { DATA_PLANE_DEGRADED } from '../problems.js';
 import type { Linger } from '../upgrade/lingering-router.js';
 import { FlowSampler } from './flow-sampler.js';
-import { findDataPlaneProblems } from './health-warnings.js';
+import { findDataPlaneProblems, MtuLossMonitor } from './health-warnings.js';
 import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
 import { registerDataPlaneMetrics } from './metrics.js';
 import { probeTapDevice } from './probe-tap-device.js';
@@ -108,7 +108,8 @@ export async function loadDataPlane(
   await Promise.allSettled(sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
   let kernel: KernelForwarding = { transport: null, reason: 'the router is starting' };
   let sampler = createFlowSampler(kernel, env);
-  let surveyed: readonly Problem[] = [];
+  const mtuLoss = new MtuLossMonitor();
+  let surveyed: Problem[] = [];
   env.health.watch(() => surveyed);
   return {
     sleeve,
@@ -133,6 +134,7 @@ export async function loadDataPlane(
     status: singleFlight(() => sleeve.status().catch(() => null)),
     updateWarnings: (status, mesh) => {
       surveyed = findDataPlaneProblems(status, mesh);
+      if (status !== null) surveyed.push(...mtuLoss.check(status.lostToMtu, env.clock.nowMs()));
     },
     reportInput: (status) => collectDataPlaneReportInput(status, sleeve, kernel),
     probeTapDevice: () => probeTapDevice(sleeve),

@@ -127,14 +127,14 @@ test('an nspawn container, an access rule and a LAN route work after a reboot wi
   await p2.ok(await p1.ok('weave join-token'));
 
   await t.test(
-    'the fix that weave doctor suggests for a small path MTU clears the warning',
+    'the command that weave ping suggests for a small path MTU lowers the MTU of workloads',
     async () => {
       for (const machine of machines) {
         await machine.ok('ip netns add old; weave attach old');
         const advice = await expectOutput(
           machine,
-          'weave doctor',
-          /the path MTU.*\n +-> run '(.*)' on all hosts/,
+          `weave ping ${machine === p1 ? 'p2' : 'p1'} --sweep || true`,
+          /lower the workload MTU, run '(.*)' on all hosts/,
         );
         await machine.ok(advice?.[1] ?? 'false');
         await expectOutput(machine, 'ip -n old link show ethwe', /mtu 1280/);

@@ -110,6 +110,25 @@ e2eOnBothPaths(
   },
 );
 
+e2eOnBothPaths('a narrow path is a warning only while it loses packets', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2, { mtu: 1400 });
+  const rule =
+    'type filter hook prerouting priority -500; iif eth0 ip frag-off & 0x3fff != 0 drop;';
+  for (const { netns } of hosts) lab.nft(netns, `table ip line { chain in { ${rule} }; }`);
+  await startMesh(hosts, { password: PASSWORD });
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+  const warns = async () => /larger than the path MTU/.test(await w1.host.weaveOk('status'));
+  await waitFor('path MTU discovery', 20_000, async () => (await overlayMtu(w1.host)()) > 1280);
+  const ping = ['ping', '-i', '0.02', '-s', '1348'];
+  for (let round = 0; round < 2; round++) {
+    assert.equal((await w1.exec([...ping, '-c', '30', w2.address])).code, 0);
+    assert.equal(await warns(), false);
+  }
+  // No ICMP error can tell a multicast sender to send smaller packets.
+  lab.start(w1.netns, [...ping, '-M', 'do', '-I', 'ethwe', '224.0.0.1'], { label: 'ping' });
+  await waitFor('the warning', 20_000, warns);
+});
+
 async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Promise<void> {
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];

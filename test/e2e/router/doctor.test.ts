@@ -14,7 +14,6 @@ import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { sealedMtu } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { digShort } from '../../support/traffic/dns-client.js';
 import { waitFor, waitForProtection } from '../../support/wait.js';
@@ -70,27 +69,16 @@ e2e('weave doctor reports mismatched passwords, ciphers and protocol versions', 
   }
 });
 
-e2e('weave doctor reports a port conflict, a small path MTU and packet loss', [], async (lab) => {
-  const { hosts, switchNetns } = switchedHosts(lab, 2);
+e2e('weave doctor reports a port conflict and packet loss', [], async (lab) => {
+  const { hosts } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   const script = "require('node:net').createServer().listen(6783)";
   const other = lab.start(h2.netns, [process.execPath, '-e', script], { label: 'other' });
   await expectFault(h2, /another program is using port 6783/, /ss -lntup sport = :6783/);
   other.kill('SIGKILL');
   await other.ended;
-  lab.ip(switchNetns, ['link set h1 mtu 1300']);
-  lab.ip(h2.netns, ['link set eth0 mtu 1300']);
   await h1.startRouter({ password: PASSWORD });
   await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  const mtu = sealedMtu(1300);
-  await expectFault(
-    h2,
-    new RegExp(`larger than the path MTU of ${mtu}.* currently 1376`),
-    /^run 'weave launch --take-over --mtu=1280' on all hosts$/,
-  );
-  // boot/reboot.test.ts pastes that command. A lower MTU would disable IPv6, so 1280 is enough.
-  lab.ip(h2.netns, ['link set weave mtu 1280']);
-  assert.doesNotMatch((await h2.weave('doctor')).stdout, /larger than the path MTU/);
   // Loss is measured only on connections that carry traffic.
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });

@@ -234,7 +234,7 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
   assert.match(finding?.fix?.text ?? '', /^if .* 'sysctl -w net.ipv4.ip_forward=1 \| tee -a /);
 });
 
-test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {
+test('weave doctor reports packet loss, but not a narrow path', async () => {
   const base = withConnection('', 'established');
   const [connection] = base.Router.Connections ?? [];
   const withPath = (mtu: number, LossPercent: number): Partial<DoctorDataSources> => ({
@@ -242,7 +242,7 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
       ({
         ...base,
         Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
-        WeaveNet: { BridgeMtu: 1376, Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
+        WeaveNet: { Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
       }) as unknown as RouterStatusReport,
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
@@ -251,15 +251,7 @@ test('weave doctor reports packet loss and a path MTU below the bridge MTU', asy
     `${lossy.message} -> ${lossy.fix?.text}`,
     /12 % packet loss.*weave ping 192\.0\.2\.7 --sweep/,
   );
-  assert.equal(
-    (await problemIn(withPath(1312, 0))).fix?.text,
-    "run 'weave launch --take-over --mtu=1312' on all hosts",
-  );
-  // A lower MTU would disable IPv6 on the bridge.
-  assert.equal(
-    (await problemIn(withPath(1192, 0))).fix?.text,
-    "run 'weave launch --take-over --mtu=1280' on all hosts",
-  );
+  assert.deepEqual(await problemsIn(withPath(1312, 0)), []);
 });
 
 test('weave doctor reports only the root cause when the host cannot reach any peer', async () => {

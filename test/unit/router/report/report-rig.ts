@@ -106,6 +106,7 @@ export const dataPlane: DataPlaneStatus = {
   macsNotLearnt: 0,
   unicastArpRequests: 0,
   mssClamped: 0,
+  lostToMtu: 0,
   congestionMarks: 0,
   streams: [],
 };
