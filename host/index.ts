@@ -31,6 +31,7 @@ export {
   describeLeftoverResources,
   listRemovableHostResources,
   removeLeftoverResources,
+  removeStaleTables,
 } from './removable-resources.js';
 export { StateLock } from './state-lock.js';
 

@@ -47,11 +47,16 @@ import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
 import type { NftChainInfo } from '../lib/core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
+import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
 import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
 import type { HostDeps, NftTableName } from './linux/host-deps.js';
-import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from './linux/interface-names.js';
+import {
+  isWorkloadBridgePort,
+  OVERLAY_INTERFACE_GROUP,
+  WORKLOAD_INTERFACE_GROUP,
+} from './linux/interface-names.js';
 import type { LinkState } from './linux/link-state.js';
 import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.js';
 
@@ -107,6 +112,24 @@ const TABLES: readonly NftTableName[] = [
   { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
   { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
 ];
+
+/**
+ * Deletes the tables that a saved ruleset has restored at boot, which the router would otherwise
+ * trust as those of its previous run. Without the bridge and its ports, they protect nothing.
+ * @param usesExitNode Whether to keep the tables that block Internet traffic during the boot.
+ */
+export async function removeStaleTables(
+  bridge: string,
+  usesExitNode: boolean,
+  { ip, nft, netns: { host } }: HostDeps,
+): Promise<void> {
+  if (ip.links(host).some(({ name }) => name === bridge || isWorkloadBridgePort(name))) return;
+  const stale = TABLES.filter(
+    (table) =>
+      !(usesExitNode && table.name === EXIT_NFT_TABLE) && nft.fingerprint(host, [table]) !== '',
+  );
+  if (stale.length > 0) await nft.apply(host, renderDeleteTablesScript(stale));
+}
 
 /**
  * Returns the IP forwarding setting if `weave route` enabled it. Forwarding stays enabled if the

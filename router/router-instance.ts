@@ -17,6 +17,7 @@
  * `context.shutdown`.
  */
 
+import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
 import { createDockerFeature, preloadDockerModules } from '../features/docker/index.js';
@@ -34,6 +35,8 @@ import {
   startAllowRulesFeature,
 } from '../features/rules/index.js';
 import type { HostFeature } from '../host/index.js';
+import { removeStaleTables } from '../host/index.js';
+import { StateFileName } from '../lib/api/host-resource-names.js';
 import type { ResetReply } from '../lib/api/router-client.js';
 import type { RouterFeature } from '../lib/api/router-feature.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
@@ -162,6 +165,8 @@ export class RouterInstance {
     // router cannot linger. The kernel keeps forwarding without a router.
     const oldRouter = await takeOver.finish({ linger: !dataPlane.mayUseKernelForwarding });
     store.load();
+    const usesExitNode = existsSync(`${config.dbPrefix}${StateFileName.exitNodeMarker}`);
+    await removeStaleTables(config.bridge, usesExitNode, hostDeps);
     const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
     await rules.start();
     // If no previous router has set up this host, a slow startup does not interrupt any traffic.

@@ -63,7 +63,7 @@ export function chooseMtuAction(
   return MtuAction.nonDf;
 }
 
-/** Returns whether the action drops the frame, or relies on fragments that are not known to arrive. */
+/** Returns whether the action drops the frame, or relies on fragments that may not arrive. */
 export const isLostToMtu = (
   action: MtuAction,
   frame: Frame,

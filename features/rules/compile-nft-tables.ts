@@ -18,7 +18,7 @@
 import type { Rule } from '../../host/filter/filter-rule.js';
 import { DROP_NFLOG_GROUP, hashForNftName, renderRule } from '../../host/filter/filter-rule.js';
 import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
-import type { NftTableSpec } from '../../host/firewall/nft-table-spec.js';
+import { IIF, type NftTableSpec, OIF, toIndexKey } from '../../host/firewall/nft-table-spec.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import {
@@ -526,12 +526,12 @@ function portTable(
     filterChains[name] = { rules: [...byAddress, ...filterRules(targets)] };
     return `goto ${name}`;
   };
-  const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);
+  const verdicts = known.map((port) => `${toIndexKey(port.index)} : ${verdictOf(port)}`);
   const ownedAddresses = FAMILIES.map((family) => {
     const elements = ports.flatMap(({ index, addresses }) =>
       addresses
         .filter((address) => ipFamily(address) === family)
-        .map((address) => `${index} . ${address}`),
+        .map((address) => `${toIndexKey(index)} . ${address}`),
     );
     return [
       `port-addresses${family}`,
@@ -542,12 +542,15 @@ function portTable(
   // VLAN-tagged frames.
   const matchProtocol = (ip: string): string => `meta protocol ${ip}`;
   // The hooks also see the host's other bridges, whose traffic must not be filtered.
-  const isOtherBridge = `iif != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*"`;
+  const isOtherBridge = `${IIF} != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*"`;
   return {
     sets: {
       ...sets,
       ...Object.fromEntries(ownedAddresses),
-      known: { declaration: 'type iface_index;', elements: known.map(({ index }) => `${index}`) },
+      known: {
+        declaration: 'type iface_index;',
+        elements: known.map(({ index }) => `${toIndexKey(index)}`),
+      },
       ports: { declaration: 'type iface_index : verdict;', elements: verdicts },
     },
     chains: {
@@ -557,7 +560,7 @@ function portTable(
         rules: [
           'ether type { 0x8100, 0x88a8 } drop',
           ...perFamily(
-            (ip, f) => `meta priority ${REPLY} oif . ${ip} daddr @port-addresses${f} accept`,
+            (ip, f) => `meta priority ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
           ),
           `meta priority ${REPLY} meta l4proto { 1, 58 } accept`,
           'ether type arp accept',
@@ -591,7 +594,7 @@ function portTable(
           `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
           ...perFamily(
             (ip, f) =>
-              `${matchProtocol(ip)} iif . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
+              `${matchProtocol(ip)} ${IIF} . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
           `${isOtherBridge} accept`,
           `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
@@ -601,14 +604,14 @@ function portTable(
           // inspect the packet behind two tags, but the receiver would strip the tags and accept
           // it. Read the second tag by offset, because on recent kernels `meta protocol` skips it.
           'ether type { 0x8100, 0x88a8 } @ll,116,12 0 @ll,128,16 { 0x8100, 0x88a8 } drop',
-          'iif != @known goto from-new',
-          `${matchProtocol('arp')} arp saddr ip @protected4 iif . arp saddr ip != @port-addresses4 drop`,
+          `${IIF} != @known goto from-new`,
+          `${matchProtocol('arp')} arp saddr ip @protected4 ${IIF} . arp saddr ip != @port-addresses4 drop`,
         ],
       },
       leave: {
         hook: 'type filter hook postrouting priority -240;',
         rules: [
-          'oif vmap @ports',
+          `${OIF} vmap @ports`,
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           `oifname "${WEAVE_INTERFACE_NAME_PREFIX}*" goto closed`,
           // Any other port belongs to another bridge, or to a VM that has just arrived or that

@@ -36,7 +36,14 @@ import {
   DOCKER_GATEWAY_BRIDGE,
   type ExposedHostAddress,
 } from './isolation-rules.js';
-import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
+import {
+  IIF,
+  type NftChainSpec,
+  type NftChains,
+  type NftSets,
+  type NftTableSpec,
+  toIndexKey,
+} from './nft-table-spec.js';
 import { buildPortInputChain } from './port-input-rules.js';
 import {
   buildLocalTransitChains,
@@ -436,7 +443,7 @@ function fastVxlan(
   if (underlayLink === null || bridges.includes(underlayLink.name)) return [];
   // Protocol 17 is UDP. Matching the IP header field directly is faster than `meta l4proto`.
   const isUdp = family === 4 ? 'ip protocol 17' : 'ip6 nexthdr 17';
-  return [`th dport ${meshPort + 1} iif ${underlayLink.index} ${isUdp} accept`];
+  return [`th dport ${meshPort + 1} ${IIF} == ${toIndexKey(underlayLink.index)} ${isUdp} accept`];
 }
 
 /**

@@ -14,7 +14,7 @@ import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge, isPodmanBridge } from '../../lib/core/docker-bridges.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { NftChains } from './nft-table-spec.js';
+import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lan-rules.js';
 
 export interface ExposedHostAddress {
@@ -131,7 +131,10 @@ const subnetsOf = (addresses: readonly ExposedHostAddress[]): string[] =>
 export const fromLocalBridge = ({
   lanBridgeIndexes,
 }: Pick<IsolationInput, 'lanBridgeIndexes'>): string =>
-  ['meta iifkind "bridge"', ...lanBridgeIndexes.map((index) => `iif != ${index}`)].join(' ');
+  [
+    'meta iifkind "bridge"',
+    ...lanBridgeIndexes.map((index) => `${IIF} != ${toIndexKey(index)}`),
+  ].join(' ');
 
 /**
  * Returns rules that drop packets whose source is in the subnet of one of `addresses`. A directly
@@ -292,7 +295,7 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): Nft
         // on those bridges may run their own Weave Net routers.
         ...(input.usesConntrack ? ['ct direction reply return'] : []),
         `iifname ${bridges} oifname ${bridges} ${matchUnpublished(input)}jump overlay-sources`,
-        ...lanBridgeIndexes.map((index) => `oif ${index} ${dropVxlan}`),
+        ...lanBridgeIndexes.map((index) => `${OIF} == ${toIndexKey(index)} ${dropVxlan}`),
         'meta oifkind "bridge" return',
         dropVxlan,
       ],
@@ -343,7 +346,7 @@ export function renderAttachedMarkRules(
   if (ports.length === 0) return [];
   return formatUniqueSubnets(remoteLans).map(
     (lan) =>
-      `ip daddr ${lan} iif { ${ports.join(', ')} } meta mark set meta mark | ${ATTACHED_MARK}`,
+      `ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${ATTACHED_MARK}`,
   );
 }
 

@@ -31,6 +31,16 @@ export interface NftTableSpec extends NftTableName {
   readonly chains: NftChains;
 }
 
+/**
+ * `nft list ruleset` prints an interface index as a name, and rejects the whole saved file once that
+ * interface is gone. With this bit set, the value is no interface's index, and stays a number.
+ */
+export const INDEX_KEY_BIT = 0x4000_0000;
+/** The input and output interface, for comparison with the result of `toIndexKey`. */
+export const IIF = `iif | ${INDEX_KEY_BIT}`;
+export const OIF = `oif | ${INDEX_KEY_BIT}`;
+export const toIndexKey = (index: number): number => index | INDEX_KEY_BIT;
+
 /** Returns a script that deletes the tables. It succeeds even if they do not exist. */
 export const renderDeleteTablesScript = (tables: readonly NftTableName[]): string =>
   toScript(tables.flatMap(deleteTable));

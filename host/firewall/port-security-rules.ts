@@ -34,10 +34,12 @@ import type { NftBaseChainSpec, NftSetElement } from '../../lib/core/nftables-ty
 import type { NftSetElementUpdate } from '../linux/host-deps.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
 import {
+  IIF,
   type NftChainSpec,
   type NftSetSpec,
   type NftTableSpec,
   renderTablesScript,
+  toIndexKey,
 } from './nft-table-spec.js';
 import {
   buildPodPortSetElements,
@@ -159,7 +161,7 @@ const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
  * bridge port. The rule identifies the port by interface index, which is faster to compare than a
  * name.
  */
-const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
+const FROM_WORKLOAD = `${IIF} . ether saddr @sources accept`;
 
 const WITHIN_NIC_RATE = `update @nic-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
 /** Limits each port's DHCP requests, so that one VM cannot crowd out the requests of other VMs. */
@@ -194,7 +196,9 @@ const buildChains = (
   unknown: ['update @unknown { iifname counter }', 'drop'],
   'ipv6-router': [
     // This table sees the frames of every bridge. A LAN behind another bridge needs its routers.
-    ...(lanPorts.length === 0 ? [] : [`iif { ${lanPorts.join(', ')} } return`]),
+    ...(lanPorts.length === 0
+      ? []
+      : [`${IIF} == { ${lanPorts.map(toIndexKey).join(', ')} } return`]),
     // Do not drop frames with a non-zero VLAN ID, because they belong to a separate VLAN and cannot
     // reconfigure untagged workloads.
     'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
@@ -265,7 +269,7 @@ const buildChains = (
     // Record the addresses of any NIC that sends an ARP packet, and pass DHCP requests to the
     // router together with their ingress port. Do both even if the port is not in the `others` set
     // yet. A new VM may send its only request before the router has added its port to that set.
-    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iif . ether saddr . arp saddr ip }`,
+    `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { ${IIF} . ether saddr . arp saddr ip }`,
     `ether type ip udp sport 68 udp dport 67 ${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
@@ -326,7 +330,7 @@ const buildChains = (
   workload: [
     `update @new-sources { iifname limit rate over ${limits.newSources}/second ` +
       `burst ${limits.newSources * 10} packets } goto flood`,
-    'update @sources { iif . ether saddr } accept',
+    `update @sources { ${IIF} . ether saddr } accept`,
     // The previous rule does not match if the `sources` set is full. Accept the frame anyway, so
     // that no workload loses connectivity.
     'accept',

@@ -7,6 +7,7 @@ import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
 import type { NftSetElement, NftSetElementInfo } from '../../lib/core/nftables-types.js';
+import { INDEX_KEY_BIT } from './nft-table-spec.js';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodBridgePort {
@@ -190,7 +191,7 @@ export const decodeDevicesSeenOnBridgePorts = (
   elements: readonly NftSetElementInfo[],
 ): DeviceSeenOnBridgePort[] =>
   elements.map((element) => ({
-    portIndex: element.key.readUInt32LE(0),
+    portIndex: element.key.readUInt32LE(0) & ~INDEX_KEY_BIT,
     mac: element.key.readUIntBE(4, 6) as Mac,
     address: ipFromBytes(element.key.subarray(12, 16)),
   }));

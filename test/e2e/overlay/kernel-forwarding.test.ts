@@ -87,7 +87,7 @@ e2e('VXLAN packets are accepted from other hosts and dropped from workloads', []
   const rules = async (chain: string): Promise<string> =>
     (await lab.exec(h1.netns, ['nft', 'list', 'chain', 'ip', 'weave', chain])).stdout;
   await waitFor('rule for VXLAN', 15_000, async () =>
-    /th dport 6784 iif "eth0" ip protocol (17|udp) accept/.test(await rules('input')),
+    /th dport 6784 iif \| \d+ == \d+ ip protocol (17|udp) accept/.test(await rules('input')),
   );
   await h1.weaveOk('expose', '10.40.0.254/24');
   assert.match(await rules('peers'), /udp dport 6783-6784 counter packets 0/);

@@ -261,6 +261,15 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   assert.deepEqual([...db.heard], ['started']);
 });
 
+e2e('tables that a saved ruleset restores at boot are deleted', [], async (lab) => {
+  const [host] = switchedHosts(lab, 1).hosts as [Host];
+  for (const table of ['ip weave-exit', 'inet weave-npc', 'inet own'])
+    lab.nft(host.netns, `table ${table} { chain stale { counter; }; }`);
+  await startNamed([host], { password: PASSWORD });
+  const { stdout } = await lab.exec(host.netns, ['nft', 'list', 'tables']);
+  assert.deepEqual(stdout.match(/weave-exit|weave-npc|own/g), ['own']);
+});
+
 e2e('allow rules coexist with other tools that change the firewall', [], async (lab, t) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await startNamed([host], { password: PASSWORD });

@@ -203,6 +203,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     await shell('nft list ruleset > outdated');
     await changeRule(h1, 'nobody db');
     await shell('nft list ruleset > current');
+    // At boot, none of the interfaces exists.
+    await shell('unshare --net nft -f current');
     const flood = setInterval(() => {
       for (const [, address] of targets) outsider.send(address, IPP, 'leak');
       for (const client of [near, far, host])

@@ -166,7 +166,7 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
     exposures: [],
     underlayLink,
   };
-  const early = /th dport 6784 iif 2 ip protocol 17 accept/;
+  const early = /th dport 6784 iif \| 1073741824 == 1073741826 ip protocol 17 accept/;
   const script = listRules(input);
   assert.match(script, early);
   assert.ok(script.indexOf('goto loopback') < script.search(early));
