@@ -7,7 +7,10 @@
  */
 
 import type { PacketVerdict, ProbePacket } from '../lib/api/firewall-probe-endpoints.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../lib/api/host-resource-names.js';
+import {
+  ALLOW_RULES_NFT_TABLE,
+  OVERLAY_INTERFACE_NAME_PREFIX,
+} from '../lib/api/host-resource-names.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
@@ -34,7 +37,7 @@ import type { HostDeps } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
-import { BRIDGE_MISCONFIGURED } from './problems.js';
+import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.js';
 import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.js';
 import {
   ExposedAddressManager,
@@ -421,7 +424,20 @@ export class HostNetwork {
       const text = `network policies and Services do not work between pods on this host: ${this.policyProblem}`;
       problems.push(PROTECTION_FAILED.create('bridge', text, 'the router keeps trying'));
     }
+    const { failure } = this.#deps.offloadGuard;
+    if (failure !== null && this.#restrictsWorkloads()) {
+      const text = `VMs and workloads with NET_RAW can bypass filters, because offload requests are not checked on ${failure}`;
+      problems.push(OFFLOADS_UNCHECKED.create('firewall/offloads', text));
+    }
     return problems;
+  }
+
+  /** Returns whether this host has pods, or any container or VM while access rules are in force. */
+  #restrictsWorkloads(): boolean {
+    if (this.portSecurity.ports()?.length) return true;
+    const hasRules =
+      this.#options.portSecurity.expectNpc || this.nftTables.isMaintaining(ALLOW_RULES_NFT_TABLE);
+    return hasRules && this.#bridge.links().some(leadsToWorkload);
   }
 
   /** Whether the bridge has containers that Weave Net 2 attached. `reconcile` updates the value. */
@@ -487,6 +503,11 @@ function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[
   return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
 
+const leadsToWorkload = (link: LinkState): boolean =>
+  link.master !== null &&
+  isVmBridgePort(link) &&
+  !link.name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
+
 /**
  * Returns the interfaces on which frames from local workloads arrive: their ports on the Weave
  * bridge, and other bridges, such as Docker's, whose traffic the host routes and filters.
@@ -494,7 +515,7 @@ function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[
 const listWorkloadEntrances = (bridge: string, links: readonly LinkState[]): LinkState[] =>
   links.filter((link) =>
     link.master === bridge
-      ? isVmBridgePort(link) && !link.name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX)
+      ? leadsToWorkload(link)
       : link.kind === 'bridge' &&
         link.name !== bridge &&
         links.every((port) => port.master !== link.name || isVmBridgePort(port)),

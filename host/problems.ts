@@ -24,9 +24,9 @@ export const KERNEL_TABLE_FULL = defineWarning('kernel-table-full', {
 
 export const OFFLOADS_UNCHECKED = defineWarning('offloads-unchecked', {
   meaning:
-    'The router cannot attach the eBPF program that stops workloads from changing their packets after the firewall has checked them.',
+    'This host has pods or access rules, but the router cannot attach the eBPF program that stops workloads from changing their packets after the firewall has checked them.',
   advice:
-    'run the router as root on Linux 5.8 or later with CONFIG_DEBUG_INFO_BTF; until then, drop NET_RAW and NET_ADMIN from untrusted workloads',
+    "start untrusted containers with --cap-drop NET_RAW and without NET_ADMIN; the warning stays until the router runs as root on Linux 5.8 or later with CONFIG_DEBUG_INFO_BTF, which Debian's kernels have and Raspberry Pi OS's lack",
 });
 
 export const OVERLAY_SHADOWED = defineWarning('overlay-shadowed', {

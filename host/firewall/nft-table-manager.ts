@@ -48,6 +48,12 @@ export class NftTableManager {
     return kept;
   }
 
+  isMaintaining(table: string): boolean {
+    return [...this.#managedTables].some(
+      ({ isRunning, tables }) => isRunning && tables.some(({ name }) => name === table),
+    );
+  }
+
   /**
    * Applies a one-off `nft` script as a single transaction.
    * @throws {WeaveError} `nft-failed` if the script is rejected.

@@ -17,7 +17,6 @@ import {
   IPV6_OPTION_HEADERS,
   PROTOCOLS_WITHOUT_OFFLOADS,
 } from '../../lib/core/ip.js';
-import type { Problem } from '../../lib/core/problem.js';
 import { BpfProgram } from '../../lib/sys/bpf/bpf.js';
 import { BpfAssembler, type Register } from '../../lib/sys/bpf/bpf-assembler.js';
 import { readKernelBitOffsets } from '../../lib/sys/bpf/btf.js';
@@ -31,12 +30,12 @@ import type { NetnsHandle, OffloadGuard } from '../linux/host-deps.js';
 import { isWeaveBridgePort } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import { runInsideNetns } from '../linux/run-inside-netns.js';
-import { OFFLOADS_UNCHECKED } from '../problems.js';
 
 const PROGRAM_NAME = 'weave_offloads';
 
 export class BpfOffloadGuard implements OffloadGuard {
   readonly #host: NetnsHandle;
+  readonly #env: Env;
   /** The program, which is loaded on first use and shared by all interfaces. */
   #program: BpfProgram | null = null;
   #code: Uint8Array | null = null;
@@ -45,7 +44,7 @@ export class BpfOffloadGuard implements OffloadGuard {
 
   constructor(host: NetnsHandle, env: Env) {
     this.#host = host;
-    env.health.watch(() => this.#findProblems());
+    this.#env = env;
   }
 
   attach({ index, name }: Pick<LinkState, 'index' | 'name'>): void {
@@ -59,7 +58,10 @@ export class BpfOffloadGuard implements OffloadGuard {
       runInsideNetns(this.#host, () => attachProgram(index, 'in', program));
       this.#failures.set(index, null);
     } catch (error) {
-      if (errorCode(error) !== 'ENODEV') this.#failures.set(index, `${name}: ${errorText(error)}`);
+      if (errorCode(error) === 'ENODEV') return;
+      if (this.failure === null)
+        this.#env.log.warn('cannot check offload requests', { error: errorText(error) });
+      this.#failures.set(index, `${name}: ${errorText(error)}`);
     }
   }
 
@@ -82,11 +84,8 @@ export class BpfOffloadGuard implements OffloadGuard {
     runInsideNetns(this.#host, () => detachProgram(index, 'in', PROGRAM_NAME));
   }
 
-  #findProblems(): Problem[] {
-    const failure = [...this.#failures.values()].find((reason) => reason !== null);
-    if (failure === undefined) return [];
-    const text = `VMs and workloads with NET_RAW can bypass filters, because offload requests are not checked on ${failure}`;
-    return [OFFLOADS_UNCHECKED.create('firewall/offloads', text)];
+  get failure(): string | null {
+    return [...this.#failures.values()].find((reason) => reason !== null) ?? null;
   }
 }
 

@@ -419,7 +419,9 @@ export interface HostDeps {
 
 /** Checks the offload requests of incoming frames. See ../firewall/offload-guard.ts. */
 export interface OffloadGuard {
-  /** Guards an interface. A failure is reported as a problem. Idempotent. */
+  /** An unguarded interface and the reason, or null if all are guarded. */
+  readonly failure: string | null;
+  /** Guards an interface, or records the failure. Idempotent. */
   attach(link: Pick<LinkState, 'index' | 'name'>): void;
   /** Guards these interfaces, and forgets the failures of all others. */
   reconcile(links: readonly LinkState[]): Promise<void>;

@@ -735,3 +735,24 @@ test('the warning about leftover Weave Net 2 rules in iptables-legacy includes c
   await network.reconcile();
   assert.deepEqual(problemLines(rig.health), []);
 });
+
+test('unchecked offloads are a warning only with both rules and a workload', async (t) => {
+  if (!requireNetns(t)) return;
+  const rig = await HostFixture.create(t);
+  const network = rig.network({}, [], (deps) => {
+    Object.defineProperty(deps.offloadGuard, 'failure', { value: 'docker0: no BTF' });
+    return deps;
+  });
+  await network.setUp();
+  const warns = (): boolean => rig.health.list().some(({ code }) => code === 'offloads-unchecked');
+  const rules = network.nftTables.manage({
+    tables: [{ family: 'bridge', name: 'weave-rules' }],
+    rules: { compile: () => [], renderAll: () => '', renderChange: () => null },
+  });
+  rules.start();
+  assert.equal(warns(), false);
+  await rig.ip('link', 'add', 'vm0', 'master', 'weave', 'type', 'veth');
+  assert.equal(warns(), true);
+  await rules.stop();
+  assert.equal(warns(), false);
+});
