@@ -257,14 +257,17 @@ const buildChains = (
     // Here it cannot, because the host reassembles the fragments before the pod sees them.
     'ip6 nexthdr != icmpv6 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto unknown',
     `frag nexthdr ${IPV6_EXTENSION_HEADERS} goto unknown`,
-    'icmpv6 type nd-neighbor-advert iifname . ether saddr . @th,64,128 != @targets goto unknown',
+    'icmpv6 type nd-neighbor-advert jump check-target',
     'iifname . ether saddr . ip6 saddr @ipv6 goto own-ipv6',
-    'ip6 saddr :: icmpv6 type nd-neighbor-solicit ' +
-      'iifname . ether saddr . @th,64,128 @targets accept',
+    'ip6 saddr :: icmpv6 type nd-neighbor-solicit jump check-target',
+    'ip6 saddr :: icmpv6 type nd-neighbor-solicit accept',
     'ip6 saddr :: ip6 daddr ff02::/16 icmpv6 type { mld-listener-report, mld2-listener-report } ' +
       'iifname . ether saddr @macs accept',
     'goto unknown',
   ],
+  // In a rule that also matches the ICMPv6 type, `nft` 1.1 lists this lookup in a form that it
+  // cannot load again.
+  'check-target': ['iifname . ether saddr . @th,64,128 @targets return', 'goto unknown'],
   others: [
     // Record the addresses of any NIC that sends an ARP packet, and pass DHCP requests to the
     // router together with their ingress port. Do both even if the port is not in the `others` set
@@ -404,6 +407,7 @@ const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
   'error-ipv4': ['goto unknown'],
   'error-ipv6': ['goto unknown'],
   'check-ipv6': ['goto unknown'],
+  'check-target': [],
   segments: [],
   queries: [],
 };
