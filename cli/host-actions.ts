@@ -64,7 +64,7 @@ export interface HostActions {
    * Whether a package or an image has put `weave` on the PATH. Otherwise this host was set up from a
    * clone, and a new host will not have the command before its first `npm start`.
    */
-  readonly isCliOnPath: boolean;
+  readonly isPackaged: boolean;
   /** The version of the CLI. */
   readonly version: string;
   /**

@@ -52,7 +52,7 @@ export async function inviteNextHost(context: CommandContext): Promise<string> {
     );
     return `${intro} (the token is secret, single-use and valid for an hour):\n\n    ${command}\n`;
   };
-  const there = `run this as root ${context.host.isCliOnPath ? '' : 'in a clone '}on that host`;
+  const there = `run this as root ${context.host.isPackaged ? '' : 'in a clone '}on that host`;
   const { Router, WeaveNet } = await context.router.report();
   // The rotation that `weave join` suggests would revoke a token.
   if (isPairOfAdmins(WeaveNet?.Members)) return "To add another host, run 'weave join-token'.";
@@ -118,4 +118,4 @@ export function formatJoinAddresses(
  * from a source checkout, the command assumes that the new host does too.
  */
 export const formatJoinCommand = (peer: string, context: CommandContext): string =>
-  `${context.host.isCliOnPath ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;
+  `${context.host.isPackaged ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;

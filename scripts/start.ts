@@ -39,11 +39,11 @@ const given = process.argv.slice(2);
 const args = removeOptionFromArgs('socket', given);
 const checkout = createSourceCheckoutContext(findOptionValue('socket', given));
 /**
- * The CLI context for `npm start`. Setting `isCliOnPath` to false makes the printed join command
+ * The CLI context for `npm start`. Setting `isPackaged` to false makes the printed join command
  * use `npm start` rather than `weave`, even if the Weave Net package is also installed on this
  * host.
  */
-const context = { ...checkout, host: { ...checkout.host, isCliOnPath: false } };
+const context = { ...checkout, host: { ...checkout.host, isPackaged: false } };
 
 const createConfigInput = (argv: readonly string[]) => ({
   argv,

@@ -97,13 +97,34 @@ function removeRemainingFiles(): void {
   }
 }
 
+/** Asks before a purge harms containers or other hosts. A script gets only the warnings. */
+async function confirmPurge(): Promise<void> {
+  const { Members: members, Docker: docker } = (await context.router.report()).WeaveNet ?? {};
+  const admins = members?.Hosts.filter(({ Role }) => Role === 'admin') ?? [];
+  const losses: string[] = [];
+  if (members?.Role === 'admin' && admins.length === 1 && members.Hosts.length > 1) {
+    losses.push(
+      `this host is the only admin. Without a copy of ${DEFAULT_PASSWORD_PATH}, the other hosts can no longer change or extend their network`,
+    );
+  }
+  if (docker?.Containers.length) {
+    losses.push(
+      `these containers lose their network until you recreate them: ${docker.Containers.join(', ')}`,
+    );
+  }
+  if (losses.length === 0) return;
+  for (const loss of losses) context.printNote(`Warning: ${loss}.`);
+  if ((await context.host.confirm('Remove Weave Net anyway?')) === false)
+    throw new CliCommandError(EXIT_CODES.failed, 'Nothing was changed.');
+}
+
 async function purge(isRunning: boolean): Promise<number> {
   // A running router must first leave the network, but a failing one must not restart meanwhile.
   if (!isRunning) disableService();
   const isOwnInstallation = readServiceUnit() !== null && existsSync(LINK_FILES_PATH);
   // A package or a systemd unit uses the same password file as this checkout. Keep the file in that
   // case, because their router would start unencrypted without it.
-  if (!isOwnInstallation && (context.host.isCliOnPath || unitState !== 'missing')) {
+  if (!isOwnInstallation && (context.host.isPackaged || unitState !== 'missing')) {
     await dispatchCommand([reset], ['reset', '--force'], () => context);
     disableService();
     console.log(
@@ -111,6 +132,7 @@ async function purge(isRunning: boolean): Promise<number> {
     );
     return EXIT_CODES.ok;
   }
+  if (isRunning) await confirmPurge();
   // Do not report where the default file's password went, because it is deleted below.
   const retirePasswordFiles = () =>
     context.host.retirePasswordFiles().filter(({ path }) => path !== DEFAULT_PASSWORD_PATH);

@@ -53,8 +53,6 @@ const CONNECT_TIMEOUT_MS = 15_000;
 const RECONNECT_TIMEOUT_MS = 5_000;
 const RETRY_DELAYS_MS = { first: 1_000, longest: 5_000 };
 const LISTEN_MINUTES = 10;
-const NAT_ADVICE =
-  "If that host is behind NAT, give the public address of any member instead. If there is none, run 'weave stop' here and repeat this command without --wait, so that it can dial this host.";
 
 export interface JoinPlan {
   /** The addresses of the token's issuer or of other members, each as `HOST[:PORT]`. */
@@ -95,13 +93,23 @@ export async function joinNetwork(plan: JoinPlan, context: CommandContext): Prom
         const advice = plan.waitMs
           ? 'The time given with --wait has run out.'
           : 'If that host is still starting, add --wait 5m.';
-        const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice} ${NAT_ADVICE}`;
+        const natAdvice = adviseOnNat(plan, { isRunning: await context.router.isRunning() });
+        const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice}\n${natAdvice}`;
         throw new CliCommandError(error.exitCode, text);
       }
       if (delayMs === first) printNote(`${error.message}\nWaiting for that host to answer.`);
       await host.sleep(Math.max(0, Math.min(delayMs, deadlineMs - host.nowMs())));
     }
   }
+}
+
+/** Says what keeps this host from waiting for an issuer behind NAT to dial it, if anything does. */
+function adviseOnNat({ waitMs }: JoinPlan, { isRunning }: { readonly isRunning: boolean }): string {
+  if (!isRunning && waitMs === null)
+    return 'Check the address, or give the public address of any other member.';
+  const stop = isRunning ? "run 'weave stop' here and " : '';
+  const repeat = `repeat this command${waitMs === null ? '' : ' without --wait'}`;
+  return `If that host is behind NAT, ${stop}${repeat}, so that it can dial this host.`;
 }
 
 async function attemptJoin(
@@ -196,7 +204,7 @@ async function confirmMembership(
       if (isRejected || mayRetry || toCliCommandError(error) === null) throw error;
       context.printNote(`Warning: the router is not connected to any peer.\n${fault}`);
       if (error instanceof IssuerUnreachableError)
-        context.printNote(`${error.message}\n${NAT_ADVICE}`);
+        context.printNote(`${error.message}\n${adviseOnNat(plan, { isRunning: true })}`);
       return;
     }
   }

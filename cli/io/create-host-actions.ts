@@ -66,7 +66,7 @@ export function createHostActions(): HostActions {
   return {
     isRoot: process.getuid?.() === 0,
     isTerminal: process.stderr.isTTY === true,
-    isCliOnPath: (process.env['PATH'] ?? '').split(':').some(hasInstalledCli),
+    isPackaged: (process.env['PATH'] ?? '').split(':').some(hasInstalledCli),
     version: readPackageVersion(import.meta.url),
     installCniPlugin: (dir, options) =>
       installCniPlugin(

@@ -60,6 +60,7 @@ const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): strin
   ({
     new:
       `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
+      `If both hosts are new and this one should be the admin, do it the other way round. ` +
       `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${formatTargetArgument(host)}' here instead`,
     'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
     connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,

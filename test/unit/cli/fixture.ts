@@ -36,7 +36,7 @@ interface CommandOutcome {
 export class FakeHost implements HostActions {
   isRoot = true;
   isTerminal = false;
-  isCliOnPath = true;
+  isPackaged = true;
   readonly version = '3.0.0';
   launches: LaunchRequest[] = [];
   /** An argument that `describeLaunch` refuses. */

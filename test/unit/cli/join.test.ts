@@ -43,7 +43,7 @@ test('join-token adds workers unless it is given --admin, and warns if they coul
 
 test('join-token prints an npm start command when running from source', async (t) => {
   const { host, weave } = await fixture(t);
-  host.isCliOnPath = false;
+  host.isPackaged = false;
   assert.match((await weave(['join-token'])).stdout, /^echo \S+ \| npm start -- join \S+\n$/);
 });
 
