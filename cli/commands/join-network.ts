@@ -256,11 +256,13 @@ async function joinWhileStopped(
     (token !== null && isForUnencryptedNetwork(token)
       ? isSameToken && standing.caKeys.length === 0
       : isHeld(plan, standing) && [null, ...standing.caKeys].includes(passwordCaKey));
+  // A member that has dialled its way in before starts its router instead of waiting to be dialled.
+  const attempt = isMember && standing.lastJoin?.peer ? { ...plan, waitMs: 0 } : plan;
   // A member presents a new token, because only the issuer can tell that this host is a clone.
   const joined =
     isMember && isSameToken
       ? null
-      : await dialOrListen(plan, local, context).catch((error: unknown) => {
+      : await dialOrListen(attempt, local, context).catch((error: unknown) => {
           if (isMember && error instanceof CliCommandError) return null;
           throw error;
         });
