@@ -14,6 +14,7 @@ import { decodeNetworkRecord } from '../../features/docker/networks/network-entr
 import { decodeRouteRecord } from '../../features/gateway/lan/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-ports-record.js';
 import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
+import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { formatPolicyText } from '../../features/membership/member-directory.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
 import { decodeRuleFault } from '../../features/rules/rule-faults.js';
@@ -31,6 +32,8 @@ import { WeaveError } from '../../lib/core/errors.js';
 import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
+import { systemRandom } from '../../lib/sys/random.js';
+import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.js';
 import {
   decodePeerNameMessage,
@@ -271,6 +274,27 @@ const DECODERS: readonly Decoder[] = [
   [
     'features/kubernetes/second-network/parse-annotation.ts',
     (s) => parseNetworkAnnotation(s('lan0')),
+  ],
+  [
+    'features/membership/join-forwarder.ts',
+    (s) => {
+      const channels: PartialGossipChannel[] = [];
+      const addresses: string[] = [];
+      new JoinForwarder(
+        (channel) => {
+          channels.push(channel);
+          return NOOP_GOSSIP_SENDER;
+        },
+        ({ remoteAddr }) => {
+          addresses.push(remoteAddr);
+          return { handleBytes() {}, handleClosed() {} };
+        },
+        systemRandom,
+      );
+      const open = concatBytes(Uint8Array.of(0), afterHeader(8, s('192.0.2.1:4000')));
+      channels[0]?.onGossipUnicast?.(open, PEER, 0);
+      return addresses;
+    },
   ],
 ];
 
