@@ -57,6 +57,11 @@ export interface MeshOptions {
    * connect to a peer.
    */
   readonly isOverlayAddress?: ((ip: Ip) => boolean) | undefined;
+  /**
+   * Lists the interface addresses to advertise, given the local addresses of sessions. By default,
+   * only those are published.
+   */
+  readonly listLocalIps?: (sessionIps: readonly Ip[]) => readonly Ip[];
   /** Accepted data plane ciphers, in order of preference. Must not be empty. */
   readonly ciphers: readonly Cipher[];
   /**
@@ -102,8 +107,6 @@ export interface NewTcpConnection {
    * `remoteAddr`.
    */
   readonly target?: string;
-  /** Other local IPv4 and IPv6 addresses to advertise to the peer, which may pass them on. */
-  readonly ownAddresses?: readonly Ip[];
 }
 
 export type MeshAction =

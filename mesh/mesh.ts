@@ -30,7 +30,6 @@ import type { MeshStatus } from './mesh-status-types.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import { NeighbourManager } from './neighbour-manager.js';
 import type { DataCipher } from './overlay-transport.js';
-import { findPublicIpv4 } from './pair/nat-candidates.js';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
@@ -51,6 +50,7 @@ import {
   type Session,
   SessionTable,
 } from './peer/session-table.js';
+import { HostEndpoints } from './records/host-endpoints.js';
 import {
   type AnnouncedHostState,
   type PeerPresence,
@@ -59,7 +59,7 @@ import {
 import { RecordStore } from './records/record-store.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
 import { SessionGossipAdapter } from './session-gossip-adapter.js';
-import { type SessionEvent, SessionManager } from './session-manager.js';
+import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionManager } from './session-manager.js';
 import { SessionTransportManager } from './session-transport-manager.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
 import { TopologyVersionLimits } from './topology/entry-version-limits.js';
@@ -102,6 +102,7 @@ type MeshEvent =
   /** A neighbour has reported the source address of this host's datagrams. */
   | { readonly type: 'address-observed' }
   | { readonly type: 'direct-link-changed'; readonly peer: PeerName }
+  | { readonly type: 'endpoints-changed'; readonly peer: PeerName }
   | { readonly type: 'peer-states-changed' };
 
 /** Adds the handshake features that the mesh announces, and drops the ciphers it cannot use. */
@@ -129,6 +130,7 @@ export class Mesh {
   onPending: () => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
+  readonly endpoints: HostEndpoints;
   /**
    * A callback that can delay data traffic to newly connected peers. It returns a message that
    * explains the delay, or null if traffic may flow. The code that sets this callback must call
@@ -233,6 +235,13 @@ export class Mesh {
     );
     this.#topology = topology;
     const peerTable = topology.table;
+    this.endpoints = new HostEndpoints(options, {
+      records,
+      sessions: sessionTable,
+      peers: peerTable.peers,
+      nowMs,
+      onChange: (peer) => onEvent({ type: 'endpoints-changed', peer }),
+    });
 
     // Sessions, and the transports that they carry.
     const overlays = new TransportSelector({ overlays: deps.transports, onPending });
@@ -310,6 +319,7 @@ export class Mesh {
       linkSelector,
       sessions,
       topology: peerTable,
+      endpoints: this.endpoints,
       peerStates: this.#peerStates,
       nowMs,
       countEvent,
@@ -628,6 +638,8 @@ export class Mesh {
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
       this.#peerStates.clearReturnedHosts();
+      this.endpoints.refresh();
+      this.#probeOwnAddress(nowMs);
       this.#gossip.spreadCompleteState();
       this.#neighbours.saveNeighbours();
       this.#sessionTransports.reviewForcedTcp(nowMs);
@@ -743,6 +755,7 @@ export class Mesh {
   handleNetworkChange(lost: ReadonlySet<string>, rerouted: readonly number[], nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.closeOnLostAddresses(lost, nowMs);
+    this.endpoints.refresh();
     for (const connId of rerouted) this.#sessions.probe(connId, nowMs);
     this.#neighbours.dialer.retryNow(nowMs);
   }
@@ -855,11 +868,21 @@ export class Mesh {
       case 'forwarding-changed':
         // Without this, the kernel path could mistake a link that the peer avoids for a dead one.
         this.#linkAvoidance.reviewIfRoutesChanged(nowMs);
+        this.endpoints.handleLinksChanged();
+        this.endpoints.updateOwnList();
         this.#relayedPeers.handleForwarding(event.tables, nowMs);
         this.records.scheduleRecheck();
         for (const listener of this.#peersChangedListeners) listener();
         break;
+      case 'address-probed':
+        this.endpoints.handleProbed(event.ip);
+        break;
+      case 'endpoints-changed':
+        this.#probeOwnAddress(nowMs);
+        this.#neighbours.handleEndpointsChanged(nowMs);
+        break;
       case 'addresses-learnt':
+        this.endpoints.handleLinksChanged();
         this.#neighbours.dialer.scheduleTargetRefresh(nowMs);
         break;
       case 'version-limit-raised':
@@ -895,6 +918,16 @@ export class Mesh {
       default:
         event satisfies never;
     }
+  }
+
+  /** Asks a neighbour for this host's public address if necessary, but only in a small network. */
+  #probeOwnAddress(nowMs: number): void {
+    const { discovery, members } = this.#options;
+    if (!discovery || members === null || this.topology.peers.size > DEFAULT_FULL_MESH_LIMIT)
+      return;
+    const addresses = this.endpoints.takeProbeAddresses(nowMs);
+    if (addresses.length > 0)
+      this.#actions.push({ type: 'dial', target: ADDRESS_PROBE_TARGET, addresses, direct: false });
   }
 
   #forgetPeerIfGone(peer: PeerName): void {
@@ -981,15 +1014,7 @@ export class Mesh {
     const { connId, remoteAddr, outbound, introduction } = session;
     const { name, nickname, uid, shortId } = introduction;
     const digests = introduction.supportsDigestSync && this.#options.maxVersion >= 3;
-    const link = {
-      name,
-      nickname,
-      uid,
-      shortId,
-      remoteTcpAddr: remoteAddr,
-      outbound,
-      publicIpv4: findPublicIpv4(introduction.advertisedEndpoints),
-    };
+    const link = { name, nickname, uid, shortId, remoteTcpAddr: remoteAddr, outbound };
     const needsFullState = this.#topology.addLink({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
     this.#gossip.syncNewConnection(connId, outbound, needsFullState);

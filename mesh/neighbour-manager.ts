@@ -2,16 +2,15 @@
  * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to
  * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
-import { formatEndpoint, parseEndpointIp } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { Random } from '../lib/core/random.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
-import { listAlternativeEndpoints } from './pair/nat-candidates.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import { Dialer } from './peer/dialer.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import type { HostEndpoints } from './records/host-endpoints.js';
 import type { PeerDepartureKind, PeerPresenceTracker } from './records/peer-presence-tracker.js';
 import type { SessionManager } from './session-manager.js';
 import type { LinkSelector } from './topology/link-selector.js';
@@ -34,6 +33,7 @@ export interface NeighbourManagerDeps {
   readonly linkSelector: LinkSelector;
   readonly sessions: SessionManager;
   readonly topology: PeerTable;
+  readonly endpoints: HostEndpoints;
   readonly peerStates: PeerPresenceTracker;
   readonly nowMs: () => number;
   readonly canGossipWith: (peer: PeerName) => boolean;
@@ -58,13 +58,7 @@ export class NeighbourManager {
   readonly #forgottenBy = new Set<PeerName>();
 
   constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
-    const {
-      name: localPeer,
-      port: ownPort,
-      discovery,
-      connLimit,
-      isOverlayAddress = () => false,
-    } = options;
+    const { name: localPeer, port: ownPort, discovery, connLimit } = options;
     const { random, linkSelector, sessions, peerStates, nowMs } = deps;
     const { peers } = deps.topology;
     this.#localPeer = localPeer;
@@ -75,16 +69,8 @@ export class NeighbourManager {
         random,
         meshState: () => ({
           connections: sessions.table.admitted(),
-          alternativeAddressesOf: (peer) => {
-            const session = sessions.table.byPeer(peer);
-            const remote = parseEndpointIp(session?.remoteAddr ?? '');
-            if (session === undefined || remote === null) return [];
-            return listAlternativeEndpoints(
-              remote,
-              session.introduction.advertisedEndpoints,
-              isOverlayAddress,
-            ).map(formatEndpoint);
-          },
+          sessions: sessions.table.all(),
+          endpoints: deps.endpoints,
           isForgotten: (peer) => this.isForgotten(peer),
           peers,
           localPeer,
@@ -222,6 +208,11 @@ export class NeighbourManager {
   /** Records that local workloads are exchanging frames with workloads on the peer. */
   noteTraffic(peer: PeerName, nowMs: number): void {
     if (this.#deps.linkSelector.noteTraffic(peer, nowMs)) this.dialer.refreshTargets(nowMs);
+  }
+
+  handleEndpointsChanged(nowMs: number): void {
+    this.dialer.scheduleTargetRefresh(nowMs);
+    this.#saveAtMs ??= nowMs + SAVE_DELAY_MS;
   }
 
   /** Handles a peer that has left the topology. */

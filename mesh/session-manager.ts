@@ -13,7 +13,7 @@ import { LRUCache } from 'lru-cache';
 import { computeRateLimitKey } from '../lib/core/busiest-source.js';
 import { wipeBytes } from '../lib/core/bytes.js';
 import { DecodeError } from '../lib/core/errors.js';
-import { parseEndpointIp } from '../lib/core/ip.js';
+import { type Ip, parseEndpointIp, parseIpOrNull } from '../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { Random } from '../lib/core/random.js';
@@ -61,6 +61,15 @@ const BENIGN_CODES: ReadonlySet<string> = new Set([
   'join-client',
 ]);
 
+/** The dial target of a handshake probe, which only asks a neighbour for this host's address. */
+export const ADDRESS_PROBE_TARGET = 'address probe';
+/** Feature map key for the address from which the responder sees the connection come. */
+const SOURCE_FEATURE_KEY = 'SourceAddress';
+const PROBED = createLocalCloseReason(
+  'handshake-probe',
+  "the peer has reported this host's address",
+);
+
 const JOIN_CLIENT = createLocalCloseReason(
   'join-client',
   'the peer is a new host that is joining the network',
@@ -78,6 +87,7 @@ const INPUT_MEMORY = createLocalCloseReason(
 
 export type SessionEvent =
   | AdmissionEvent
+  | { readonly type: 'address-probed'; readonly ip: Ip }
   /** A peer has been admitted. Messages can be sent to it once this event has been handled. */
   | { readonly type: 'admitted'; readonly session: AdmittedSession; readonly cipher: DataCipher }
   | {
@@ -371,12 +381,15 @@ export class SessionManager {
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
     const { uid, namePriorityMs } = this.#deps.nameConflicts.ownClaim(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
+    const localIp = parseEndpointIp(socket.localAddr);
+    const localIps = this.#options.listLocalIps?.(localIp === null ? [] : [localIp]) ?? [];
     const connection = new Connection(
       {
         ...socket,
         outbound,
         identity: { name, nickname: meshView.nickname(), uid, shortId: meshView.shortId() },
         credentials: members,
+        isProbe: socket.target === ADDRESS_PROBE_TARGET,
         minVersion,
         maxVersion,
         trustsRemote,
@@ -385,7 +398,9 @@ export class SessionManager {
         extraFeatures: {
           ...extraFeatures,
           ...(maxVersion === 3 ? this.#deps.nameConflicts.buildHandshakeFeatures(nowMs) : {}),
-          ...buildAddressListHandshakeField(socket.ownAddresses ?? [], this.#options.port),
+          ...buildAddressListHandshakeField(localIps, this.#options.port),
+          ...(!outbound &&
+            maxVersion === 3 && { [SOURCE_FEATURE_KEY]: parseEndpointIp(socket.remoteAddr) ?? '' }),
         },
         // List the open connections in the handshake only if protocol 3 is enabled. With a lower
         // maximum version, this router must send the same features as Weave Net 2.
@@ -446,7 +461,9 @@ export class SessionManager {
           onAction({ type: 'write', connId: session.connId, bytes: action.bytes });
           break;
         case 'introduced':
-          this.admission.beginAdmission(session, action.introduction, nowMs);
+          if (session.target === ADDRESS_PROBE_TARGET)
+            this.#finishProbe(session, action.introduction, nowMs);
+          else this.admission.beginAdmission(session, action.introduction, nowMs);
           break;
         case 'message':
           counters.add(`messages-received-tag-${action.tag}`);
@@ -464,6 +481,12 @@ export class SessionManager {
           this.#end(session, action.reason, nowMs);
       }
     }
+  }
+
+  #finishProbe(session: Session, { features }: PeerHandshakeInfo, nowMs: number): void {
+    session.connection.close(PROBED, nowMs);
+    const ip = parseIpOrNull(features.get(SOURCE_FEATURE_KEY) ?? '');
+    if (ip !== null) this.#deps.onEvent({ type: 'address-probed', ip });
   }
 
   /**

@@ -1,10 +1,8 @@
-/**
- * Finds the local IPv4 and IPv6 addresses to advertise to neighbours. Neighbours fall back to these
- * addresses when a path fails. They also pass the addresses on, so that an IPv4-only or IPv6-only
- * host learns an address that it can dial.
- */
+/** Finds the local IPv4 and IPv6 addresses for this host's list of endpoints. */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
+import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
 import {
   IPV6_ADDRESSES_FILE,
@@ -37,26 +35,40 @@ export function listInterfaceAddresses(): LocalIpv6Address[] {
 }
 
 /**
- * Returns the local addresses to advertise to the peer on a connection. These are the addresses of
- * the connection's network interface, plus the source addresses of the default routes. Other local
- * addresses are left out, because they may belong to container networks.
- * @param configured The addresses from `--host`, which take precedence if there are any.
- * @param local The local address of the connection.
+ * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
+ * skips such interfaces. Otherwise a container could pose as a router and join a network that has
+ * no password.
  */
-export function listAdvertisedAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
-  if (configured.length > 0) return configured;
+export const isWorkloadInterface = (
+  interfaceName: string,
+  bridge: string,
+  dockerBridges: readonly string[],
+): boolean =>
+  interfaceName === bridge ||
+  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
+  isDockerBridge(interfaceName, dockerBridges);
+
+/**
+ * Returns the local addresses to advertise: those that sessions and default routes use, and then
+ * the others on the same interfaces. Further interfaces may belong to container networks.
+ */
+export function listAdvertisedAddresses(
+  sessionIps: readonly Ip[],
+  isExcluded: (interfaceName: string) => boolean,
+): readonly Ip[] {
   let all: LocalIpv6Address[];
   try {
-    all = listInterfaceAddresses();
+    all = listInterfaceAddresses().filter(({ interfaceName }) => !isExcluded(interfaceName));
   } catch {
     // The connection may have taken the last file descriptor. It works without these addresses.
     return [];
   }
-  const interfaceName = all.find(({ ip }) => ip === local)?.interfaceName;
-  const sameInterface = all
-    .filter((own) => own.interfaceName === interfaceName)
-    .map(({ ip }) => ip);
-  return [...new Set([...sameInterface, ...listDefaultRouteSources()])];
+  const sources = [...sessionIps, ...listDefaultRouteSources()];
+  const used = all.filter(({ ip }) => sources.includes(ip));
+  const others = all.filter((own) =>
+    used.some(({ interfaceName }) => interfaceName === own.interfaceName),
+  );
+  return [...new Set([...used, ...others].map(({ ip }) => ip))];
 }
 
 export const listDefaultRouteSources = (): Ip[] => DEFAULT_ROUTE_PROBES.flatMap(sourceFor);

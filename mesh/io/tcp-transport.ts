@@ -19,7 +19,6 @@ import type { Logger } from '../../lib/core/log.js';
 import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { DialAction } from '../peer/dialer.js';
-import { listAdvertisedAddresses } from './advertised-addresses.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
 import { createListenError, describeDialFailure, type SocketFailure } from './socket-errors.js';
 import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
@@ -73,8 +72,6 @@ export interface TcpEndpoints {
   readonly remoteAddr: string;
   /** For an outbound connection, the key that identifies the dialled target (see `DialAction`). */
   readonly target?: string;
-  /** Local addresses to advertise to the peer. */
-  readonly ownAddresses: readonly Ip[];
 }
 
 export interface TcpHandlers {
@@ -330,16 +327,7 @@ export class TcpTransport {
     const remoteIp = parseEndpointIp(remoteAddr);
     if (remoteIp !== null && localIp !== null)
       this.#addressesByConnId.set(connId, { remoteIp, localIp });
-    const { localAddresses } = this.#options;
-    return {
-      connId,
-      localAddr,
-      remoteAddr,
-      // Listing the interfaces takes milliseconds, so don't do it before the rate limiter.
-      get ownAddresses() {
-        return localIp === null ? [] : listAdvertisedAddresses(localAddresses, localIp);
-      },
-    };
+    return { connId, localAddr, remoteAddr };
   }
 }
 

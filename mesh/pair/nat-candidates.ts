@@ -38,7 +38,7 @@ const MAX_CANDIDATES = 8;
  * Maximum number of candidate ports per IP address. A NAT may use more ports, but a higher limit
  * would let a peer aim a flood of probes at a third party.
  */
-const MAX_PORTS = 2;
+export const MAX_PORTS = 2;
 const OBSERVED = 1;
 const IPV6 = 2;
 
@@ -152,16 +152,10 @@ export const listAlternativeEndpoints = (
     );
   });
 
-/**
- * Returns a neighbour's public IPv4 address, or null if the neighbour has none. The address is
- * advertised to other peers.
- */
-export const findPublicIpv4 = (remoteCandidates: readonly Endpoint[]): Ip | null =>
-  remoteCandidates.find(
-    ({ ip }) => !isIpv6(ip) && !isPrivateAddress(ip) && !isLinkLocal({ address: ip }),
-  )?.ip ?? null;
-
-function isValidRemote({ ip, port }: Endpoint, isOverlayAddress: (ip: Ip) => boolean): boolean {
+export function isValidRemote(
+  { ip, port }: Endpoint,
+  isOverlayAddress: (ip: Ip) => boolean,
+): boolean {
   const isNonUnicast = NON_UNICAST_RANGES.some((network) => cidrContains(network, ip));
   return port > 0 && !isNonUnicast && !isLinkLocal({ address: ip }) && !isOverlayAddress(ip);
 }

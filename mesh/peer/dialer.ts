@@ -1,9 +1,11 @@
 /**
  * Decides which addresses to dial and when to retry. Targets come from three sources: peers that
- * the user configured (all addresses of a name form one target), addresses that other peers report
- * in the topology, and former neighbours that have left the topology. Former neighbours are
- * included because a host that has lost all its connections no longer learns any addresses from the
- * topology.
+ * the user configured (all addresses of a name form one target), the endpoints of the peers in
+ * the topology, and former neighbours that have left it. Former neighbours are included because a
+ * host that has lost all its connections no longer learns any addresses.
+ *
+ * An ordinary target is an address that has worked for some host. If a peer has further endpoints,
+ * they form one _speculative_ target. They may lead to other machines, so the status omits them.
  *
  * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
  * Source: docs/weave-net-2/wire-protocol.md 8.
@@ -16,12 +18,18 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
-import { parseEndpointIp } from '../../lib/core/ip.js';
+import {
+  formatEndpoint,
+  isPrivateAddress,
+  parseEndpoint,
+  parseEndpointIp,
+} from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { Random } from '../../lib/core/random.js';
+import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { PeerPresence } from '../records/peer-presence-tracker.js';
-import { listDiallableAddresses } from '../topology/link-address.js';
+import { toDiallableAddress } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';
 import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
@@ -59,8 +67,13 @@ const REST_WAIT_MS = 3_000;
  * before dialling. This stops them from dialling each other at the same time.
  */
 const HIGHER_NAME_DELAY_MS = 2_500;
-/** Head start for IPv6 when a peer is advertised with both IPv4 and IPv6 addresses. */
-const IPV4_WAIT_MS = 1_000;
+/** Head start for a peer's ordinary target over its speculative one. */
+const SPECULATIVE_WAIT_MS = 1_000;
+/** Maximum backoff of a speculative target, most of which never answer. */
+const MAX_SPECULATIVE_BACKOFF_MS = 30_000;
+/** The key of a speculative target is this prefix, followed by its addresses with commas. */
+const SPECULATIVE_PREFIX = 'any of ';
+const isSpeculative = (key: string): boolean => key.startsWith(SPECULATIVE_PREFIX);
 /**
  * Maximum number of dial targets learnt from gossip. It limits how many fake addresses a hostile
  * peer can make this router dial. A mesh needs about one target per host.
@@ -104,8 +117,9 @@ export interface DialerOptions {
 export interface DialerMeshState {
   /** This router's admitted connections, inbound and outbound. */
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
-  /** Returns the alternative addresses that a neighbour has advertised. */
-  readonly alternativeAddressesOf?: (peer: PeerName) => readonly string[];
+  /** All sessions, including those whose handshake is in progress. */
+  readonly sessions?: Iterable<{ readonly remoteAddr: string }>;
+  readonly endpoints?: Pick<HostEndpoints, 'of' | 'usable' | 'isPrivatelyLinked'>;
   /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
   readonly isForgotten?: (peer: PeerName) => boolean;
   /** All peers in the topology, possibly including this router. */
@@ -397,7 +411,10 @@ export class Dialer {
       target.lastAddress = address;
       this.#counters['dial-failures'] += 1;
       const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
-      const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
+      const longestMs = Math.max(
+        isSpeculative(key) ? MAX_SPECULATIVE_BACKOFF_MS : MAX_UNREACHABLE_BACKOFF_MS,
+        spreadMs,
+      );
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
     // A failed dial changes neither the topology nor the connections, so the full topology scan in
@@ -436,7 +453,7 @@ export class Dialer {
       target.lastAddress = address;
       const isUseless =
         target.state === 'attempting' &&
-        (peer === null || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
+        (peer === null || isSpeculative(key) || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.unusableAddresses.add(address);
       if (isUseless && this.#usableAddresses(key, target).length > 0) {
         // Try the next address at once, but keep the backoff for when all addresses have failed.
@@ -489,7 +506,8 @@ export class Dialer {
         .list()
         .map(({ name, address }) => [this.#configuredPeers.targetOf(address), name]),
     );
-    const statuses = [...this.#targets].map(([key, target]): DialTargetStatus => {
+    const ordinary = [...this.#targets].filter(([key]) => !isSpeculative(key));
+    const statuses = ordinary.map(([key, target]): DialTargetStatus => {
       const { state, lastError, lastAddress: address } = target;
       const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;
       const peer =
@@ -567,6 +585,8 @@ export class Dialer {
         else this.#targets.delete(address);
         continue;
       }
+      if (nowMs >= target.nextAttemptAtMs && this.#wouldDuplicateSession(address, target))
+        target.nextAttemptAtMs = nowMs + SPECULATIVE_WAIT_MS;
       if (nowMs >= target.nextAttemptAtMs) {
         // Skip this target if too many attempts are in progress. It needs no timer, because this
         // method runs again whenever an attempt ends.
@@ -590,38 +610,46 @@ export class Dialer {
     this.#actions.push({ type: 'dial', target: key, addresses, direct });
   }
 
-  #usableAddresses(key: string, { unusableAddresses, peer }: DialTarget): readonly string[] {
-    const given = this.#configuredPeers.targets().get(key) ?? [key];
-    const targetPeer =
-      peer ?? this.#discoveredPeerByAddress.get(key) ?? this.#knownNeighbours.nameAt(key);
-    const known = targetPeer === null ? [] : this.#knownNeighbours.addressesOf(targetPeer);
-    return [...new Set([...given, ...known])].filter((address) => !unusableAddresses.has(address));
+  #usableAddresses(key: string, { unusableAddresses }: DialTarget): readonly string[] {
+    const addresses =
+      this.#configuredPeers.targets().get(key) ?? key.replace(SPECULATIVE_PREFIX, '').split(',');
+    return addresses.filter((address) => !unusableAddresses.has(address));
+  }
+
+  /** Returns whether a speculative target must wait for a handshake at one of its addresses. */
+  #wouldDuplicateSession(key: string, target: DialTarget): boolean {
+    if (!isSpeculative(key)) return false;
+    const addresses = this.#usableAddresses(key, target);
+    const { sessions = [] } = this.#meshState();
+    return [...sessions].some(({ remoteAddr }) => addresses.includes(remoteAddr));
   }
 
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, alternativeAddressesOf }: DialerMeshState,
+    { peers, endpoints }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
-      const [address] = listDiallableAddresses(link, this.#options.ownPort);
-      if (address === undefined) continue;
+      const address = toDiallableAddress(link, this.#options.ownPort);
+      if (address === null) continue;
       present.add(remotePeer);
       // A new host has taken over the address of a configured peer that left.
       const key = this.#configuredPeers.targetOf(address);
       const target = this.#departedPeers.delete(key) ? this.#targets.get(key) : undefined;
       if (target !== undefined) target.peer = remotePeer;
-      const [previous = address] = this.#knownNeighbours.addressesOf(remotePeer);
+      const [previous = address, ...saved] = this.#knownNeighbours.addressesOf(remotePeer);
       const previousKey = this.#configuredPeers.targetOf(previous);
       if (this.#configuredPeers.targets().has(previousKey))
         this.#movedPeers.set(previousKey, remotePeer);
       this.#movedPeers.delete(key);
-      const others = alternativeAddressesOf?.(remotePeer) ?? [];
+      const others = endpoints?.of(remotePeer).length
+        ? endpoints.usable(remotePeer).map(formatEndpoint)
+        : saved;
       this.#knownNeighbours.recordConnected(
         remotePeer,
         address,
-        others,
+        others.filter((other) => other !== address),
         peers.get(remotePeer)?.nickname ?? '',
       );
     }
@@ -697,6 +725,27 @@ export class Dialer {
     const wanted = new Map<string, number>();
     const { linkSelection } = view;
     const discovered = this.#discoveredAddresses(view, present);
+    // Two homes may use the same addresses, so a peer's endpoint can be a neighbour's too.
+    const isTaken = (address: string): boolean => {
+      const ip = parseEndpointIp(address);
+      return (
+        connected.has(this.#configuredPeers.targetOf(address)) ||
+        (ip !== null && inboundIps.has(ip) && isPrivateAddress(ip))
+      );
+    };
+    const addSpeculativeTarget = (peer: PeerName, waitMs: number): void => {
+      const known = view.endpoints?.of(peer).length
+        ? view.endpoints.usable(peer).map(formatEndpoint)
+        : this.#knownNeighbours.addressesOf(peer);
+      // Ordinary targets stay in the list, so that a worse path cannot win by being retried first.
+      const addresses = known.filter((address) => !isTaken(address));
+      const isOrdinary = (address: string) => wanted.has(this.#configuredPeers.targetOf(address));
+      if (addresses.every(isOrdinary) || wanted.size >= MAX_DISCOVERED_TARGETS) return;
+      wanted.set(
+        SPECULATIVE_PREFIX + addresses.join(),
+        waitMs + (addresses.some(isOrdinary) ? SPECULATIVE_WAIT_MS : 0),
+      );
+    };
     this.#discoveredPeerByAddress = discovered;
     const { connLimit, discovery } = this.#options;
     const isFull = connLimit > 0 && view.connectionCount >= connLimit;
@@ -720,33 +769,42 @@ export class Dialer {
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
         continue;
       wanted.set(address, spreadMs === 0 ? 0 : spreadMs * this.#random.float());
+      const owner = peer ?? this.#knownNeighbours.nameAt(address);
+      if (!discovery && owner !== null && !view.connectedPeers.has(owner))
+        addSpeculativeTarget(owner, 0);
     }
     if (!discovery) return wanted;
     const isTopologyPending = mayBeLargeNetwork(view);
-    const withIpv6 = new Set<PeerName>();
-    for (const [address, peer] of discovered) if (address.startsWith('[')) withIpv6.add(peer);
+    const mayDial = (peer: PeerName): boolean =>
+      !(isTopologyPending && view.peers.get(peer)?.uid === 0n) &&
+      (!isFull || linkSelection.hashRingNeighbours.has(peer));
     for (const [address, peer] of discovered) {
-      if (connected.has(address) || wanted.has(address)) continue;
-      if (isTopologyPending && view.peers.get(peer)?.uid === 0n) continue;
-      const isSecond = withIpv6.has(peer) && !address.startsWith('[');
-      const waitMs = firstWaitMs(peer, view) + (isSecond ? IPV4_WAIT_MS : 0);
-      if (!isFull || linkSelection.hashRingNeighbours.has(peer)) wanted.set(address, waitMs);
+      if (!connected.has(address) && !wanted.has(address) && mayDial(peer))
+        wanted.set(address, firstWaitMs(peer, view));
     }
-    for (const address of this.#knownNeighbours.absentAddresses()) {
+    for (const peer of listMissingPeers(view).filter(mayDial))
+      addSpeculativeTarget(peer, firstWaitMs(peer, view));
+    for (const { name, address } of isFull ? [] : this.#knownNeighbours.listAbsent()) {
       const key = this.#configuredPeers.targetOf(address);
-      if (!isFull && !connected.has(key)) wanted.set(key, 0);
+      if (!connected.has(key)) wanted.set(key, 0);
+      addSpeculativeTarget(name, 0);
     }
     return wanted;
   }
 
   /**
-   * Finds the peers that this router should be connected to but is not, and returns their addresses
-   * from the topology. As a side effect, this method records which peer is at each user-configured
-   * address.
+   * Finds the peers that this router should be connected to but is not, and returns their ordinary
+   * targets. Link addresses are used only for peers without a list of endpoints. As a side effect,
+   * this method records which peer is at each user-configured address.
    */
   #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();
-    const { linkSelection, localPeer, connectedPeers } = view;
+    const { linkSelection, localPeer, connectedPeers, endpoints } = view;
+    for (const peer of listMissingPeers(view).slice(0, MAX_DISCOVERED_TARGETS)) {
+      const [best] = endpoints?.usable(peer) ?? [];
+      if (best?.isObserved && (endpoints?.isPrivatelyLinked(peer) || !isPrivateAddress(best.ip)))
+        found.set(this.#configuredPeers.targetOf(formatEndpoint(best)), peer);
+    }
     const unidentified = new Set(
       [...this.#configuredPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
     );
@@ -754,22 +812,23 @@ export class Dialer {
       if (name === localPeer) continue;
       for (const link of connections.values()) {
         const { remotePeer } = link;
-        const isWanted = linkSelection.isFullMesh || linkSelection.selectedPeers.has(remotePeer);
+        const isWanted =
+          (linkSelection.isFullMesh || linkSelection.selectedPeers.has(remotePeer)) &&
+          !connectedPeers.has(remotePeer) &&
+          !endpoints?.of(remotePeer).length;
         if (remotePeer === localPeer || !(isWanted || unidentified.size > 0)) continue;
-        const keys = listDiallableAddresses(link, this.#options.ownPort).map((address) =>
-          this.#configuredPeers.targetOf(address),
-        );
-        for (const key of keys) {
-          if (!unidentified.delete(key)) continue;
+        const address = toDiallableAddress(link, this.#options.ownPort);
+        const key = address && this.#configuredPeers.targetOf(address);
+        if (key !== null && unidentified.delete(key)) {
           const target = this.#targets.get(key) ?? new DialTarget(key, 0);
           target.peer = remotePeer;
           this.#targets.set(key, target);
           present.add(remotePeer);
         }
-        if (!isWanted || connectedPeers.has(remotePeer)) continue;
-        if (keys.length === 0 || found.size >= MAX_DISCOVERED_TARGETS) {
+        if (!isWanted || (address !== null && isAtOtherSite(address, remotePeer, view))) continue;
+        if (key === null || found.size >= MAX_DISCOVERED_TARGETS) {
           this.#counters['dial-addresses-refused'] += 1;
-        } else for (const key of keys) found.set(key, remotePeer);
+        } else found.set(key, remotePeer);
       }
     }
     return found;
@@ -788,6 +847,24 @@ export class Dialer {
 function mayBeLargeNetwork({ peers }: DialerMeshState): boolean {
   if (peers.size > FEW_PEERS) return false;
   return [...peers.values()].filter(({ uid }) => uid === 0n).length > FEW_PEERS / 2;
+}
+
+/** Returns the peers to which this router wants a connection but has none. */
+function listMissingPeers({
+  peers,
+  linkSelection,
+  localPeer,
+  connectedPeers,
+}: DialerMeshState): PeerName[] {
+  const wanted = linkSelection.isFullMesh ? peers.keys() : linkSelection.selectedPeers;
+  return [...wanted].filter((peer) => peer !== localPeer && !connectedPeers.has(peer));
+}
+
+/** Returns whether a link's address is a private one that this host must not try. */
+function isAtOtherSite(address: string, peer: PeerName, { endpoints }: DialerMeshState): boolean {
+  const endpoint = endpoints?.isPrivatelyLinked(peer) ? null : parseEndpoint(address);
+  if (endpoint === null || !isPrivateAddress(endpoint.ip)) return false;
+  return endpoints?.usable(peer, [{ ...endpoint, isObserved: true }]).length === 0;
 }
 
 function firstWaitMs(peer: PeerName, view: DialerMeshState): number {

@@ -18,6 +18,8 @@ export interface KnownPeer {
   readonly name: PeerName;
   /** The neighbour's listening address as `ip:port`. */
   readonly address: string;
+  /** The neighbour's other usable endpoints, whose record expires while it is absent. */
+  readonly endpoints?: readonly string[];
   /**
    * Whether the neighbour is still connected after `weave forget`. The host's firewall and routing
    * rules must cover such a neighbour, but it must not be saved.
@@ -37,8 +39,7 @@ export interface KnownPeer {
 
 interface KnownNeighbour {
   readonly address: string;
-  /** Alternative addresses that the neighbour has advertised. */
-  readonly alternativeAddresses: readonly string[];
+  readonly endpoints: readonly string[];
   readonly nickname: string;
   /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
@@ -64,15 +65,14 @@ export class KnownNeighbours {
 
   /** Restores the list of neighbours that was saved before the router restarted. */
   restore(peers: readonly KnownPeer[]): void {
-    for (const { name, address } of peers.slice(-MAX_NEIGHBOURS)) {
-      const unknown = {
-        alternativeAddresses: [],
+    for (const { name, address, endpoints = [] } of peers.slice(-MAX_NEIGHBOURS))
+      this.#byName.set(name, {
+        address,
+        endpoints,
         nickname: '',
         isAbsent: true,
         absentSinceMs: null,
-      };
-      this.#byName.set(name, { address, ...unknown });
-    }
+      });
   }
 
   has(name: PeerName): boolean {
@@ -90,32 +90,34 @@ export class KnownNeighbours {
   }
 
   list(): KnownPeer[] {
-    return [...this.#byName].map(([name, { address }]) => ({ name, address }));
+    return [...this.#byName].map(([name, { address, endpoints }]) => ({
+      name,
+      address,
+      ...(endpoints.length > 0 && { endpoints }),
+    }));
   }
 
-  absentAddresses(): string[] {
-    return [...this.#byName.values()]
-      .filter(({ isAbsent }) => isAbsent)
-      .map(({ address }) => address);
+  listAbsent(): KnownPeer[] {
+    return this.list().filter(({ name }) => this.#byName.get(name)?.isAbsent);
   }
 
   /** Returns all known addresses of a neighbour, in order of preference. */
   addressesOf(name: PeerName): readonly string[] {
     const known = this.#byName.get(name);
-    return known === undefined ? [] : [known.address, ...known.alternativeAddresses];
+    return known === undefined ? [] : [known.address, ...known.endpoints];
   }
 
   /** Records a currently connected neighbour. */
   recordConnected(
     name: PeerName,
     address: string,
-    alternativeAddresses: readonly string[],
+    endpoints: readonly string[],
     nickname: string,
   ): void {
     this.#byName.delete(name);
     this.#byName.set(name, {
       address,
-      alternativeAddresses,
+      endpoints,
       nickname,
       isAbsent: false,
       absentSinceMs: null,

@@ -4,21 +4,25 @@
  * IPv6 addresses are encoded so that Weave Net 2 does not dial them, because its data path cannot
  * use IPv6. Weave Net 2 skips an inbound link whose address does not parse as host:port. An IPv6
  * link is therefore always marked as inbound, and its address is written in a non-standard form:
- * `[2001:db8::7].6783` for an outbound connection, and `[2001:db8::7]` for an inbound one. A comma
- * and an alternative IPv4 address may follow.
+ * `[2001:db8::7].6783` for an outbound connection, and `[2001:db8::7]` for an inbound one.
  * Source: docs/weave-net-2/wire-protocol.md 6.1.
  */
-import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../lib/core/ip.js';
+import {
+  formatEndpoint,
+  isIpv6,
+  isPrivateAddress,
+  parseEndpoint,
+  parseEndpointIp,
+} from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
 type LinkAddress = Pick<PeerLink, 'remoteTcpAddr' | 'outbound'>;
 
-const IPV6_LINK = /^\[([^\]]+)\](?:\.([1-9]\d{0,4}))?(?:,([\d.]+))?$/;
+const IPV6_LINK = /^\[([^\]]+)\](?:\.([1-9]\d{0,4}))?$/;
 
 /** Matches every form of link address, including an IPv6 address with a zone from Weave Net 2. */
-const LINK_ADDRESS =
-  /^(?:[\d.]{7,15}|\[[\da-f:.]{2,45}(?:%[\w.-]{1,15})?\])(?:[:.]\d{1,5})?(?:,[\d.]{7,15})?$/;
+const LINK_ADDRESS = /^(?:[\d.]{7,15}|\[[\da-f:.]{2,45}(?:%[\w.-]{1,15})?\])(?:[:.]\d{1,5})?$/;
 
 /**
  * Returns a received link address, or an empty string if it is malformed. The link itself is kept,
@@ -30,16 +34,11 @@ export const toSafeLinkAddress = (text: string): string => (LINK_ADDRESS.test(te
  * Encodes a connection's address for the topology.
  * @param remoteAddr The dialled address, or the source address of an inbound connection.
  */
-export function toLinkAddress(
-  remoteAddr: string,
-  outbound: boolean,
-  ipv4: Ip | null = null,
-): LinkAddress {
+export function toLinkAddress(remoteAddr: string, outbound: boolean): LinkAddress {
   const remote = parseEndpoint(remoteAddr);
   if (remote === null || !isIpv6(remote.ip)) return { remoteTcpAddr: remoteAddr, outbound };
   const { ip, port } = remote;
-  const more = ipv4 === null ? '' : `,${ipv4}`;
-  return { remoteTcpAddr: `[${ip}]${outbound ? `.${port}` : ''}${more}`, outbound: false };
+  return { remoteTcpAddr: `[${ip}]${outbound ? `.${port}` : ''}`, outbound: false };
 }
 
 /**
@@ -58,28 +57,48 @@ export function formatLinkAddress({ remoteTcpAddr, outbound }: LinkAddress): {
 }
 
 /**
- * Returns the `ip:port` addresses at which a link's remote peer can be dialled, in order of
- * preference. The list is empty for an IPv6 address in the standard form, such as
+ * Returns the `ip:port` address at which a link's remote peer can be dialled. The result is null
+ * for a malformed address, and for an IPv6 address in the standard form, such as
  * `[2001:db8::7]:6783`. Only Weave Net 2 peers report that form, and they cannot carry data over
  * IPv6.
  * @param usualPort The port to assume for inbound links, whose source port is ephemeral.
  */
-export function listDiallableAddresses(
+export function toDiallableAddress(
   { remoteTcpAddr, outbound }: LinkAddress,
   usualPort: number,
-): string[] {
-  const [, ipv6, digits, ipv4] = IPV6_LINK.exec(remoteTcpAddr) ?? [];
-  if (ipv6 === undefined) {
-    const remote = parseEndpoint(remoteTcpAddr);
-    if (remote === null || isIpv6(remote.ip)) return [];
-    return [outbound ? remoteTcpAddr : formatEndpoint({ ip: remote.ip, port: usualPort })];
+): string | null {
+  const [, ipv6, port = usualPort] = IPV6_LINK.exec(remoteTcpAddr) ?? [];
+  const remote = parseEndpoint(ipv6 === undefined ? remoteTcpAddr : `[${ipv6}]:${port}`);
+  if (remote === null || (ipv6 === undefined && isIpv6(remote.ip))) return null;
+  return formatEndpoint(outbound ? remote : { ip: remote.ip, port: Number(port) });
+}
+
+/** Cached results of `isPrivateLink`, because a large topology is searched after every change. */
+const privateLinks = new WeakMap<LinkAddress, boolean>();
+
+function isPrivateLink(link: LinkAddress | undefined): boolean {
+  if (link === undefined) return false;
+  if (!privateLinks.has(link)) {
+    const ip = parseEndpointIp(toDiallableAddress(link, 1) ?? '');
+    privateLinks.set(link, ip !== null && isPrivateAddress(ip));
   }
-  const port = digits ?? usualPort;
-  const texts = [`[${ipv6}]:${port}`, ...(ipv4 === undefined ? [] : [`${ipv4}:${port}`])];
-  return texts
-    .map(parseEndpoint)
-    .filter((endpoint) => endpoint !== null)
-    .map(formatEndpoint);
+  return privateLinks.get(link) === true;
+}
+
+/** Returns the peers to which a chain of links leads that each have a private address at one end. */
+export function findPrivatelyLinkedPeers(
+  start: PeerName,
+  peers: ReadonlyMap<PeerName, PeerEntry>,
+): Set<PeerName> {
+  const found = new Set([start]);
+  for (const name of found) {
+    for (const [remote, link] of peers.get(name)?.connections ?? []) {
+      if (found.has(remote)) continue;
+      if (isPrivateLink(link) || isPrivateLink(peers.get(remote)?.connections.get(name)))
+        found.add(remote);
+    }
+  }
+  return found;
 }
 
 /**

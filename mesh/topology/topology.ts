@@ -9,7 +9,6 @@
  * Changes arrive in bursts, so most of this work is debounced.
  */
 import type { Clock } from '../../lib/core/clock.js';
-import type { Ip } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay-transport.js';
@@ -87,12 +86,6 @@ export interface NewNeighbourLink {
   /** The remote address as `ip:port`. */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;
-  /**
-   * The public IPv4 address that the neighbour advertises, or null if it has none. If the
-   * connection uses IPv6, this address is published too, so that IPv4-only peers can dial the
-   * neighbour.
-   */
-  readonly publicIpv4: Ip | null;
   /** Whether the neighbour supports digest comparison (see gossip/digest-sync.ts). */
   readonly comparesDigests: boolean;
 }
@@ -230,7 +223,7 @@ export class Topology {
     const routes = comparesDigests ? this.routes.routes : this.routes.upToDateRoutes(nowMs);
     const hadRoute = !replaces && routes?.unicast.has(name) === true;
     const { hasRestarted } = this.table.addFromHandshake(name, nickname, uid, shortId);
-    const address = toLinkAddress(link.remoteTcpAddr, outbound, link.publicIpv4);
+    const address = toLinkAddress(link.remoteTcpAddr, outbound);
     this.table.addConnection({ remotePeer: name, ...address });
     this.#handleLinksChanged([name], nowMs);
     const needsFullState = hasRestarted || !hadRoute;

@@ -3,10 +3,9 @@
  * them.
  */
 
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 import type { Env } from '../../lib/core/env.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { isWorkloadInterface } from '../../mesh/io/advertised-addresses.js';
 import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.js';
 import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
@@ -101,17 +100,3 @@ export class LanDiscovery {
     }
   }
 }
-
-/**
- * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
- * skips such interfaces. Otherwise a container could pose as a router and join a network that has
- * no password.
- */
-export const isWorkloadInterface = (
-  interfaceName: string,
-  bridge: string,
-  dockerBridges: readonly string[],
-): boolean =>
-  interfaceName === bridge ||
-  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
-  isDockerBridge(interfaceName, dockerBridges);

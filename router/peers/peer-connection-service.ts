@@ -16,6 +16,10 @@ import { randomIntBelow } from '../../lib/core/random.js';
 import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
+import {
+  isWorkloadInterface,
+  listAdvertisedAddresses,
+} from '../../mesh/io/advertised-addresses.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
@@ -331,12 +335,15 @@ export class PeerConnectionService {
     return {
       targets: chooseInitialPeers(input),
       neighbours: shouldReuseStoredPeers(input)
-        ? neighbours.map(({ name, address, hasLeft = false, hasMoved = false }) => ({
-            name: parsePeerName(name),
-            address,
-            hasLeft,
-            hasMoved,
-          }))
+        ? neighbours.map(
+            ({ name, address, endpoints = [], hasLeft = false, hasMoved = false }) => ({
+              name: parsePeerName(name),
+              address,
+              endpoints,
+              hasLeft,
+              hasMoved,
+            }),
+          )
         : [],
     };
   }
@@ -379,6 +386,12 @@ export class PeerConnectionService {
         trustedSubnets: config.trustedSubnets,
         forceTcp: config.forceTcp,
         isOverlayAddress: (ip) => overlay.some((network) => cidrContains(network, ip)),
+        listLocalIps: (sessionIps) =>
+          config.host.length > 0
+            ? config.host
+            : listAdvertisedAddresses(sessionIps, (name) =>
+                isWorkloadInterface(name, config.bridge, config.dockerBridges),
+              ),
         ciphers: config.ciphers,
         extraFeatures: buildHandshakeFeatures(config),
       },
@@ -432,9 +445,10 @@ export class PeerConnectionService {
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
-            .map(({ name, address, hasLeft, hasMoved }) => ({
+            .map(({ name, address, endpoints, hasLeft, hasMoved }) => ({
               name: formatPeerName(name),
               address,
+              ...(endpoints && { endpoints: [...endpoints] }),
               ...(hasLeft && { hasLeft }),
               ...(hasMoved && { hasMoved }),
             })),

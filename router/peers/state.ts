@@ -22,6 +22,7 @@ export const peersStateSchema = z.object({
       z.object({
         name: z.string(),
         address: z.string(),
+        endpoints: z.array(z.string()).optional(),
         hasLeft: z.literal(true).optional(),
         hasMoved: z.literal(true).optional(),
       }),

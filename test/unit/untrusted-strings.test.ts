@@ -172,6 +172,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   host: 'no strings',
   absent: 'no strings',
   rollCall: 'no strings',
+  endpoints: 'no strings',
   versionLimit: 'no strings',
 };
 

@@ -11,6 +11,7 @@ import {
   type Ip,
   ipFamily,
   isIpv6,
+  isPrivateAddress,
   parseIpOrNull,
 } from '../../../lib/core/ip.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
@@ -186,7 +187,10 @@ export class NodeList implements ReflectorSink {
   otherNodes(localNodeName: string): readonly OtherNode[] {
     const { addresses: local = [], provider: localProvider } = this.#nodes.get(localNodeName) ?? {};
     const families = new Set(local.length === 0 ? FAMILIES : local.map(ipFamily));
-    const isUsable = (ip: Ip): boolean => families.has(ipFamily(ip)) && !local.includes(ip);
+    // Providers lock servers that probe private networks. The other node dials this one instead.
+    const isPublicOnly = local.length > 0 && !local.some(isPrivateAddress);
+    const isUsable = (ip: Ip): boolean =>
+      families.has(ipFamily(ip)) && !local.includes(ip) && !(isPublicOnly && isPrivateAddress(ip));
     const all = [...this.#nodes.values()];
     const sorted = all.map(({ addresses }) => addresses[0]).sort();
     const shared = new Set(sorted.filter((ip, index) => ip === sorted[index + 1]));

@@ -6,6 +6,7 @@ import { generateNetworkPassword } from '../../../lib/core/crypto/network-passwo
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { MembershipOptions } from '../../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../../mesh/members/network-membership.js';
+import type { DialAction } from '../../../mesh/peer/dialer.js';
 import { networkPassword } from '../../support/members.js';
 import { converge, isFullMesh } from './expect.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -34,9 +35,9 @@ export class MembersWorld extends SimNetwork {
     this.firstPassword = generateNetworkPassword(random);
   }
 
-  override dial(from: SimHost, address: string, direct: boolean): void {
-    const listener = this.listeners.get(address);
-    if (listener === undefined) super.dial(from, address, direct);
+  override dial(from: SimHost, action: DialAction): void {
+    const listener = this.listeners.get(action.target);
+    if (listener === undefined) super.dial(from, action);
     else this.events.after(1, () => listener(from));
   }
 

@@ -7,6 +7,7 @@
 import assert from 'node:assert/strict';
 import { type Ip, parseIp } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { DialAction } from '../../../mesh/peer/dialer.js';
 import { EventQueue } from './event-queue.js';
 import { HostKeys } from './host-keys.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -26,6 +27,11 @@ const DEFAULTS: SimNetworkOptions = {
 const DIAL_TIMEOUT_MS = 30_000;
 const CHECK_MS = 250;
 const RESEND_MS = 200;
+
+export interface Route {
+  readonly nodeIp: string;
+  readonly sourceIp: string;
+}
 
 export class SimNetwork implements SimWorld {
   readonly events = new EventQueue();
@@ -132,22 +138,33 @@ export class SimNetwork implements SimWorld {
     });
   }
 
-  dial(from: SimHost, address: string, direct: boolean): void {
-    const [ip, port] = address.split(':') as [string, string];
-    const fail = (text: string): void =>
+  /**
+   * Returns the node at which a connection to `ip` arrives, and the source address that it sees, or
+   * null if the connection is dropped. Subclasses add address translation.
+   */
+  route(from: SimHost, ip: string): Route | null {
+    return this.closed.has(ip) ? null : { nodeIp: ip, sourceIp: from.ip };
+  }
+
+  /** Connects to the first address that is not dropped. */
+  dial(from: SimHost, action: DialAction): void {
+    const fail = (address: string | undefined, text: string): void =>
       from.input((nowMs) => {
         const error = { code: 'tcp-failed', text: `dial tcp :0->${address}: connect: ${text}` };
-        from.mesh.handleDialFailed(address, error, nowMs);
+        from.mesh.handleDialFailed(action.target, error, nowMs, address);
       });
-    if (!this.reachable(from.ip, ip) || this.closed.has(ip)) {
-      this.events.after(DIAL_TIMEOUT_MS, () => fail('connection timed out'));
+    for (const address of action.addresses) {
+      const [ip, port] = address.split(':') as [string, string];
+      const route = this.route(from, ip);
+      if (route === null || !this.reachable(from.ip, route.nodeIp)) continue;
+      this.events.after(this.latencyMs(from.ip, ip), () => {
+        const to = this.#nodes.get(this.reflectsConnections ? from.ip : route.nodeIp);
+        if (to?.alive === true && port === '6783') this.#join(from, to, address, action, route);
+        else fail(address, 'connection refused');
+      });
       return;
     }
-    this.events.after(this.latencyMs(from.ip, ip), () => {
-      const to = this.#nodes.get(this.reflectsConnections ? from.ip : ip);
-      if (to?.alive === true && port === '6783') this.#join(from, to, address, direct);
-      else fail('connection refused');
-    });
+    this.events.after(DIAL_TIMEOUT_MS, () => fail(action.addresses[0], 'connection timed out'));
   }
 
   /** Resets a random open connection. Returns false if there are no connections. */
@@ -192,7 +209,13 @@ export class SimNetwork implements SimWorld {
     return this.loss > 0 && this.random.chance(this.loss);
   }
 
-  #join(from: SimHost, to: SimHost, address: string, direct: boolean): void {
+  #join(
+    from: SimHost,
+    to: SimHost,
+    address: string,
+    { target, direct }: DialAction,
+    { sourceIp }: Route,
+  ): void {
     if (!from.alive) return;
     const near = new SimSocket(this.#nextConnId++, from, this);
     const far = new SimSocket(this.#nextConnId++, to, this);
@@ -200,9 +223,9 @@ export class SimNetwork implements SimWorld {
     far.peer = near;
     from.sockets.set(near.connId, near);
     to.sockets.set(far.connId, far);
-    const source = `${from.ip}:${40_000 + (this.#dialCount++ % 25_000)}`;
+    const source = `${sourceIp}:${40_000 + (this.#dialCount++ % 25_000)}`;
     from.input((nowMs) => {
-      const socket = { connId: near.connId, remoteAddr: address, localAddr: source };
+      const socket = { connId: near.connId, remoteAddr: address, localAddr: source, target };
       from.mesh.handleDialed(socket, direct, nowMs);
     });
     to.input((nowMs) => {

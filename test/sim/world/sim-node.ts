@@ -197,7 +197,7 @@ export class SimNode implements SimHost {
         this.sockets.delete(action.connId);
         break;
       case 'dial':
-        this.network.dial(this, action.target, action.direct);
+        this.network.dial(this, action);
         break;
       case 'probe':
         // Probes are unnecessary, because simulated sockets detect a closed peer immediately.

@@ -1,5 +1,7 @@
 /** Interfaces shared by the components of the mesh simulation. */
+
 import type { Mesh } from '../../../mesh/mesh.js';
+import type { DialAction } from '../../../mesh/peer/dialer.js';
 import type { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -27,7 +29,7 @@ export interface SimWorld {
   latencyMs(from: string, to: string, bytes: number): number;
   reachable(a: string, b: string): boolean;
   sendDatagram(from: string, to: string, overlay: string, connectionUid: bigint): void;
-  dial(from: SimHost, address: string, direct: boolean): void;
+  dial(from: SimHost, action: DialAction): void;
 }
 
 /** One end of a TCP connection. */

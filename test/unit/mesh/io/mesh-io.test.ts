@@ -431,7 +431,10 @@ test('a connection that takes the last file descriptor advertises no addresses i
     throw Object.assign(new Error('too many open files'), { code: 'EMFILE' });
   });
   exportMocks(t);
-  assert.deepEqual(listAdvertisedAddresses([], LOCAL), []);
+  assert.deepEqual(
+    listAdvertisedAddresses([LOCAL], () => false),
+    [],
+  );
 });
 
 test("a peer's underlay address in /etc/hosts is found whatever the case of its name", async (t) => {

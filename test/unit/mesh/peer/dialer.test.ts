@@ -286,24 +286,6 @@ test('when a hostname has several addresses, the dialer skips those of the local
   assert.equal(dials(dialer).length, 1, 'all addresses are retried when none is left');
 });
 
-test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 first', () => {
-  const { dialer, world } = setup();
-  const links = [
-    link(3, { remoteTcpAddr: '10.0.0.3:6783' }),
-    link(4, { remoteTcpAddr: '[2001:db8::4].7000', outbound: false }),
-  ];
-  const others = [link(3, { remoteTcpAddr: '[2001:db8::3]', outbound: false })];
-  world.peers = [
-    entry(1),
-    entry(2, { connections: linkMap(links) }),
-    entry(5, { connections: linkMap(others) }),
-  ];
-  dialer.refreshTargets(0);
-  assert.deepEqual(dials(dialer), ['[2001:db8::4]:7000', '[2001:db8::3]:6783']);
-  dialer.handleTimeout(1000);
-  assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
-});
-
 test('the dialer does not dial an address to which it has an open connection', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });

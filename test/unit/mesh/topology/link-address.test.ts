@@ -1,10 +1,9 @@
 /** Tests the encoding of link addresses in topology gossip, which legacy peers also parse. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../lib/core/ip.js';
 import {
   formatLinkAddress,
-  listDiallableAddresses,
+  toDiallableAddress,
   toLinkAddress,
 } from '../../../../mesh/topology/link-address.js';
 
@@ -20,8 +19,8 @@ test('IPv4 link addresses in topology gossip use the same format as in Weave Net
       outbound: link.outbound,
     });
   }
-  assert.deepEqual(listDiallableAddresses(outboundLink, PORT), ['192.0.2.1:7000']);
-  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), ['192.0.2.1:6783']);
+  assert.deepEqual(toDiallableAddress(outboundLink, PORT), '192.0.2.1:7000');
+  assert.deepEqual(toDiallableAddress(inboundLink, PORT), '192.0.2.1:6783');
 });
 
 test('IPv6 link addresses are encoded so that legacy peers do not dial them', () => {
@@ -31,24 +30,12 @@ test('IPv6 link addresses are encoded so that legacy peers do not dial them', ()
     address: '[2001:db8::7]:7000',
     outbound: true,
   });
-  assert.deepEqual(listDiallableAddresses(outboundLink, PORT), ['[2001:db8::7]:7000']);
+  assert.deepEqual(toDiallableAddress(outboundLink, PORT), '[2001:db8::7]:7000');
 
   const inboundLink = toLinkAddress('[2001:db8::7]:40123', false);
   assert.deepEqual(inboundLink, { remoteTcpAddr: '[2001:db8::7]', outbound: false });
   assert.deepEqual(formatLinkAddress(inboundLink), { address: '[2001:db8::7]', outbound: false });
-  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), ['[2001:db8::7]:6783']);
-});
-
-test("an IPv6 link address can also carry the neighbour's IPv4 address", () => {
-  const link = toLinkAddress('[2001:db8::7]:7000', true, '192.0.2.7' as Ip);
-  assert.equal(link.remoteTcpAddr, '[2001:db8::7].7000,192.0.2.7');
-  assert.equal(formatLinkAddress(link).address, '[2001:db8::7]:7000');
-  assert.deepEqual(listDiallableAddresses(link, PORT), ['[2001:db8::7]:7000', '192.0.2.7:7000']);
-  const inboundLink = toLinkAddress('[2001:db8::7]:40123', false, '192.0.2.7' as Ip);
-  assert.deepEqual(listDiallableAddresses(inboundLink, PORT), [
-    '[2001:db8::7]:6783',
-    '192.0.2.7:6783',
-  ]);
+  assert.deepEqual(toDiallableAddress(inboundLink, PORT), '[2001:db8::7]:6783');
 });
 
 test('an invalid link address in the topology is not dialled', () => {
@@ -56,11 +43,7 @@ test('an invalid link address in the topology is not dialled', () => {
   // The last address is the form used for an IPv6 link between two legacy peers.
   for (const remoteTcpAddr of [...wrong, '[2001:db8::7]:6783']) {
     for (const outbound of [true, false]) {
-      assert.deepEqual(
-        listDiallableAddresses({ remoteTcpAddr, outbound }, PORT),
-        [],
-        remoteTcpAddr,
-      );
+      assert.deepEqual(toDiallableAddress({ remoteTcpAddr, outbound }, PORT), null, remoteTcpAddr);
     }
   }
 });

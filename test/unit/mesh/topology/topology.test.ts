@@ -30,7 +30,7 @@ test('a new link is announced immediately to the peer at its other end, and to a
     0,
   );
   const link = { nickname: 'n', uid: 2n, shortId: 2, remoteTcpAddr: '', outbound: true };
-  topology.addLink({ name: NEIGHBOUR, publicIpv4: null, comparesDigests: true, ...link }, 0);
+  topology.addLink({ name: NEIGHBOUR, comparesDigests: true, ...link }, 0);
   assert.deepEqual(sent, []);
   topology.setLinkEstablished(NEIGHBOUR, true, 10);
   assert.deepEqual(sent, ['2'], 'the peer only uses links that both ends report');

@@ -35,6 +35,9 @@ import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { readMulticastGroup } from '../../../../lib/core/multicast-group.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { encodeNatCandidates } from '../../../../mesh/pair/nat-candidates.js';
+import { SessionTable } from '../../../../mesh/peer/session-table.js';
+import { HostEndpoints } from '../../../../mesh/records/host-endpoints.js';
 import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.js';
 import { HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
 import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.js';
@@ -514,6 +517,27 @@ const versionLimits: Consumer = {
   },
 };
 
+const endpoints: Consumer = {
+  name: 'the endpoints of hosts',
+  records: recordsOf('endpoints', () =>
+    fc.nat(3).map((port) => encodeNatCandidates([{ ip: PRINTER, port, isObserved: true }])),
+  ),
+  start({ records }) {
+    let minutes = 0;
+    const lists = new HostEndpoints(
+      { name: SELF, port: 1 },
+      {
+        records,
+        sessions: new SessionTable(),
+        peers: new Map(),
+        nowMs: () => 60_000 * minutes++,
+        onChange: () => {},
+      },
+    );
+    return { observe: () => PUBLISHERS.map((host) => lists.of(host)) };
+  },
+};
+
 const networkEntry = (network: string, third: number) => ({
   network,
   kind: 'automatic' as const,
@@ -551,6 +575,7 @@ export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consume
   facts: [routerInfo],
   roundTrips: [roundTrips],
   linkCosts: [linkCosts],
+  endpoints: [endpoints],
   ruleFault: [ruleFaults],
   routes: [routes],
   exitNode: [exitNodes],

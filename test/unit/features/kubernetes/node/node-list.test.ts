@@ -202,3 +202,10 @@ test('the node list never throws on arbitrary JSON from the API server', () => {
     }),
   );
 });
+
+test('a node that has only a public address dials no private ones', () => {
+  const list = new NodeList(() => {});
+  const home = node('home', address('InternalIP', '192.168.1.2'));
+  list.replaceAll([node('rented', address('InternalIP', '198.51.100.11')), home]);
+  assert.deepEqual([list.peers('rented'), list.peers('home')], [[], ['198.51.100.11']]);
+});
