@@ -65,6 +65,11 @@ import type { DataPlaneStatus } from './status.js';
 
 export interface DataPlaneOptions {
   readonly localPeer: PeerName;
+  /**
+   * A random key for the tokens in path probes, so that even the neighbour cannot answer a probe
+   * that went to a third party. Simulations omit it.
+   */
+  readonly pathSecret?: string;
   /** Maximum size of the MAC table. Defaults to 65,536. */
   readonly maxMacs?: number;
   /** Maximum number of MAC table entries per peer. Defaults to 16,384. */
@@ -193,6 +198,7 @@ export class DataPlane {
     datagramBuilder.onTcpDatagram = (connId, datagram) =>
       void this.#events.push({ type: 'datagram', connId, datagram });
     this.#links = new LinkSupervisor(lane, {
+      pathSecret: options.pathSecret,
       ciphers,
       counters,
       datagramPort,

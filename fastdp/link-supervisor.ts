@@ -2,6 +2,7 @@
  * Owns the data plane's links. It creates and removes them, runs their timers, and performs the
  * actions that their state machines queue. Workload frames do not pass through this module.
  */
+import { ByteWriter } from '../lib/core/bytes.js';
 import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
 import { errorText, WeaveError } from '../lib/core/errors.js';
 import { ipFamily, parseIp } from '../lib/core/ip.js';
@@ -41,6 +42,7 @@ const KEY_EXHAUSTED_REASON =
 
 export interface LinkSupervisorDeps {
   readonly ciphers: AeadCiphers;
+  readonly pathSecret: string | undefined;
   readonly counters: DataPlaneCounters;
   readonly datagramPort: DatagramPort;
   readonly routes: ForwardingTable;
@@ -114,7 +116,8 @@ export class LinkSupervisor {
       const usable = others.filter((other) =>
         this.#deps.datagramPort.families.includes(other.family),
       );
-      const deps = { traffic, otherAddresses: usable, lane: this.#lane, ...this.#deps.ciphers };
+      const { ciphers, pathSecret } = this.#deps;
+      const deps = { traffic, otherAddresses: usable, lane: this.#lane, pathSecret, ...ciphers };
       this.#links.set(connId, new Link(peering, deps));
     } catch (error) {
       const code = error instanceof WeaveError ? error.code : 'cipher-failed';
@@ -351,7 +354,7 @@ export class LinkSupervisor {
     const { connId, lifecycle } = link;
     switch (action.type) {
       case 'send-contact': {
-        const { frameBytes, way } = action;
+        const { frameBytes, way, token } = action;
         this.#deps.datagramBuilder.sendControlFrame(
           link,
           true,
@@ -360,6 +363,7 @@ export class LinkSupervisor {
           lifecycle.uidLow,
           1,
           way,
+          token === undefined ? undefined : new ByteWriter(4).u32be(token).finish(),
         );
         return;
       }
@@ -380,6 +384,7 @@ export class LinkSupervisor {
         this.#qualityMonitor.handleEstablished(link, nowMs);
         this.#deps.onEvent({ ...action, connId });
         return;
+      case 'moved':
       case 'seen':
         this.#deps.onEvent({ ...action, connId });
         return;

@@ -508,7 +508,7 @@ export class AdmissionControl {
 }
 
 function describeExisting(
-  { connId, introduction, establishedAtMs }: AdmittedSession,
+  { connId, introduction, establishedAtMs, socketError }: AdmittedSession,
   { uid, openConnectionIds }: PeerHandshakeInfo,
   { outbound, openedAtMs }: Session,
   hasAsked: boolean,
@@ -516,6 +516,7 @@ function describeExisting(
   const { connectionUid } = introduction;
   const old = { connectionUid, establishedMs: establishedAtMs };
   const isLost =
+    socketError !== undefined ||
     (hasAsked && uid !== introduction.uid) ||
     (!outbound && hasInitiatorLostConnection(old, openConnectionIds, openedAtMs));
   return { connId, connectionUid, isLost };

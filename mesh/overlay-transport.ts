@@ -4,7 +4,7 @@
  * data path may run on another thread. Methods never throw or block, and results arrive as
  * `TransportEvent`s.
  */
-import type { Endpoint } from '../lib/core/ip.js';
+import type { Endpoint, Ip } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 
 /** The overlay transport to use with a peer whose handshake lists no transports. */
@@ -231,6 +231,11 @@ export type TransportEvent =
    * is one.
    */
   | { readonly type: 'pair-wanted'; readonly peer: PeerName }
+  /**
+   * Datagrams take a new path, because either end has a new address. The TCP connection may be
+   * stale. `ip` is the neighbour's current address.
+   */
+  | { readonly type: 'moved'; readonly connId: number; readonly ip: Ip }
   /** The neighbour has reported the source address that it sees on this host's datagrams. */
   | { readonly type: 'seen'; readonly connId: number; readonly endpoint: Endpoint }
   /**

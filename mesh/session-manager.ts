@@ -13,7 +13,13 @@ import { LRUCache } from 'lru-cache';
 import { computeRateLimitKey } from '../lib/core/busiest-source.js';
 import { wipeBytes } from '../lib/core/bytes.js';
 import { DecodeError } from '../lib/core/errors.js';
-import { type Ip, parseEndpointIp, parseIpOrNull } from '../lib/core/ip.js';
+import {
+  formatEndpoint,
+  type Ip,
+  parseEndpoint,
+  parseEndpointIp,
+  parseIpOrNull,
+} from '../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { Random } from '../lib/core/random.js';
@@ -47,6 +53,8 @@ import { isTrustedAddress } from './peer/trusted-subnets.js';
 
 /** Maximum number of peers whose last close reason is remembered. */
 const MAX_REMEMBERED_ENDS = 256;
+/** How long after an address change a session may outlive its socket. */
+const REPLACEMENT_TIMEOUT_MS = 10_000;
 
 /** Close codes that do not indicate a problem, and so are not shown in the status. */
 const BENIGN_CODES: ReadonlySet<string> = new Set([
@@ -142,6 +150,8 @@ export class SessionManager {
   >({
     max: MAX_REMEMBERED_ENDS,
   });
+  /** The sessions whose datagrams have recently changed path, with the peer's current address. */
+  readonly #moves = new Map<Session, { readonly ip: Ip; readonly untilMs: number }>();
   #terminationCount = 0;
   #isStopping = false;
 
@@ -219,8 +229,37 @@ export class SessionManager {
     this.#acceptLimiter.remove(connId);
     const session = this.table.get(connId);
     if (session === undefined) return;
-    session.connection.handleSocketClosed(error, nowMs);
-    this.#drainActions(session, nowMs);
+    const move = this.#moves.get(session);
+    if (move === undefined || error === null) {
+      session.connection.handleSocketClosed(error, nowMs);
+      this.#drainActions(session, nowMs);
+      return;
+    }
+    session.socketError = error;
+    const { outbound, remoteAddr, target = remoteAddr, mayBeUnknown: direct } = session;
+    const remote = parseEndpoint(remoteAddr);
+    if (!outbound || remote === null) return;
+    const addresses = [formatEndpoint({ ...remote, ip: move.ip })];
+    this.#deps.onAction({ type: 'dial', target, addresses, direct });
+  }
+
+  /**
+   * Tests a session's TCP connection after its datagrams have moved to a new path. If the socket
+   * fails, the initiator dials `ip`. The session stays admitted in the meantime, so that the peer
+   * keeps its data path, routes and names.
+   */
+  handleMoved(session: AdmittedSession, ip: Ip, nowMs: number): void {
+    if (session.socketError !== undefined) return;
+    this.#moves.set(session, { ip, untilMs: nowMs + REPLACEMENT_TIMEOUT_MS });
+    this.#log(session, 'connection changed path', { ip }, nowMs);
+    this.#probe(session, nowMs);
+  }
+
+  /** Stops waiting for a replacement connection, and ends the session if its socket has failed. */
+  #endMove(session: Session, nowMs: number): void {
+    this.#moves.delete(session);
+    if (session.socketError !== undefined)
+      this.handleSocketClosed(session.connId, session.socketError, nowMs);
   }
 
   /**
@@ -245,6 +284,8 @@ export class SessionManager {
 
   handleTimeout(nowMs: number): void {
     this.admission.handleTimeout(nowMs);
+    for (const [session, { untilMs }] of this.#moves)
+      if (nowMs >= untilMs) this.#endMove(session, nowMs);
     for (const session of this.table.takeAllIfDeadlinePassed(nowMs)) {
       session.connection.handleTimeout(nowMs);
       this.#drainActions(session, nowMs);
@@ -260,6 +301,7 @@ export class SessionManager {
       this.#acceptLimiter.nextTimeoutMs(lastInputMs),
       this.table.nextTimeoutMs(),
       this.admission.nextTimeoutMs(),
+      ...Array.from(this.#moves.values(), ({ untilMs }) => untilMs),
     );
   }
 
@@ -315,6 +357,7 @@ export class SessionManager {
     const text = 'connection is not carrying data';
     const peer = `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`;
     this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
+    this.#endMove(session, nowMs);
     // Probe the TCP connection too. If that connection is dead, redialling may find another path to
     // the host.
     this.#probe(session, nowMs);
@@ -441,7 +484,7 @@ export class SessionManager {
 
   /** Returns the feature map entry that lists this router's open connections. */
   #openConnectionsFeature(): Record<string, string> {
-    const admitted = [...this.table.admitted()];
+    const admitted = [...this.table.admitted()].filter(({ socketError }) => !socketError);
     return buildOpenConnectionsHandshakeField(
       admitted.map(({ introduction }) => introduction.connectionUid),
     );
@@ -548,6 +591,7 @@ export class SessionManager {
     if (!this.table.remove(session)) return;
     session.hasProvedName = isAdmitted(session) || this.admission.isTrusted(session);
     this.admission.forget(session);
+    this.#moves.delete(session);
     const sessionKey = session.connection.introduction?.sessionKey ?? null;
     if (sessionKey !== null) wipeBytes(sessionKey);
     onAction({

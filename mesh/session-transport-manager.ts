@@ -153,6 +153,9 @@ export class SessionTransportManager {
         session.observedEndpoint = action.endpoint;
         this.#deps.onAddressObserved();
         break;
+      case 'moved':
+        sessions.handleMoved(session, action.ip, nowMs);
+        break;
       case 'cost':
         if (session.tcpForcedBy === undefined)
           linkAvoidance.setCost(session.introduction.name, action.source, action.cost, nowMs);

@@ -63,7 +63,7 @@ export type TransportSelectorAction =
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported the source address from which it receives this host's datagrams. */
   | Extract<TransportEvent, { type: 'seen' }>
-  | Extract<TransportEvent, { type: 'cost' }>
+  | Extract<TransportEvent, { type: 'cost' | 'moved' }>
   | TransportPeerEvent;
 
 /**
@@ -413,6 +413,7 @@ export class TransportSelector {
         this.#noteKeys(connection);
         break;
       case 'datagram':
+      case 'moved':
       case 'seen':
       case 'cost':
         this.#actions.push(event);

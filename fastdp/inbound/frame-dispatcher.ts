@@ -11,7 +11,7 @@ import { DropReason } from '../drop-reason.js';
 import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
-import { isReachabilityFrame } from '../link/reachability-monitor.js';
+import { isReachabilityFrame, ReachabilityFrame } from '../link/reachability-monitor.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
 import { isResendRequest } from '../outbound/flooded-frame-resend-buffer.js';
 import {
@@ -201,8 +201,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (strictSource && !link.isEncrypted && remote?.hasSameIp(from) !== true) {
       return DropReason.foreignSource;
     }
-    if (from.port !== remote?.port) {
-      link.lifecycle.handleUnexpectedPort(from, datagram.nowMs);
+    if (remote?.equals(from) !== true) {
+      link.lifecycle.handleUnexpectedAddress(from, datagram.nowMs);
       this.#linkMayHaveActions = true;
     }
     if (frame.isControlFrame) {
@@ -332,6 +332,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       uidLow,
       from,
       nowMs,
+      frameBytes >= ReachabilityFrame.question ? readU32(buffer, offset + 22) : 0,
     );
     return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;
   }

@@ -5,6 +5,7 @@
  * other. Exceptions are counted and logged, and do not stop the loop.
  */
 
+import { randomUUID } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
@@ -239,7 +240,11 @@ export class DataPlaneLoop {
       preciseMs: () => performance.now(),
     });
     this.#dataPlane = new DataPlane(
-      { ...options, floodsArp: disabledFeatures.includes('directed-arp') },
+      {
+        ...options,
+        pathSecret: randomUUID(),
+        floodsArp: disabledFeatures.includes('directed-arp'),
+      },
       {
         datagramPort: this.#udp,
         tap: this.#tapWriter,

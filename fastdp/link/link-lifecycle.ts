@@ -234,25 +234,21 @@ export class LinkLifecycle {
     uidLow: number,
     from: SocketAddress,
     nowMs: number,
+    token = 0,
   ): boolean {
     if (uidHigh !== this.#uidHigh || uidLow !== this.#uidLow) return false;
-    const { remote, otherAddresses = [], isRemoteIpPinned } = this.#options;
-    const isKnown = [remote, ...otherAddresses].some(({ family }) => family === from.family);
-    if (!isKnown || (isRemoteIpPinned === true && !from.hasSameIp(remote))) return false;
+    if (!this.#mayUse(from)) return false;
     if (!this.#isLive()) return true;
     if (this.#failAtMs !== null) this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
-    this.#reachability.handleFrame(frameBytes, from, nowMs);
+    this.#reachability.handleFrame(frameBytes, from, nowMs, token);
     this.#collectActions(nowMs);
     return true;
   }
 
-  /**
-   * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
-   * after a NAT mapping changed.
-   */
-  handleUnexpectedPort(from: SocketAddress, nowMs: number): void {
-    if (this.#state !== 'established') return;
-    this.#reachability.handleUnexpectedPort(from, nowMs);
+  /** Handles a datagram whose source is not the remote address of the current path. */
+  handleUnexpectedAddress(from: SocketAddress, nowMs: number): void {
+    if (!this.#isLive() || !this.#mayUse(from)) return;
+    this.#reachability.handleUnexpectedAddress(from, nowMs);
     this.#collectActions(nowMs);
   }
 
@@ -366,6 +362,15 @@ export class LinkLifecycle {
 
   pollAction(): LinkAction | null {
     return this.#actions.shift() ?? null;
+  }
+
+  #mayUse(address: SocketAddress): boolean {
+    const { remote, otherAddresses = [], isRemoteIpPinned } = this.#options;
+    if (isRemoteIpPinned === true) return address.hasSameIp(remote);
+    return (
+      address.family === remote.family ||
+      otherAddresses.some(({ family }) => family === address.family)
+    );
   }
 
   #isLive(): boolean {
@@ -487,6 +492,7 @@ export class LinkLifecycle {
     const reachability = this.#reachability;
     for (let next = reachability.pollAction(); next !== null; next = reachability.pollAction()) {
       this.#actions.push(next);
+      if (next.type === 'moved') this.#pmtu.probeNow(nowMs);
     }
     const { cipher } = this.#options;
     const family = reachability.path?.remote.family ?? this.#family;

@@ -34,6 +34,7 @@ export const NONCE_SEQUENCE_OFFSET = 16;
 
 export interface LinkDeps extends AeadCiphers {
   readonly traffic: PeerTrafficCounters;
+  readonly pathSecret?: string | undefined;
   /** Index of the data plane thread. The default, 0, is the primary thread. */
   readonly lane?: number;
   /**
@@ -132,6 +133,7 @@ export class Link {
       isOptional: lane > 0,
       hasTcpFallback: peering.hasTcpFallback === true && this.allowsPartialChecksums && lane === 0,
       otherAddresses: deps.otherAddresses ?? [],
+      pathSecret: deps.pathSecret,
       winsPathConflicts: outbound,
       traffic: deps.traffic,
       roundTripMs: () => this.rttProber.status()?.roundTripMs ?? null,

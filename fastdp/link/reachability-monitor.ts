@@ -2,7 +2,7 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
-import { type Endpoint, formatEndpoint } from '../../lib/core/ip.js';
+import { type Endpoint, formatEndpoint, type Ip } from '../../lib/core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 
@@ -13,12 +13,14 @@ import type { PeerTrafficCounters } from '../counters.js';
 export const ReachabilityFrame = {
   /** A heartbeat tells the receiver that the sender has selected this UDP path for its traffic. */
   heartbeat: 22,
+  /** A heartbeat which also says that the sender used another path before. */
+  moved: 23,
   /**
-   * `question` is a probe that tests a UDP path. The receiver sends an `answer` to the probe's
-   * source address.
+   * `question` is a probe that tests a UDP path. The receiver sends an `answer` with the same
+   * 32-bit token to the probe's source address.
    */
-  question: 23,
-  answer: 24,
+  question: 26,
+  answer: 27,
 } as const;
 
 export const isReachabilityFrame = (frameBytes: number): boolean =>
@@ -31,7 +33,11 @@ export type ReachabilityAction =
       readonly type: 'send-contact';
       readonly frameBytes: ReachabilityFrame;
       readonly way: UnderlayPath;
+      /** The token of a probe or reply. */
+      readonly token?: number | undefined;
     }
+  /** Reports that either end has a new address. `ip` is the neighbour's current one. */
+  | { readonly type: 'moved'; readonly ip: Ip }
   /** Sends an MTU probe, which a legacy peer acknowledges over the control connection. */
   | { readonly type: 'test-way' }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
@@ -66,6 +72,8 @@ export interface ReachabilityOptions {
    * is true on the host that opened the connection.
    */
   readonly winsPathConflicts?: boolean;
+  /** See `DataPlaneOptions.pathSecret`. */
+  readonly pathSecret?: string | undefined;
   /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
   /** Datagrams and frames exchanged with the neighbour. */
@@ -83,12 +91,9 @@ export interface ReachabilityMonitor {
   readonly downReason: string;
   start(nowMs: number): void;
   /** Handles a heartbeat, probe or reply whose connection UID has been verified. */
-  handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void;
-  /**
-   * Handles a datagram whose UDP source port differs from the neighbour's known port, for example
-   * after a NAT mapping changed.
-   */
-  handleUnexpectedPort(from: SocketAddress, nowMs: number): void;
+  handleFrame(frameBytes: number, from: SocketAddress, nowMs: number, token: number): void;
+  /** Handles a datagram whose source is not the remote address of the current path. */
+  handleUnexpectedAddress(from: SocketAddress, nowMs: number): void;
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**

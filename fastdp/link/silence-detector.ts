@@ -41,6 +41,12 @@ const IDLE_REPEAT_MS = 1_000;
  */
 const KEEPALIVE_MS = 25_000;
 const FOLLOWER_KEEPALIVE_MS = 40_000;
+/**
+ * While frames arrive at least every INBOUND_TRAFFIC_MS, a pause of INBOUND_PAUSE_MS causes a
+ * probe. This host's NAT may have a new address, which the neighbour learns only from a datagram.
+ */
+const INBOUND_TRAFFIC_MS = 3_000;
+const INBOUND_PAUSE_MS = 1_100;
 
 type SilenceState =
   | { readonly name: 'stopped' }
@@ -84,6 +90,9 @@ export class SilenceDetector {
    * `checkTraffic` call, the neighbour is probed even if this host has stopped sending.
    */
   #expectsTraffic = false;
+  #lastFramesReceivedMs = -Infinity;
+  /** The time until which a pause in the neighbour's traffic causes a probe. */
+  #watchInboundUntilMs = 0;
 
   constructor(options: ReachabilityOptions, deps: SilenceDetectorDeps) {
     this.#options = options;
@@ -111,6 +120,11 @@ export class SilenceDetector {
     this.#previousCounters.framesSent = framesSent;
     this.#previousCounters.framesReceived = framesReceived;
     this.#consecutiveSendingChecks = isSending ? this.#consecutiveSendingChecks + 1 : 0;
+    if (isReceiving) {
+      if (nowMs < this.#lastFramesReceivedMs + INBOUND_TRAFFIC_MS)
+        this.#watchInboundUntilMs = nowMs + INBOUND_TRAFFIC_MS;
+      this.#lastFramesReceivedMs = nowMs;
+    }
     const isStream =
       this.#consecutiveSendingChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsTraffic;
@@ -141,8 +155,11 @@ export class SilenceDetector {
     const { datagramsSent } = this.#options.traffic;
     const isSendIdle = datagramsSent === this.#previousCounters.datagramsSent;
     this.#previousCounters.datagramsSent = datagramsSent;
+    const isWatching = nowMs < this.#watchInboundUntilMs;
     if (this.#checkReceived(nowMs)) {
-      if (isSendIdle) this.#sendKeepalive(nowMs);
+      if (isSendIdle && !isWatching) this.#sendKeepalive(nowMs);
+    } else if (state.name === 'responding' && isWatching) {
+      this.#probeSilentPeer(nowMs);
     } else if (state.name !== 'silent') {
       this.#probeIdlePeer(state.name === 'idle' ? state.sinceMs : nowMs, nowMs);
     } else if (nowMs < state.sinceMs + this.#replyTimeoutMs) {
@@ -177,7 +194,8 @@ export class SilenceDetector {
     // has not sent a probe recently, because its NAT mapping may expire soon.
     const usesFullInterval =
       this.#state.name !== 'responding' || this.#options.winsPathConflicts !== true;
-    const waitMs = usesFullInterval ? this.#keepaliveMs : this.#keepaliveMs / 2;
+    const idleMs = usesFullInterval ? this.#keepaliveMs : this.#keepaliveMs / 2;
+    const waitMs = nowMs + INBOUND_PAUSE_MS < this.#watchInboundUntilMs ? INBOUND_PAUSE_MS : idleMs;
     this.#state = { name: 'responding', probeAtMs: nowMs + waitMs };
     return true;
   }

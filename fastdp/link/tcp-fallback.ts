@@ -30,7 +30,7 @@ export const UDP_DISABLED: ReachabilityMonitor = {
   downReason: 'TCP is forced, and the peer does not respond over it',
   start: () => {},
   handleFrame: () => {},
-  handleUnexpectedPort: () => {},
+  handleUnexpectedAddress: () => {},
   handleControl: () => {},
   checkForSilence: () => {},
   nextTimeoutMs: () => Infinity,

@@ -7,10 +7,15 @@
  *   heartbeat  ──▶  announces the selected path, which the peer then uses too
  *
  * When the `SilenceDetector` finds that the path has failed, frames go through a relay while this
- * host probes all candidate addresses again. `NatPortDiscovery` follows changes of NAT mappings.
+ * host probes all candidate addresses again.
+ *
+ * A datagram's source address is not authenticated, so a datagram from a new address only causes a
+ * probe to it. The reply must come from that address and echo the probe's token, as in QUIC's path
+ * validation (RFC 9000 8.2, 9.3).
  */
+import { createHmac } from 'node:crypto';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
-import { NatPortDiscovery } from './nat-port-discovery.js';
+import { AddressReporter } from './address-reporter.js';
 import {
   describeUdpFailure,
   LinkControlMessageType,
@@ -47,6 +52,28 @@ const MAX_SUCCESSES_NEEDED = 32;
  * that opened the connection ignores the other host's choice for this long after making its own.
  */
 const KEEP_MS = 3_000;
+/** Minimum interval between probes to unexpected addresses. */
+const VALIDATION_INTERVAL_MS = 200;
+/** How long an unexpected address is ignored after the current path has proved to work. */
+const VALIDATION_BACKOFF_MS = 2_000;
+/**
+ * How much later than a new address the current path may reply, and still be kept. An attacker who
+ * forwards copies of datagrams can pass validation, but cannot silence that path (RFC 9000 9.3.3).
+ */
+const CURRENT_PATH_GRACE_MS = 100;
+/** Minimum interval between reports of the neighbour's `moved` frames. */
+const MOVE_REPORT_INTERVAL_MS = 1_000;
+
+/** The validation of an unexpected source address. */
+interface PathValidation {
+  readonly address: SocketAddress;
+  /** Whether the neighbour has selected this path, so that it replaces even a working one. */
+  readonly isAnnounced: boolean;
+  readonly probedAtMs: number;
+  hasCurrentPathReplied: boolean;
+  /** The time at which the link moves to the address, or Infinity if it is not going to. */
+  moveAtMs: number;
+}
 
 interface PathSearchState {
   readonly name: 'searching';
@@ -65,9 +92,12 @@ export class UdpPathSelector implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
   readonly #candidates: readonly SocketAddress[];
   readonly #silenceDetector: SilenceDetector;
-  readonly #natPortDiscovery = new NatPortDiscovery((action) => this.#actions.push(action));
+  readonly #addressReporter = new AddressReporter((action) => this.#actions.push(action));
   #state: PathSelectionState = newSearch(0);
   #path: UnderlayPath | null = null;
+  #hasEverWorked = false;
+  #validation: PathValidation | null = null;
+  #nextMoveReportAtMs = 0;
   #startedMs = 0;
   /** Number of consecutive rounds that must get a reply before a path is selected. */
   #successesNeeded = 1;
@@ -107,11 +137,11 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   get downReason(): string {
-    const { isInboundWorking, isOutboundWorking } = this.#natPortDiscovery;
+    const { inboundAddress, isOutboundWorking } = this.#addressReporter;
     return describeUdpFailure(
       this.#options.remote,
-      this.#path,
-      isInboundWorking,
+      this.#path ?? (inboundAddress && this.#pathTo(inboundAddress)),
+      inboundAddress !== null,
       isOutboundWorking,
     );
   }
@@ -121,36 +151,31 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#probeCandidates(nowMs);
   }
 
-  handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
-    if (frameBytes === ReachabilityFrame.answer) {
-      this.#silenceDetector.handleProbeReply();
-      this.#handleProbeReply(from, nowMs);
-      return;
-    }
-    this.#natPortDiscovery.reportAddress(from, this.isReachable);
-    if (frameBytes === ReachabilityFrame.question) {
-      this.#send(ReachabilityFrame.answer, from);
-      if (this.#path !== null) return;
-      this.#path = this.#pathTo(from);
-      this.#probeCandidates(nowMs);
-      return;
-    }
-    // The frame is a heartbeat. The neighbour sends one only after receiving this host's probe
-    // reply, so the path works in both directions.
-    const isKept = this.#options.winsPathConflicts === true && nowMs < this.#keepPathUntilMs;
-    if (!this.isReachable || !isKept) this.#usePath(from, nowMs);
+  handleFrame(frameBytes: number, from: SocketAddress, nowMs: number, token: number): void {
+    if (frameBytes === ReachabilityFrame.question) this.#handleProbe(from, token, nowMs);
+    else if (frameBytes !== ReachabilityFrame.answer)
+      this.#handleHeartbeat(frameBytes, from, nowMs);
+    else if (token === this.#tokenFor(from)) this.#handleProbeReply(from, nowMs);
+    else this.handleUnexpectedAddress(from, nowMs);
   }
 
-  /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
-  handleUnexpectedPort(from: SocketAddress, nowMs: number): void {
-    if (this.isReachable && this.#natPortDiscovery.tryProbePort(from.port, nowMs)) {
-      this.#send(ReachabilityFrame.question, from);
+  /** Probes a new source address of the neighbour, and the current path for comparison. */
+  handleUnexpectedAddress(from: SocketAddress, nowMs: number): void {
+    if (this.#isCurrent(from)) return;
+    const last = this.#validation;
+    const isRepeat = last?.address.equals(from) === true;
+    if (last !== null) {
+      const isNeedless = isRepeat && last.hasCurrentPathReplied;
+      const waitMs = isNeedless ? VALIDATION_BACKOFF_MS : VALIDATION_INTERVAL_MS;
+      if (nowMs < last.probedAtMs + waitMs || last.moveAtMs !== Infinity) return;
     }
+    if (this.isReachable) this.#probeCurrentPath(1);
+    this.#validate(from, isRepeat && last.isAnnounced, nowMs);
   }
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (subTag === LinkControlMessageType.wanted) this.#handleProbeRequest(nowMs);
-    else this.#natPortDiscovery.handleControl(subTag, data);
+    else this.#addressReporter.handleControl(subTag, data);
   }
 
   checkForSilence(nowMs: number): void {
@@ -164,13 +189,15 @@ export class UdpPathSelector implements ReachabilityMonitor {
   nextTimeoutMs(): number {
     const state = this.#state;
     if (state.name === 'searching') return state.nextRoundAtMs ?? Infinity;
-    return this.#silenceDetector.nextTimeoutMs();
+    return Math.min(this.#silenceDetector.nextTimeoutMs(), this.#validation?.moveAtMs ?? Infinity);
   }
 
   handleTimeout(nowMs: number): void {
     const state = this.#state;
     if (state.name === 'searching') {
       if (nowMs >= (state.nextRoundAtMs ?? Infinity)) this.#probeCandidates(nowMs);
+    } else if (this.#validation !== null && nowMs >= this.#validation.moveAtMs) {
+      this.#selectAndAnnounce(this.#validation.address, nowMs);
     } else if (this.#silenceDetector.handleTimeout(nowMs) === 'failed') {
       this.#restartSearch(nowMs < state.sinceMs + FLAP_WINDOW_MS, nowMs);
     }
@@ -178,6 +205,41 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   pollAction(): ReachabilityAction | null {
     return this.#actions.shift() ?? null;
+  }
+
+  #handleProbe(from: SocketAddress, token: number, nowMs: number): void {
+    if (!this.isReachable || this.#isCurrent(from))
+      this.#addressReporter.reportAddress(from, this.isReachable);
+    this.#send(ReachabilityFrame.answer, from, token);
+    // The TCP handshake has already validated the connection's own address.
+    if (this.#path === null && from.hasSameIp(this.#options.remote)) {
+      this.#path = this.#pathTo(from);
+      this.#probeCandidates(nowMs);
+    } else this.handleUnexpectedAddress(from, nowMs);
+  }
+
+  /** Handles a heartbeat, which the neighbour sends only on a path that works in both directions. */
+  #handleHeartbeat(frameBytes: number, from: SocketAddress, nowMs: number): void {
+    if (!this.#isCurrent(from)) {
+      const isKept = this.#options.winsPathConflicts === true && nowMs < this.#keepPathUntilMs;
+      if (!this.isReachable || !isKept) this.#validate(from, true, nowMs);
+      return;
+    }
+    this.#usePath(from, nowMs);
+    if (frameBytes !== ReachabilityFrame.moved || nowMs < this.#nextMoveReportAtMs) return;
+    this.#nextMoveReportAtMs = nowMs + MOVE_REPORT_INTERVAL_MS;
+    this.#actions.push({ type: 'moved', ip: from.ip });
+  }
+
+  #validate(address: SocketAddress, isAnnounced: boolean, probedAtMs: number): void {
+    this.#validation = {
+      address,
+      isAnnounced,
+      probedAtMs,
+      hasCurrentPathReplied: false,
+      moveAtMs: Infinity,
+    };
+    this.#probe(address);
   }
 
   #handleProbeRequest(nowMs: number): void {
@@ -195,7 +257,8 @@ export class UdpPathSelector implements ReachabilityMonitor {
       ? Math.min(2 * this.#successesNeeded, MAX_SUCCESSES_NEEDED)
       : 1;
     this.#state = newSearch(PRIMARY_ONLY_ROUNDS);
-    this.#natPortDiscovery.handlePathFailed();
+    this.#validation = null;
+    this.#addressReporter.handlePathFailed();
     this.#probeCandidates(nowMs);
   }
 
@@ -209,7 +272,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
       this.#options.lacksTcpConnection !== true && search.rounds < PRIMARY_ONLY_ROUNDS;
     const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
     if (!isPrimaryOnly) for (const candidate of this.#candidates) remotes.add(candidate);
-    for (const remote of remotes) this.#send(ReachabilityFrame.question, remote);
+    for (const remote of remotes) this.#probe(remote);
     const restMs = this.#options.isOptional === true ? MAX_OPTIONAL_ROUND_MS : MAX_ROUND_MS;
     const roundMs = search.rounds < ROUNDS_BEFORE_BACKOFF ? ROUND_MS : restMs;
     search.nextRoundAtMs = nowMs + (FIRST_WAITS_MS[search.rounds] ?? roundMs);
@@ -218,43 +281,68 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   #probeCurrentPath(count: number): void {
     const { remote } = this.#path as UnderlayPath;
-    for (let i = 0; i < count; i++) this.#send(ReachabilityFrame.question, remote);
+    for (let i = 0; i < count; i++) this.#probe(remote);
   }
 
   #handleProbeReply(from: SocketAddress, nowMs: number): void {
+    this.#silenceDetector.handleProbeReply();
     const state = this.#state;
-    if (state.name === 'working') {
-      const hasMoved = this.#natPortDiscovery.confirmsNewPort(
-        from,
-        (this.#path as UnderlayPath).remote,
-      );
-      if (hasMoved) this.#natPortDiscovery.reportAddress(from, true);
-      if (hasMoved || this.#isHeartbeatRequested) this.#selectAndAnnounce(from, nowMs);
-      return;
+    const validation = this.#validation;
+    const isValidated = validation?.address.equals(from) === true;
+    if (isValidated && validation.isAnnounced) this.#selectAndAnnounce(from, nowMs);
+    else if (state.name === 'searching') {
+      if (state.hasRoundReply) return;
+      state.hasRoundReply = true;
+      state.consecutiveSuccesses += 1;
+      if (state.consecutiveSuccesses >= this.#successesNeeded) this.#selectAndAnnounce(from, nowMs);
+    } else if (this.#isCurrent(from)) {
+      if (validation !== null) {
+        validation.hasCurrentPathReplied = true;
+        validation.moveAtMs = Infinity;
+      }
+      if (this.#isHeartbeatRequested) this.#selectAndAnnounce(from, nowMs);
+    } else if (isValidated && !validation.hasCurrentPathReplied) {
+      validation.moveAtMs = Math.min(validation.moveAtMs, nowMs + CURRENT_PATH_GRACE_MS);
     }
-    if (state.hasRoundReply) return;
-    state.hasRoundReply = true;
-    state.consecutiveSuccesses += 1;
-    if (state.consecutiveSuccesses >= this.#successesNeeded) this.#selectAndAnnounce(from, nowMs);
   }
 
   #selectAndAnnounce(from: SocketAddress, nowMs: number): void {
+    const hasMoved = this.#hasEverWorked && !this.#isCurrent(from);
     this.#isHeartbeatRequested = false;
+    this.#validation = null;
     this.#usePath(from, nowMs);
     this.#keepPathUntilMs = nowMs + KEEP_MS;
-    this.#natPortDiscovery.handlePathSelected(nowMs);
-    this.#send(ReachabilityFrame.heartbeat, from);
+    if (hasMoved) {
+      // A host behind NAT has no other way to learn that its address has changed, so allow for loss.
+      for (let i = 0; i < PROBES_PER_RETRY; i++) this.#send(ReachabilityFrame.moved, from);
+      this.#actions.push({ type: 'moved', ip: from.ip });
+    } else this.#send(ReachabilityFrame.heartbeat, from);
   }
 
   #usePath(remote: SocketAddress, nowMs: number): void {
     this.#path = this.#pathTo(remote);
+    this.#addressReporter.reportAddress(remote, true);
     if (this.isReachable) return;
+    this.#hasEverWorked = true;
     this.#state = { name: 'working', sinceMs: nowMs };
     this.#silenceDetector.start(nowMs - this.#startedMs, nowMs);
   }
 
-  #send(frameBytes: ReachabilityFrame, remote: SocketAddress): void {
-    this.#actions.push({ type: 'send-contact', frameBytes, way: this.#pathTo(remote) });
+  #probe(remote: SocketAddress): void {
+    this.#send(ReachabilityFrame.question, remote, this.#tokenFor(remote));
+  }
+
+  #tokenFor({ ip, port }: SocketAddress): number {
+    const { pathSecret = '' } = this.#options;
+    return createHmac('sha256', pathSecret).update(`${ip} ${port}`).digest().readUInt32BE();
+  }
+
+  #send(frameBytes: ReachabilityFrame, remote: SocketAddress, token?: number): void {
+    this.#actions.push({ type: 'send-contact', frameBytes, way: this.#pathTo(remote), token });
+  }
+
+  #isCurrent(remote: SocketAddress): boolean {
+    return this.#path?.remote.equals(remote) === true;
   }
 
   #pathTo(remote: SocketAddress): UnderlayPath {

@@ -157,10 +157,10 @@ export class TcpTransport {
     this.#servers.push(server);
   }
 
-  dial({ target, addresses, direct }: DialAction): void {
+  dial({ target, addresses, direct, timeoutMs = CONNECT_TIMEOUT_MS }: DialAction): void {
     const attempt = new HappyEyeballs({
       addresses,
-      timeoutMs: this.#options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS,
+      timeoutMs: this.#options.connectTimeoutMs ?? timeoutMs,
       open: (address) => this.#connect(address),
       onConnected: (socket, address) => {
         this.#pendingDials.delete(attempt);

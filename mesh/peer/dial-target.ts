@@ -23,6 +23,18 @@ export const DIAL_BACKOFF_PER_TARGET_MS = 100;
  * is redialled immediately.
  */
 export const BACKOFF_RESET_AFTER_MS = 60_000;
+/**
+ * How a peer is redialled after its session has gone silent, for example during a router's reboot.
+ * The short timeout cuts off the kernel's SYN backoff, so a SYN leaves at least every two seconds.
+ */
+export const OUTAGE_REDIAL = {
+  durationMs: 5 * 60_000,
+  backoffMs: 700,
+  timeoutMs: 3_800,
+  maxPeers: 16,
+};
+/** The close codes of a session that has gone silent. */
+export const OUTAGE_CODES = ['socket-unacknowledged', 'message-timeout'];
 
 /** Why an attempt or a session failed. */
 export interface DialError {

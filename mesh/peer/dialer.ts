@@ -18,6 +18,7 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
+import { LRUCache } from 'lru-cache';
 import {
   formatEndpoint,
   isPrivateAddress,
@@ -43,6 +44,8 @@ import {
   INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
+  OUTAGE_CODES,
+  OUTAGE_REDIAL,
   SELF_DIAL_BACKOFF_MS,
 } from './dial-target.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
@@ -163,6 +166,8 @@ export interface DialAction {
    * yet.
    */
   readonly direct: boolean;
+  /** The connect timeout, if it differs from the default. */
+  readonly timeoutMs?: number;
 }
 
 export interface DialTargetStatus {
@@ -215,6 +220,8 @@ export class Dialer {
    * action for each dial target.
    */
   readonly #actions: DialAction[] = [];
+  /** The peers whose sessions went silent, and the time until which OUTAGE_REDIAL applies. */
+  readonly #outageUntilMs = new LRUCache<PeerName, number>({ max: OUTAGE_REDIAL.maxPeers });
   #wakeAtMs: number | null = null;
   /**
    * The addresses that should be dialled, according to the last topology scan. Each value is the
@@ -411,8 +418,9 @@ export class Dialer {
       target.lastAddress = address;
       this.#counters['dial-failures'] += 1;
       const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
+      const usualMs = isSpeculative(key) ? MAX_SPECULATIVE_BACKOFF_MS : MAX_UNREACHABLE_BACKOFF_MS;
       const longestMs = Math.max(
-        isSpeculative(key) ? MAX_SPECULATIVE_BACKOFF_MS : MAX_UNREACHABLE_BACKOFF_MS,
+        this.#isInOutage(key, target) ? OUTAGE_REDIAL.backoffMs : usualMs,
         spreadMs,
       );
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
@@ -447,6 +455,8 @@ export class Dialer {
     nowMs: number,
     address = key,
   ): void {
+    const isOutage = peer !== null && OUTAGE_CODES.includes(reason.code);
+    if (isOutage) this.#outageUntilMs.set(peer, nowMs + OUTAGE_REDIAL.durationMs);
     const target = this.#targets.get(key);
     if (target !== undefined) {
       target.peer = peer ?? target.peer;
@@ -459,7 +469,7 @@ export class Dialer {
         // Try the next address at once, but keep the backoff for when all addresses have failed.
         target.state = 'waiting';
         target.nextAttemptAtMs = nowMs;
-      } else if (nowMs > target.nextAttemptAtMs + BACKOFF_RESET_AFTER_MS) {
+      } else if (isOutage || nowMs > target.nextAttemptAtMs + BACKOFF_RESET_AFTER_MS) {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
@@ -607,7 +617,13 @@ export class Dialer {
       target.unusableAddresses.clear();
       addresses = this.#usableAddresses(key, target);
     }
-    this.#actions.push({ type: 'dial', target: key, addresses, direct });
+    const timeout = this.#isInOutage(key, target) && { timeoutMs: OUTAGE_REDIAL.timeoutMs };
+    this.#actions.push({ type: 'dial', target: key, addresses, direct, ...timeout });
+  }
+
+  #isInOutage(key: string, target: DialTarget): boolean {
+    const peer = target.peer ?? this.#knownNeighbours.nameAt(key);
+    return peer !== null && target.nextAttemptAtMs < (this.#outageUntilMs.get(peer) ?? 0);
   }
 
   #usableAddresses(key: string, { unusableAddresses }: DialTarget): readonly string[] {

@@ -55,6 +55,11 @@ export interface Session {
    * an address.
    */
   observedEndpoint: Endpoint | null;
+  /**
+   * The error with which the socket failed after an address change. The session then only carries
+   * datagrams, until a new connection replaces it.
+   */
+  socketError?: Error;
   /** Whether the socket's send buffer is full. */
   isWriteBlocked: boolean;
   /** Number of buffered bytes that belong to an incomplete message. */

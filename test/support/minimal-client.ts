@@ -213,14 +213,14 @@ function sendFrame(frame: Buffer): void {
   udp.send(cat(name, be(2, 1), counter, cryptDatagram(true, counter, record)), PORT, routerIp);
 }
 const heartbeat = cat(Buffer.alloc(14), connectionUid);
-const pathProbe = cat(heartbeat, hex('00'));
-const pathReply = cat(heartbeat, hex('00 00'));
+const pathProbe = cat(heartbeat, crypto.randomBytes(4));
+const pathReply = cat(pathProbe, hex('00'));
 udp.on('message', (datagram) => {
   let records = cryptDatagram(false, datagram.subarray(8, 16), datagram.subarray(16));
   while (records.length > 0) {
     const frame = records.subarray(14, 14 + records.readUInt16BE(12));
     records = records.subarray(14 + frame.length);
-    if (frame.equals(pathProbe)) sendFrame(pathReply);
+    if (frame.length === 26 && frame.indexOf(heartbeat) === 0) sendFrame(cat(frame, hex('00')));
     else if (frame.equals(pathReply)) udp.emit('path-reply');
     else if (frame.subarray(12, 22).equals(hex('0806 0001 0800 06 04 0002'))) {
       udp.emit('arp-reply', frame);

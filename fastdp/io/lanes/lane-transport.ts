@@ -149,9 +149,8 @@ export class LaneTransport implements OverlayTransport {
   }
 
   #handleEvent(event: TransportEvent): void {
-    // A `seen` event reports the public address of this thread's UDP port. Discard the event,
-    // because other peers only need the address of the primary thread's port.
-    if (event.type === 'seen') return;
+    // These events concern this thread's UDP port. The mesh only needs the primary thread's.
+    if (event.type === 'seen' || event.type === 'moved') return;
     if (event.type === 'failed') this.#sendLaneState(event.connId, false);
     if (event.type === 'established' || event.type === 'held') {
       const isUpLocally = event.type === 'established';

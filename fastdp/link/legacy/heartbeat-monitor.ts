@@ -107,7 +107,7 @@ export class LegacyHeartbeatMonitor implements ReachabilityMonitor {
     this.#actions.push({ type: 'control', subTag: LinkControlMessageType.established, data });
   }
 
-  handleUnexpectedPort(): void {}
+  handleUnexpectedAddress(): void {}
 
   handleControl(subTag: number, _data: Uint8Array, nowMs: number): void {
     if (subTag === LinkControlMessageType.established) this.#recordAck(nowMs);

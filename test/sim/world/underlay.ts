@@ -53,6 +53,8 @@ export class Underlay {
   isDown = false;
   /** Directions in which all datagrams are dropped, as `FROM_IP TO_IP` strings. */
   readonly blocked = new Set<string>();
+  /** The public address of each host whose NAT has changed it. The former address is dead. */
+  readonly publicIps = new Map<Ip, Ip>();
   readonly #events: EventQueue;
   readonly #random: SeededRandom;
   readonly #receivers = new Map<Ip, Receiver>();
@@ -85,17 +87,20 @@ export class Underlay {
     if (df && packetBytes > this.systemMtu) {
       return { connId, errno: 90, pathMtuBytes: this.systemMtu };
     }
-    const to = way.remote;
+    const { remote } = way;
+    if (this.publicIps.has(remote.ip)) return null;
+    const [ip = remote.ip] = [...this.publicIps].find(([, outer]) => outer === remote.ip) ?? [];
+    const to = { ip, port: remote.port };
     if (this.blocked.has(`${fromIp} ${to.ip}`)) return null;
-    const port = this.#sourcePort(fromIp, `${to.ip} ${to.port}`);
-    const from = SocketAddress.of({ ip: fromIp, port });
+    const port = this.#sourcePort(fromIp, `${remote.ip} ${to.port}`);
+    const from = SocketAddress.of({ ip: this.publicIps.get(fromIp) ?? fromIp, port });
     const extraMs = this.impairments.get(`${fromIp} ${to.ip}`)?.(packetBytes);
     if (extraMs === null) return null;
     const arrive = (): void => {
       // Copy the datagram for each delivery, because the receiver decrypts it in place.
       const copy = bytes.slice();
       this.#corrupt(copy);
-      if (!this.#isReachable(to.ip, to.port, `${fromIp} ${port}`)) return;
+      if (!this.#isReachable(to.ip, to.port, `${from.ip} ${port}`)) return;
       this.#receivers.get(to.ip)?.(copy, from);
     };
     this.sendPacket(

@@ -50,7 +50,14 @@ const hear = (
   from: SocketAddress,
   nowMs: number,
   frameBytes: number = ReachabilityFrame.heartbeat,
-): boolean => link.handleReachabilityFrame(frameBytes, HIGH, LOW, from, nowMs);
+): boolean => link.handleReachabilityFrame(frameBytes, HIGH, LOW, from, nowMs, tokenFor(from));
+
+/** Returns the token that a link without a secret sends to an address. */
+function tokenFor(remote: SocketAddress): number | undefined {
+  const link = makeV3Link({ remote });
+  link.confirm(0);
+  return actions(link).find((next) => next.type === 'send-contact')?.token;
+}
 
 function actions(lifecycle: LinkLifecycle): LinkAction[] {
   const out: LinkAction[] = [];
@@ -85,6 +92,10 @@ test("on an unencrypted link in a trusted subnet, the peer's port may change but
     assert.equal(hear(lifecycle, at(6783, '198.51.100.3'), 10), false);
     assert.equal(lifecycle.sendPath?.remote.ip, remotePort === 0 ? undefined : '198.51.100.2');
     assert.equal(hear(lifecycle, at(7000), 20), true);
+    hear(lifecycle, at(7000), 30, ReachabilityFrame.answer);
+    actions(lifecycle);
+    lifecycle.handleUnexpectedAddress(at(7000, '198.51.100.3'), 40);
+    assert.deepEqual(actions(lifecycle), []);
     assert.deepEqual(lifecycle.sendPath, { remote: at(7000), source: SOURCE });
   }
 });
@@ -133,23 +144,18 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   );
 });
 
-test('when frames arrive from a new remote UDP port, the link probes that port with backoff', () => {
+test('a link probes a new source address at a limited rate, and rarely if its path still works', () => {
   const link = makeV3Link();
   link.confirm(0);
   hear(link, at(6783), 10, ReachabilityFrame.answer);
   actions(link);
-  const asks = (port: number, nowMs: number): number => {
-    link.handleUnexpectedPort(at(port), nowMs);
-    return probedEndpoints(link).length;
+  const countProbes = (nowMs: number): number => {
+    link.handleUnexpectedAddress(at(40_001), nowMs);
+    return probedEndpoints(link).filter((to) => to.endsWith(':40001')).length;
   };
-  assert.deepEqual([asks(40_001, 1_000), asks(40_001, 1_500)], [1, 0]);
-  // Probes repeat with backoff, because some may be lost or the peer may keep sending from two
-  // ports.
-  const probes = [2, 3, 4, 5, 6, 14, 15, 16].map((second) => asks(40_001, second * 1_000));
-  assert.deepEqual(probes, [1, 1, 1, 1, 0, 0, 1, 0]);
-  hear(link, at(40_001), 16_100, ReachabilityFrame.answer);
-  assert.equal(link.sendPath?.remote.port, 40_001);
-  assert.deepEqual([asks(40_002, 17_100), asks(40_002, 18_100)], [1, 1]);
+  assert.deepEqual([1_000, 1_100, 1_200].map(countProbes), [1, 0, 1]);
+  hear(link, at(6783), 1_210, ReachabilityFrame.answer);
+  assert.deepEqual([1_400, 3_000, 3_200].map(countProbes), [0, 0, 1]);
 });
 
 /**

@@ -1,4 +1,4 @@
-/** Tests the timing of the search for a UDP path, and of its failure. */
+/** Tests the timing of the search for a UDP path and of its failure, and path validation. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
@@ -15,7 +15,7 @@ test('a silent hole-punched link without an RTT sample fails after twice its set
   const traffic = new PeerTrafficCounters();
   const selector = new UdpPathSelector({ remote, source: null, traffic, lacksTcpConnection: true });
   selector.start(10_000);
-  selector.handleFrame(ReachabilityFrame.answer, remote, 10_500);
+  selector.handleFrame(ReachabilityFrame.heartbeat, remote, 10_500, 0);
   selector.probeNow(11_000);
   selector.handleTimeout(11_900);
   assert.equal(selector.isReachable, true);
@@ -33,13 +33,74 @@ test('a request for probes does not postpone the search for a path', () => {
   assert.equal(selector.nextTimeoutMs(), 40);
 });
 
-test('a probe from another address does not move a working path', () => {
-  const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
-  const other = SocketAddress.of({ ip: parseIp('203.0.113.1'), port: 6783 });
+const PEER = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
+const OTHER = SocketAddress.of({ ip: parseIp('203.0.113.1'), port: 6783 });
+
+function startWorkingPath(pathSecret = 'secret'): UdpPathSelector {
   const traffic = new PeerTrafficCounters();
-  const selector = new UdpPathSelector({ remote, source: null, traffic });
+  const selector = new UdpPathSelector({ remote: PEER, source: null, traffic, pathSecret });
   selector.start(0);
-  selector.handleFrame(ReachabilityFrame.answer, remote, 10);
-  selector.handleFrame(ReachabilityFrame.question, other, 20);
-  assert.equal(selector.path?.remote, remote);
+  selector.handleFrame(ReachabilityFrame.heartbeat, PEER, 10, 0);
+  return selector;
+}
+
+/** Returns the frames that were queued for an address, and discards all other actions. */
+function takeFrames(selector: UdpPathSelector, to: SocketAddress) {
+  const frames = [];
+  for (let next = selector.pollAction(); next !== null; next = selector.pollAction())
+    if (next.type === 'send-contact' && next.way.remote.equals(to)) frames.push(next);
+  return frames;
+}
+
+const takeToken = (selector: UdpPathSelector, to: SocketAddress): number =>
+  takeFrames(selector, to)[0]?.token ?? assert.fail('no probe was sent');
+
+for (const [name, frameBytes] of Object.entries(ReachabilityFrame)) {
+  test(`a redirected ${name} frame does not move a path, and is not amplified`, () => {
+    const selector = startWorkingPath();
+    const token = takeToken(selector, PEER);
+    for (let ms = 100; ms < 200; ms++) selector.handleFrame(frameBytes, OTHER, ms, token);
+    for (let ms = 200; ms < 60_000; ms += 50) selector.handleTimeout(ms);
+    assert.equal(selector.path?.remote, PEER);
+    assert.ok(takeFrames(selector, OTHER).length <= 101);
+  });
+}
+
+test("a redirected first probe does not become the responder's path", () => {
+  const remote = SocketAddress.of({ ip: PEER.ip, port: 0 });
+  const selector = new UdpPathSelector({
+    remote,
+    source: null,
+    traffic: new PeerTrafficCounters(),
+  });
+  selector.start(0);
+  selector.handleFrame(ReachabilityFrame.question, OTHER, 10, 0);
+  for (let ms = 50; ms < 60_000; ms += 50) selector.handleTimeout(ms);
+  assert.equal(selector.path, null);
+  assert.equal(takeFrames(selector, OTHER).length, 2);
+});
+
+test('a validated address replaces the current path only if that path does not reply', () => {
+  const pathAfter = (...replies: SocketAddress[]): SocketAddress | undefined => {
+    const selector = startWorkingPath();
+    const peerToken = takeToken(selector, PEER);
+    selector.handleUnexpectedAddress(OTHER, 100);
+    const otherToken = takeToken(selector, OTHER);
+    for (const from of replies)
+      selector.handleFrame(
+        ReachabilityFrame.answer,
+        from,
+        110,
+        from === PEER ? peerToken : otherToken,
+      );
+    selector.handleTimeout(300);
+    return selector.path?.remote;
+  };
+  assert.equal(pathAfter(OTHER), OTHER);
+  assert.equal(pathAfter(OTHER, PEER), PEER);
+  assert.equal(pathAfter(PEER, OTHER), PEER);
+});
+
+test("tokens depend on the router's secret", () => {
+  assert.notEqual(takeToken(startWorkingPath('a'), PEER), takeToken(startWorkingPath('b'), PEER));
 });

@@ -120,6 +120,21 @@ test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, wi
   assert.deepEqual(stateOf(dialer, '10.0.0.1:6783')?.lastError, REFUSED);
 });
 
+test('a peer whose session went silent is redialled quickly, but only for five minutes', () => {
+  const { dialer } = setup();
+  const key = '10.0.0.1:6783';
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dials(dialer);
+  dialer.handleConnected(key, OTHER, 0);
+  dialer.handleEnded(key, { code: 'socket-unacknowledged', text: '' }, OTHER, 0);
+  for (let nowMs = 0; nowMs < 400_000; dialer.handleTimeout(nowMs)) {
+    const { timeoutMs = 10_000 } = dialer.pollAction() ?? assert.fail('no attempt');
+    dialer.handleAttemptFailed(key, REFUSED, nowMs + timeoutMs);
+    assert.equal(dialer.nextTimeoutMs() - nowMs < 5_000, nowMs < 300_000, `at ${nowMs} ms`);
+    nowMs = dialer.nextTimeoutMs();
+  }
+});
+
 test('the dial backoff grows to 6 minutes for a host that accepts TCP but rejects the session', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
