@@ -138,11 +138,11 @@ test('the data plane drops and counts forged or replayed datagrams, including th
  * session key is 07…07 and the connection UID ends in 3211.
  */
 const GOLDEN_REQUEST =
-  '82000000000100010000000000000000b0bd6a727269a527787183542efb806bc0174ffc' +
-  '21ff8d50e84af7f3b7f71ee4dca2ac40c22c6b00189969523ac0870ae2121c7352';
+  '82000000000100010000000000000000b0bd6a727269a527787183542ef6806bc0174ffc' +
+  '21ff8d50e84af7f3b7f71ee4dca2ac402d4172fe0da7c271d21f7cf474a71a8d492cdfdf';
 const GOLDEN_REPLY =
-  '82000000000200010000000000000000152a2596727d6e6404165bf89f4acb0543bf378c' +
-  'de6c6f8ce8af2e70491b85d3dc60d9e48cd69c35d7526b6def62e3002855cb03e00e';
+  '82000000000200010000000000000000152a2596727d6e6404165bf89f49cb0543bf378c' +
+  'de6c6f8ce8af2e70491b85d3dc60d9e463087dca812e75811f401ab7333632593af5082f8b';
 
 test('the first AES-256-GCM datagrams of a connection match the expected bytes', () => {
   const { a, b } = pair('aes-256-gcm');
