@@ -46,6 +46,7 @@ const TABLE_LIMITS: readonly (readonly [path: RegExp, limit: number])[] = [
   [/\.#lastCloseReasons\./, MAX_PEERS],
   [/\.history\./, 500],
   [/\.#exitedUids\./, 256],
+  [/\.#outageUntilMs\./, 16],
 ];
 
 interface FleetHost {
