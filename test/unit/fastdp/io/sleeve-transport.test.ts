@@ -181,17 +181,19 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
     }
     const segments = left.traffic[0]?.framesSent as number;
     assert.ok(segments >= (MEGABYTES * 1e6) / 1376);
-    // Each enabled offload must at least halve the number of TAP reads, TAP writes or UDP sends.
+    // Without an offload, each packet takes one call. With it, each TSO frame does, and on a slow
+    // machine the kernel paces with frames of only two segments (tcp_min_tso_segs).
+    const isBatched = (calls: number, packets: number): boolean => calls < 0.75 * packets;
     const uses = (...names: OffloadName[]): boolean =>
       !names.some((name) => disabled.includes(name));
     const isSplit = uses('tap-checksum', 'tap-segmentation');
-    assert.equal(left.io.tapReads < segments / 2, isSplit, 'frames segmented');
+    assert.equal(isBatched(left.io.tapReads, segments), isSplit, 'frames segmented');
     // Datagrams that arrive one by one are coalesced only if the receiver happens to fall behind.
     const arriveInGroups = uses('udp-segment', 'udp-gro');
     const isJoined = uses('tap-checksum', 'tap-join') && (arriveInGroups || null);
     if (isJoined !== null)
-      assert.equal(right.io.tapWrites < segments / 2, isJoined, 'frames coalesced');
-    const isGrouped = left.io.messagesSent < left.io.datagramsSent / 2;
+      assert.equal(isBatched(right.io.tapWrites, segments), isJoined, 'frames coalesced');
+    const isGrouped = isBatched(left.io.messagesSent, left.io.datagramsSent);
     assert.equal(isGrouped, uses('udp-segment'), 'datagrams batched');
     const isOld = left.offloads.some(({ reason }) => reason === 'requires Linux 6.2 or later');
     const isLarge = uses('tap-udp') && !isOld;
