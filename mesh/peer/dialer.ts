@@ -461,6 +461,9 @@ export class Dialer {
     if (target !== undefined) {
       target.peer = peer ?? target.peer;
       target.lastAddress = address;
+      // After an outage, a short session does not show that the peer refuses this host.
+      const isRelapse = target.state === 'connected' && this.#isInOutage(key, target);
+      const resetAfterMs = isRelapse ? OUTAGE_REDIAL.timeoutMs : BACKOFF_RESET_AFTER_MS;
       const isUseless =
         target.state === 'attempting' &&
         (peer === null || isSpeculative(key) || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);
@@ -469,7 +472,7 @@ export class Dialer {
         // Try the next address at once, but keep the backoff for when all addresses have failed.
         target.state = 'waiting';
         target.nextAttemptAtMs = nowMs;
-      } else if (isOutage || nowMs > target.nextAttemptAtMs + BACKOFF_RESET_AFTER_MS) {
+      } else if (isOutage || nowMs > target.nextAttemptAtMs + resetAfterMs) {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {

@@ -135,6 +135,17 @@ test('a peer whose session went silent is redialled quickly, but only for five m
   }
 });
 
+test('a connection that is reset soon after an address change is redialled immediately', () => {
+  const { dialer } = setup();
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dials(dialer);
+  for (const [i, code] of ['replaced-by-peer', 'socket-econnreset'].entries()) {
+    dialer.handleConnected('10.0.0.1:6783', OTHER, i * 8_000);
+    dialer.handleEnded('10.0.0.1:6783', { code, text: '' }, OTHER, (i + 1) * 8_000);
+    assert.equal(dials(dialer).length, 1);
+  }
+});
+
 test('the dial backoff grows to 6 minutes for a host that accepts TCP but rejects the session', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
