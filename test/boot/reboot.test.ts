@@ -184,8 +184,10 @@ test('an nspawn container, an access rule and a LAN route work after a reboot wi
     assert.doesNotMatch(await p2.ok('cat /etc/hosts'), /\sp1\s/);
   });
   await t.test('split DNS is restored when systemd-resolved loses its settings', async () => {
-    await p2.ok('resolvectl revert weave; systemctl restart systemd-resolved');
-    await expectOutput(p2, 'getent ahostsv4 web1.weave.local', /^10\./);
+    for (const next of ['true', 'systemctl restart systemd-resolved']) {
+      await p2.ok(`resolvectl revert weave; ${next}`);
+      await expectOutput(p2, 'getent ahostsv4 web1.weave.local', /^10\./);
+    }
   });
   await t.test('stopping the router removes the split DNS settings', async () => {
     for (const command of ['systemctl stop weave', 'weave stop']) {

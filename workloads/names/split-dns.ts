@@ -9,10 +9,11 @@
 
 import { execFile } from 'node:child_process';
 import { NODATA, NOTFOUND, Resolver } from 'node:dns/promises';
-import { readFileSync, readlinkSync } from 'node:fs';
+import { readlinkSync, statSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
+import { parseEndpoint } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { DOMAIN_CONFLICT } from './problems.js';
@@ -22,6 +23,11 @@ import { DOMAIN_CONFLICT } from './problems.js';
  * service starts, so reading the link detects restarts without spawning a process.
  */
 const INVOCATION_LINK = '/run/systemd/units/invocation:systemd-resolved.service';
+/**
+ * The directory in which systemd-resolved replaces or deletes a file whenever a link's settings
+ * change. The router may not read it, but can see its modification time.
+ */
+const LINK_SETTINGS_DIRECTORY = '/run/systemd/resolve/netif';
 const RESOLVECTL_TIMEOUT_MS = 5_000;
 const SOA_TIMEOUT_MS = 1_000;
 const RETRY_INTERVAL_MS = 10_000;
@@ -31,20 +37,24 @@ const ZONE_RECHECK_INTERVAL_MS = 60_000;
 /** The operations that `SplitDns` performs on the host. */
 export interface SystemResolver {
   /**
-   * Returns a string that changes when systemd-resolved restarts or the bridge is recreated.
-   * Returns null if systemd-resolved is not running or the bridge does not exist.
+   * Returns a string that changes when systemd-resolved restarts, the bridge is recreated or any
+   * link's settings change. Returns null if the service is not running or there is no bridge.
    */
-  instanceId(bridge: string): string | null;
-  /** Runs `resolvectl`, and throws if it fails. */
-  resolvectl(args: readonly string[]): Promise<void>;
+  revision(bridge: string): string | null;
+  /** Runs `resolvectl` and returns its output. Throws if it fails. */
+  resolvectl(args: readonly string[]): Promise<string>;
   /** Returns whether the host's name servers have a zone for the domain, or null if they fail. */
   hasZone(domain: string): Promise<boolean | null>;
 }
 
 export const systemdResolved: SystemResolver = {
-  instanceId(bridge) {
+  revision(bridge) {
     try {
-      return `${readlinkSync(INVOCATION_LINK)} ${readFileSync(`/sys/class/net/${bridge}/ifindex`)}`;
+      return [
+        readlinkSync(INVOCATION_LINK),
+        statSync(`/sys/class/net/${bridge}`).ino,
+        statSync(LINK_SETTINGS_DIRECTORY, { throwIfNoEntry: false })?.mtimeMs,
+      ].join();
     } catch {
       return null;
     }
@@ -52,7 +62,8 @@ export const systemdResolved: SystemResolver = {
   async resolvectl(args) {
     // Do not pass on the router's environment, which may contain the network password.
     const env = { PATH: '/usr/bin:/bin', LC_ALL: 'C' };
-    await promisify(execFile)('resolvectl', args, { env, timeout: RESOLVECTL_TIMEOUT_MS });
+    const options = { env, timeout: RESOLVECTL_TIMEOUT_MS };
+    return (await promisify(execFile)('resolvectl', args, options)).stdout;
   },
   hasZone: (domain) =>
     new Resolver({ timeout: SOA_TIMEOUT_MS, tries: 1 }).resolveSoa(domain).then(
@@ -66,8 +77,8 @@ export class SplitDns {
   readonly #domain: string;
   readonly #systemResolver: SystemResolver;
   readonly #env: Pick<Env, 'clock' | 'health' | 'log'>;
-  /** Identifies the instance of systemd-resolved and the DNS server that were last configured. */
-  #appliedConfigKey: string | null = null;
+  /** The configured DNS server, and the revision at which it was last set or verified. */
+  #applied: { readonly server: string; readonly revision: string } | null = null;
   /** The error of the latest attempt, or null if it had none. */
   #lastError: string | null = null;
   /** Whether the host's name servers had a zone for the domain when they last answered. */
@@ -89,7 +100,7 @@ export class SplitDns {
   }
 
   #findProblem(): Problem | null {
-    if (this.#withdrawal !== null || this.#systemResolver.instanceId(this.#bridge) === null)
+    if (this.#withdrawal !== null || this.#systemResolver.revision(this.#bridge) === null)
       return null;
     const effect = 'workload names do not resolve on this host';
     if (this.#lastError !== null) {
@@ -102,24 +113,24 @@ export class SplitDns {
   }
 
   /**
-   * Configures systemd-resolved if it has started, or if the bridge or the server has changed. Call
+   * Configures systemd-resolved if it lacks the settings, or if the server has changed. Call
    * this periodically. Failures are reported as a health warning and retried.
    * @param server The DNS server's address and port.
    */
   async check(server: string): Promise<void> {
     const { clock } = this.#env;
     if (this.#pendingUpdate !== null || this.#withdrawal !== null) return;
-    const instance = this.#systemResolver.instanceId(this.#bridge);
-    if (instance === null) return;
-    const wanted = `${instance} ${server}`;
-    if (wanted === this.#appliedConfigKey || clock.nowMs() < this.#retryAtMs) return;
+    const revision = this.#systemResolver.revision(this.#bridge);
+    if (revision === null || clock.nowMs() < this.#retryAtMs) return;
+    const wasApplied = server === this.#applied?.server;
+    if (wasApplied && revision === this.#applied?.revision) return;
     // An attempt that fails halfway leaves neither the old nor the new settings.
-    this.#appliedConfigKey = null;
-    this.#pendingUpdate = this.#apply(server).then(
+    this.#applied = null;
+    this.#pendingUpdate = this.#apply(server, wasApplied).then(
       () => {
         this.#lastError = null;
         if (this.#isDomainTaken) this.#retryAtMs = clock.nowMs() + ZONE_RECHECK_INTERVAL_MS;
-        else this.#appliedConfigKey = wanted;
+        else this.#applied = { server, revision };
       },
       (error: unknown) => {
         this.#retryAtMs = clock.nowMs() + RETRY_INTERVAL_MS;
@@ -141,7 +152,18 @@ export class SplitDns {
     await (this.#withdrawal ?? this.#pendingUpdate);
   }
 
-  async #apply(server: string): Promise<void> {
+  async #hasSettings(server: string): Promise<boolean> {
+    const read = (name: string) => this.#systemResolver.resolvectl([name, this.#bridge]);
+    // `resolvectl` may omit the default port.
+    const address = parseEndpoint(server)?.ip ?? server;
+    return (
+      (await read('domain')).includes(`~${this.#domain}`) && (await read('dns')).includes(address)
+    );
+  }
+
+  async #apply(server: string, wasApplied: boolean): Promise<void> {
+    // The router's own changes cause a new revision too, as do those for other links.
+    if (wasApplied && (await this.#hasSettings(server))) return;
     const { log } = this.#env;
     const bridge = this.#bridge;
     const domain = this.#domain;
@@ -176,7 +198,7 @@ export class SplitDns {
 
   async #revert(): Promise<void> {
     await this.#pendingUpdate;
-    if (this.#systemResolver.instanceId(this.#bridge) === null) return;
+    if (this.#systemResolver.revision(this.#bridge) === null) return;
     await this.#systemResolver.resolvectl(['revert', this.#bridge]).catch((error: unknown) => {
       const fields = { error: errorText(error) };
       this.#env.log.warn('failed to remove the split DNS settings from systemd-resolved', fields);

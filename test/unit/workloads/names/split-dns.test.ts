@@ -16,12 +16,21 @@ function createFixture(domain = 'weave.local.') {
   const commands: string[] = [];
   const clock = { ...systemClock, nowMs: () => state.nowMs };
   const health = new HealthTracker({ clock, log });
+  const settings = new Map<string, string>();
+  let changes = 0;
   const system = {
-    instanceId: () => state.instance,
+    revision: () => state.instance && `${state.instance} ${changes}`,
     hasZone: async (name: string) => (zones.has(name) ? (zones.get(name) ?? null) : false),
     async resolvectl(args: readonly string[]) {
       if (state.isBroken) throw new Error('Access denied');
+      const [name, link, value] = args;
+      const key = `${state.instance} ${link} ${name}`;
+      if (name === 'revert') settings.clear();
+      else if (value === undefined) return `Link 3 (${link}): ${settings.get(key) ?? ''}`;
+      else settings.set(key, value);
+      changes += 1;
       commands.push(args.join(' '));
+      return '';
     },
   };
   const splitDns = new SplitDns({ bridge: 'weave', domain }, system, { clock, health, log });
@@ -30,7 +39,7 @@ function createFixture(domain = 'weave.local.') {
     await splitDns.check(server);
     return commands.splice(0);
   };
-  return { state, zones, health, splitDns, check };
+  return { state, system, zones, health, splitDns, check };
 }
 
 test('split DNS is configured once each time systemd-resolved starts', async () => {
@@ -43,6 +52,20 @@ test('split DNS is configured once each time systemd-resolved starts', async () 
   assert.deepEqual(await check(), []);
   state.instance = 'second';
   assert.deepEqual(await check(), first);
+});
+
+test('lost settings are restored, and no command runs while nothing changes', async (t) => {
+  const { system, check } = createFixture();
+  const first = await check();
+  for (const command of ['revert weave', 'dns weave 192.0.2.1', 'domain weave other']) {
+    await system.resolvectl(command.split(' '));
+    assert.deepEqual(await check(), [command, ...first]);
+  }
+  await system.resolvectl(['dns', 'eth0', '192.0.2.1']);
+  assert.deepEqual(await check(), ['dns eth0 192.0.2.1']);
+  const resolvectl = t.mock.method(system, 'resolvectl');
+  await check();
+  assert.equal(resolvectl.mock.callCount(), 0);
 });
 
 test('a failed resolvectl command raises a warning and is retried after a delay', async () => {
