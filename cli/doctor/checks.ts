@@ -7,6 +7,7 @@ import { formatOpenSubnet } from '../../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../lib/api/transport.js';
 import { errorText } from '../../lib/core/errors.js';
+import { isPrivateAddress, parseEndpoint } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   formatTargetArgument,
@@ -119,6 +120,34 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
   ];
 }
 
+/**
+ * Reports that other sites connect to only one host, although a second host shares its private
+ * network. This is not a warning, because the second host may have no public address at all.
+ */
+function describeSinglePublicHost({ Router }: RouterStatusReport): Problem[] {
+  const links = (Router.Peers ?? []).flatMap((from) =>
+    (from.Connections ?? []).flatMap((to) => {
+      const ip = parseEndpoint(to.Address)?.ip;
+      return ip === undefined ? [] : { from, to, isPublic: !isPrivateAddress(ip) };
+    }),
+  );
+  const dialled = links.filter(({ to, isPublic }) => isPublic && to.Outbound);
+  const [first] = dialled;
+  if (first === undefined || dialled.some(({ to }) => to.Name !== first.to.Name)) return [];
+  const outside = new Set(dialled.map(({ from }) => from.Name));
+  const spare = links.find(
+    ({ from, to, isPublic }) => !isPublic && to.Name === first.to.Name && !outside.has(from.Name),
+  );
+  if (spare === undefined) return [];
+  return [
+    createPassedCheck(
+      'redundancy',
+      `the network depends on one host, ${first.to.NickName}, because no other is reached at a public address`,
+      `if ${spare.from.NickName} has one, open the router's TCP and UDP port there, and run 'weave connect ADDRESS' with it on ${first.from.NickName}`,
+    ),
+  ];
+}
+
 const STOPPED = 'the router on that host was stopped';
 const ABSENT = 'this ephemeral host is absent, and will be removed unless it returns';
 
@@ -156,6 +185,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return problemsOf(report)[0]?.severity === 'fault' ? [] : [explainNotReady(reason)];
   },
   hosts: async (_sources, report) => describeHealthyHosts(report),
+  redundancy: async (_sources, report) => describeSinglePublicHost(report),
   async forwarding(sources) {
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
     if (off === null) return [];

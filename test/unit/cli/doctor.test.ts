@@ -494,3 +494,39 @@ test('a router that does not respond is a fault with advice, not a skipped check
   assert.equal(code, 'self-test-failed');
   assert.match(fix?.text ?? '', /^if this persists, find its process/);
 });
+
+test('weave doctor says that the network depends on one host only if a second could end that', async () => {
+  /** Each connection is written as `FROM TO DIALLED_IP`. */
+  const check = async (...connections: string[]): Promise<string> => {
+    const base = syntheticReport(1);
+    const Peers = connections.map((text) => {
+      const [from = '', to = '', ip] = text.split(' ');
+      const link = {
+        Name: to,
+        NickName: to,
+        Address: `${ip}:6783`,
+        Outbound: true,
+        Established: true,
+      };
+      return {
+        ...(base.Router.Peers?.[0] ?? assert.fail()),
+        Name: from,
+        NickName: from,
+        Connections: [link],
+      };
+    });
+    const report = async () => ({ ...base, Router: { ...base.Router, Peers } });
+    const findings = await runDoctorChecks({ ...HEALTHY, report }, null, true);
+    const found = findings.filter(({ subject }) => subject.includes('redundancy'));
+    return found.map(({ message, fix }) => `${message}; ${fix?.text}`).join();
+  };
+  const homes = ['home one 203.0.113.1', 'nas one 203.0.113.1', 'nas home 192.168.1.2'];
+  const second = 'two one 10.128.0.1';
+  assert.equal(await check(...homes), '');
+  assert.equal(await check(second), '');
+  assert.match(
+    await check(...homes, second),
+    /one host, one,.*if two .*'weave connect ADDRESS'.* on home$/,
+  );
+  assert.equal(await check(...homes, second, 'home two 203.0.113.2'), '');
+});
