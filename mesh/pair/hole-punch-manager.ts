@@ -41,7 +41,12 @@ import {
 } from '../gossip-channel.js';
 import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay-transport.js';
 import type { TransportSelector, TransportSelectorAction } from '../transport-selector.js';
-import { filterUsableNatCandidates, isSymmetricNat, type NatCandidate } from './nat-candidates.js';
+import {
+  filterUsableNatCandidates,
+  isCarrierNat,
+  isSymmetricNat,
+  type NatCandidate,
+} from './nat-candidates.js';
 import type { PairKeyExchangeResult } from './pair-key-exchange.js';
 
 const DIRECT_CHANNEL = 'direct';
@@ -59,15 +64,10 @@ const GO_MS = 1_500;
 const TRY_MS = 3_000;
 /**
  * Delay before a failed hole punching attempt is first retried. The delay lets NAT devices expire
- * the conntrack entries that the failed attempt created.
+ * the conntrack entries that the failed attempt created. Later retries come with each new pair key,
+ * for as long as there is traffic.
  */
 const RETRY_MS = 35_000;
-/**
- * After this many failed hole punching attempts with the same addresses, no further attempt is made
- * for BACKOFF_MS.
- */
-const MAX_FAILURES = 3;
-const BACKOFF_MS = 3600_000;
 /** Interval between rekeys of an open link. */
 const RENEW_MS = 3 * 60_000;
 /** Idle timeout, after which the link is closed and its NAT mapping is allowed to expire. */
@@ -128,11 +128,6 @@ interface PeerPunchState {
   lastTrafficAtMs: number;
   failureCount: number;
   /**
-   * The time at which the backoff after repeated failures ends. Before then, hole punching is only
-   * retried if either host's candidate addresses change.
-   */
-  backoffUntilMs: number;
-  /**
    * The candidate addresses of this host and of the peer in the last hole punching attempt. They
    * are stored as JSON so that changes are easy to detect.
    */
@@ -146,10 +141,10 @@ interface PeerPunchState {
 }
 
 /**
- * Why hole punching failed: a symmetric NAT at the local end, the remote end or both, or no
- * response (`silent`).
+ * Why hole punching failed: a carrier-grade NAT (`carrier`) or a symmetric NAT (`ports`) at the
+ * local end, the remote end or both, or no response (`silent`).
  */
-export type HolePunchFailure = 'ports-here' | 'ports-there' | 'ports-both' | 'silent';
+export type HolePunchFailure = `${'carrier' | 'ports'}-${'here' | 'there' | 'both'}` | 'silent';
 
 export interface DirectLinkStatus {
   readonly peer: PeerName;
@@ -276,8 +271,7 @@ export class HolePunchManager implements PartialGossipChannel {
     const isNew =
       pair.localCandidatesKey !== tried.localCandidatesKey ||
       pair.remoteCandidatesKey !== tried.remoteCandidatesKey;
-    if (isNew) Object.assign(pair, tried, { failureCount: 0, backoffUntilMs: 0 });
-    else if (nowMs < pair.backoffUntilMs) return;
+    if (isNew) Object.assign(pair, tried, { failureCount: 0 });
     const endpoints = inCommonFamilies(
       filterUsableNatCandidates(remoteCandidates, localCandidates, this.#deps.isOverlayAddress),
       localCandidates,
@@ -493,7 +487,6 @@ export class HolePunchManager implements PartialGossipChannel {
     if (wasOpen) {
       // Retry immediately, because a NAT may have restarted and assigned a different port.
       pair.requestAtMs = nowMs;
-      pair.backoffUntilMs = 0;
       this.#deps.countEvent('direct-links-lost');
       this.#deps.onOpenLinksChanged();
       return;
@@ -501,7 +494,6 @@ export class HolePunchManager implements PartialGossipChannel {
     pair.failureCount += 1;
     this.#deps.countEvent('direct-attempts-failed');
     if (pair.failureCount === 1) pair.requestAtMs = nowMs + RETRY_MS;
-    if (pair.failureCount >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
   }
 
   /**
@@ -583,7 +575,6 @@ export class HolePunchManager implements PartialGossipChannel {
       lastEnd: null,
       lastTrafficAtMs: nowMs,
       failureCount: 0,
-      backoffUntilMs: 0,
       localCandidatesKey: '',
       remoteCandidatesKey: '',
       requestAtMs: null,
@@ -650,8 +641,8 @@ function diagnoseNat(
   ours: readonly NatCandidate[],
   theirs: readonly NatCandidate[],
 ): HolePunchFailure {
-  const here = isSymmetricNat(ours);
-  const there = isSymmetricNat(theirs);
-  if (here && there) return 'ports-both';
-  return here ? 'ports-here' : there ? 'ports-there' : 'silent';
+  const kind = [ours, theirs].some(isCarrierNat) ? 'carrier' : 'ports';
+  const [here, there] = [ours, theirs].map(kind === 'carrier' ? isCarrierNat : isSymmetricNat);
+  if (here && there) return `${kind}-both`;
+  return here ? `${kind}-here` : there ? `${kind}-there` : 'silent';
 }

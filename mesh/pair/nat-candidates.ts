@@ -168,3 +168,10 @@ export function isSymmetricNat(candidates: readonly NatCandidate[]): boolean {
   const seen = candidates.filter(({ isObserved }) => isObserved);
   return seen.some((a) => seen.some((b) => a.ip === b.ip && a.port !== b.port));
 }
+
+/** The addresses that carriers assign behind their NATs. Source: RFC 6598, RFC 7335. */
+const CARRIER_RANGES = ['100.64.0.0/10', '192.0.0.0/29'].map(parseCidr);
+
+/** Returns whether a host has a carrier-grade NAT's address. A home router in between hides it. */
+export const isCarrierNat = (candidates: readonly NatCandidate[]): boolean =>
+  candidates.some(({ ip }) => CARRIER_RANGES.some((range) => cidrContains(range, ip)));

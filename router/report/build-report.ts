@@ -269,15 +269,22 @@ function retryText(at: number | null): string {
 
 /** Explains why a direct connection to a peer failed, and how to fix it. */
 function relayReason(fault: HolePunchFailure, peerNickname: string, port: number): string {
+  const advice = `give both hosts IPv6 or, unless the provider uses carrier-grade NAT, forward UDP and TCP port ${port}`;
   switch (fault) {
+    case 'carrier-here':
+      return `this host is behind carrier-grade NAT; ${advice} to ${peerNickname}`;
+    case 'carrier-there':
+      return `${peerNickname} is behind carrier-grade NAT; ${advice} to this host`;
+    case 'carrier-both':
+      return 'both hosts are behind carrier-grade NAT; a direct path needs IPv6 on both';
     case 'ports-here':
-      return `the NAT in front of this host uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
+      return `the NAT in front of this host uses a different port for each destination; ${advice} on that NAT`;
     case 'ports-there':
-      return `the NAT in front of ${peerNickname} uses a different port for each destination; forward UDP and TCP port ${port} on that NAT`;
+      return `the NAT in front of ${peerNickname} uses a different port for each destination; ${advice} on that NAT`;
     case 'ports-both':
-      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; forward UDP and TCP port ${port} on one of the NATs`;
+      return `this host and ${peerNickname} are each behind a NAT that uses a different port for each destination; ${advice} on one of the NATs`;
     case 'silent':
-      return `direct UDP traffic between this host and ${peerNickname} is blocked; forward UDP and TCP port ${port} to one of the two hosts`;
+      return `direct UDP traffic between this host and ${peerNickname} is blocked; ${advice} to one of the two hosts`;
   }
 }
 

@@ -239,7 +239,7 @@ test('hole punching is rate-limited so that a peer cannot use it to flood a thir
   assert.ok(attempts([...REMOTE_CANDIDATES, candidate('192.0.2.1:53')]) <= 5);
 });
 
-test("failed hole punching attempts are retried with backoff until either host's address changes", () => {
+test('failed hole punching is retried once after a pause, and then with every new key', () => {
   const fixture = new Fixture();
   const { a } = fixture;
   let epoch = 0;
@@ -255,9 +255,19 @@ test("failed hole punching attempts are retried with backoff until either host's
     }
     return count;
   };
-  assert.equal(attempts(30 * MINUTE), 3);
-  assert.equal(attempts(60 * MINUTE), 0);
+  assert.equal(attempts(30 * MINUTE), 11);
+  assert.equal(attempts(60 * MINUTE), 10);
   assert.ok(attempts(65 * MINUTE, [candidate('198.51.100.1:7000')]) > 0);
+});
+
+test('a failure is attributed to carrier-grade NAT if a host has an address from its range', () => {
+  const fixture = new Fixture();
+  fixture.pair(1, 0, [...LOCAL_CANDIDATES, candidate('100.72.0.9:6783', false)]);
+  const faults = [fixture.a, fixture.b].map((host) => {
+    host.run(10 * SECOND);
+    return host.links.status()[0]?.fault;
+  });
+  assert.deepEqual(faults, ['carrier-here', 'carrier-there']);
 });
 
 test('a change in the observed public address triggers an immediate hole punching attempt', () => {

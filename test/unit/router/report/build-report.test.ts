@@ -287,10 +287,10 @@ test('the process metrics cover the time before the first scrape', async () => {
   assert.doesNotMatch(text, /^# TYPE \w+_total gauge$|nodejs_eventloop/m);
 });
 
-test('the advice for a relayed peer names the configured port', () => {
-  const faults = ['ports-here', 'ports-there', 'ports-both', 'silent'] as const;
+test('the advice for a relayed peer names the configured port, unless none can be forwarded', () => {
+  const faults = ['ports-here', 'ports-there', 'ports-both', 'silent', 'carrier-both'] as const;
   const holePunchFailures = faults.map((fault) => ({ peer: HOST2_PEER, fault }));
   const report = buildReport(sampleReportInput({ port: 443, mesh: mesh({ holePunchFailures }) }));
   const ports = report.WeaveNet?.RelayedPeers?.map(({ Reason }) => /port (\d+)/.exec(Reason)?.[1]);
-  assert.deepEqual(ports, ['443', '443', '443', '443']);
+  assert.deepEqual(ports, ['443', '443', '443', '443', undefined]);
 });
