@@ -474,6 +474,11 @@ export class Mesh {
     return this.#peerStates.hasLeftPermanently(peer);
   }
 
+  /** Returns whether the peer has signed, with its current key, that it is leaving permanently. */
+  hasAnnouncedDeparture(peer: PeerName): boolean {
+    return this.#peerStates.hasAnnouncedDeparture(peer);
+  }
+
   /**
    * Returns true if another host might be using this router's peer name. Both hosts could then
    * claim the same resources, such as IP address ranges.

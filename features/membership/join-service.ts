@@ -110,6 +110,7 @@ export interface JoinServiceDeps {
   readonly isNameWithheld: (label: string, peer: PeerName, isOwnName: boolean) => boolean;
   /** Returns whether a running host with this peer name is connected to the mesh. */
   readonly isReachable: (name: PeerName) => boolean;
+  readonly hasAnnouncedDeparture: (name: PeerName) => boolean;
   readonly canGossipWith: (name: PeerName) => boolean;
   /** Returns whether the router's peers have had time to send their records since it started. */
   readonly isSynced: () => boolean;
@@ -596,7 +597,7 @@ export class JoinService {
       return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
     // Admitting the host would revoke all other keys for its name.
     const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
-    if (hasRival) return JoinRejectionCode.nameHeld;
+    if (hasRival) return this.#maySucceed(host, token) ? null : JoinRejectionCode.nameHeld;
     // If the member with this key is running but the joining host's router is not, the joining host
     // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
     const isAnotherHost = standing !== 'member' || networkTag === null;
@@ -606,6 +607,17 @@ export class JoinService {
     const isLegacy = isDowngraded || this.isLegacyPeer(name);
     // A host with the password could use a Weave Net 2 host's name without any token.
     return !token.isAdmin && isLegacy ? JoinRejectionCode.legacyNameHeld : null;
+  }
+
+  /**
+   * Returns whether a host may take the place of the member with its peer name, as after `weave
+   * reset`. The member must have given that place up. A reusable token is stored on other workers,
+   * so it must not pass on a host name to which rules grant access.
+   */
+  #maySucceed({ name, former }: JoiningHost, { isReusable }: IssuedJoinToken): boolean {
+    const { hasAnnouncedDeparture, isNameWithheld } = this.#deps;
+    if (former !== undefined || !hasAnnouncedDeparture(name)) return false;
+    return !isReusable || !isNameWithheld(this.#nameOf(name), name, false);
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */

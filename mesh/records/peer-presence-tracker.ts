@@ -165,10 +165,15 @@ export class PeerPresenceTracker {
     );
   }
 
+  /** Returns whether the host itself has announced that it left, and has not returned. */
+  hasAnnouncedDeparture(host: PeerName): boolean {
+    return this.#announcedStates.get(host)?.state === 'left' && this.presenceOf(host) !== 'here';
+  }
+
   /** Returns the signed announcements of the hosts that have left. */
   listDepartures(): SignedRecord[] {
     return [...this.#announcedStates]
-      .filter(([host, { state }]) => state === 'left' && this.presenceOf(host) !== 'here')
+      .filter(([host]) => this.hasAnnouncedDeparture(host))
       .map(([, { record }]) => record)
       .filter(({ content }) => content.length <= MAX_SAVED_BYTES);
   }

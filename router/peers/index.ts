@@ -95,6 +95,7 @@ export function createPeerManagementFeature(
       isNameWithheld: (...request) => hostNaming?.isNameWithheld(...request) ?? false,
       saveMembers: () => context.members.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
+      hasAnnouncedDeparture: (peer) => mesh.hasAnnouncedDeparture(peer),
       canGossipWith: (peer) => mesh.canGossipWith(peer),
       isSynced: () => connectionService.isInitialSyncDone(),
     },

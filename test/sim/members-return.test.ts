@@ -47,6 +47,7 @@ function start(t: TestContext) {
       members,
       saveMembers: () => {},
       registerChannel: () => ({ unicast: () => false }),
+      hasAnnouncedDeparture: () => false,
       isNameWithheld: (...request) => naming.isNameWithheld(...request),
       isReachable: (name) => mesh.canReach(name),
       canGossipWith: (name) => mesh.canGossipWith(name),

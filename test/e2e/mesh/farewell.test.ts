@@ -6,11 +6,13 @@
  *   [h3] ──┘
  */
 import assert from 'node:assert/strict';
+import { readdirSync, rmSync } from 'node:fs';
 import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { allocate } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
+import { foundNetwork, issueToken, waitConnections, withPasswordFile } from './join-rig.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3'];
 
@@ -78,3 +80,37 @@ for (const layout of ['a neighbour', 'a relayed host'] as const) {
     assert.match(await doctorOn(h1), /FAULT +to host3: /);
   });
 }
+
+e2e(
+  'a host that resets and joins again keeps its name, unless it left silently',
+  [],
+  async (lab) => {
+    const [h1, h2] = await foundNetwork(lab);
+    const join = async (): Promise<string> => {
+      // The lab's hosts share a machine ID, from which a real host derives its peer name.
+      await h2.weaveOk(
+        'join',
+        h1.address,
+        await issueToken(h1),
+        '--name',
+        h2.name,
+        ...withPasswordFile(h2),
+      );
+      await waitConnections(h1, 1);
+      return (await h2.report()).Router.NickName;
+    };
+    await join();
+    await h1.weaveOk('allow', '--yes', h2.nickname, 'db:5432');
+    await h2.weaveOk('reset');
+    assert.equal(await join(), h2.nickname);
+    assert.deepEqual(
+      (await h1.report()).WeaveNet?.Members?.Hosts.map(({ HasLeft }) => HasLeft),
+      [false, false],
+    );
+    // The first key's announcement must not give away the place of the second key.
+    await h2.weaveOk('stop');
+    for (const file of readdirSync(h2.folder).filter((name) => name.startsWith('db')))
+      rmSync(`${h2.folder}/${file}`, { recursive: true });
+    await assert.rejects(join(), /another member of the network has this host's peer name/);
+  },
+);

@@ -56,6 +56,8 @@ function serve(t: TestContext, name = ISSUER) {
     );
   const members = membersOf(PASSWORD);
   const reachable = new Set<PeerName>();
+  const departed = new Set<PeerName>();
+  const namesInRules = new Set<string>();
   const saved = { state: members.state() };
   const gossip = {
     channel: { name: '' } as PartialGossipChannel,
@@ -74,7 +76,8 @@ function serve(t: TestContext, name = ISSUER) {
           gossip.channel = channel;
           return { unicast: (_peer, payload) => gossip.send(payload) };
         },
-        isNameWithheld: () => false,
+        isNameWithheld: (label) => namesInRules.has(label),
+        hasAnnouncedDeparture: (name) => departed.has(name),
         saveMembers: () => {
           saved.state = known.state();
         },
@@ -95,6 +98,8 @@ function serve(t: TestContext, name = ISSUER) {
     restart,
     folder,
     reachable,
+    departed,
+    namesInRules,
     saved,
     time,
     lines,
@@ -283,6 +288,23 @@ test('an ordinary token does not replace a stopped member', (t) => {
     });
   }
   assert.deepEqual(members.revocations(), []);
+});
+
+test('a host that has left gets its name back, but not its role, nor its access with a reusable token', (t) => {
+  const { service, members, departed, namesInRules } = serve(t);
+  const rejoin = (limits: JoinTokenLimits): void => {
+    const host = { name: HOST, nickname: 'server', hostKey: newKey() };
+    joinAs(t, service, tokenOf(service, limits), host);
+    assert.deepEqual(members.keyOf(HOST), host.hostKey.publicKey);
+    assert.equal(members.hostNames.nameOf(HOST), 'server');
+  };
+  rejoin(ADMIN);
+  departed.add(HOST);
+  rejoin(ANY);
+  assert.equal(members.hasAdminCertificate(HOST), false);
+  namesInRules.add('server');
+  assert.throws(() => rejoin(ANY), { code: 'join-name-held' });
+  rejoin(ONE);
 });
 
 test('a token replaces only the member that it names, and only while that is unreachable', (t) => {

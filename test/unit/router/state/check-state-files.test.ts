@@ -83,6 +83,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
       env: testEnv(),
       members: null,
       registerChannel: () => ({ unicast: () => false }),
+      hasAnnouncedDeparture: () => false,
       isNameWithheld: () => false,
       saveMembers: () => {},
       isReachable: () => false,
