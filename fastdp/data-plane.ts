@@ -6,11 +6,13 @@
  * devices, sockets and clock, makes all calls from one thread, and ends every batch with `flush`.
  * No input from peers or workloads causes an exception. See README.md for the pipeline stages.
  */
+
 import {
   type AeadCiphers,
   MAX_BATCH_DATAGRAMS,
   type Secretbox,
 } from '../lib/core/crypto/datagram-ciphers.js';
+import type { Endpoint } from '../lib/core/ip.js';
 import { type Logger, silentLogger } from '../lib/core/log.js';
 import type { Mac } from '../lib/core/mac.js';
 import type {
@@ -345,6 +347,10 @@ export class DataPlane {
   }
 
   /** Checks immediately whether large packets still reach the neighbour. */
+  setEndpoints(connId: number, endpoints: readonly Endpoint[], nowMs: number): void {
+    this.#links.setEndpoints(connId, endpoints, nowMs);
+  }
+
   testPath(connId: number, nowMs: number): void {
     this.#links.testPath(connId, nowMs);
     this.flush(nowMs);

@@ -5,7 +5,7 @@
 import { ByteWriter } from '../lib/core/bytes.js';
 import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
 import { errorText, WeaveError } from '../lib/core/errors.js';
-import { ipFamily, parseIp } from '../lib/core/ip.js';
+import { type Endpoint, ipFamily, parseIp } from '../lib/core/ip.js';
 import type { Logger } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { SocketAddress } from '../lib/core/socket-address.js';
@@ -112,10 +112,7 @@ export class LinkSupervisor {
         throw new WeaveError('no-udp-socket', `the router has no UDP socket for IPv${family}`);
       }
       const traffic = this.#deps.counters.trafficOf(peering.remotePeer);
-      const others = (peering.alternativeEndpoints ?? []).map((other) => SocketAddress.of(other));
-      const usable = others.filter((other) =>
-        this.#deps.datagramPort.families.includes(other.family),
-      );
+      const usable = this.#toUsableAddresses(peering.alternativeEndpoints);
       const { ciphers, pathSecret } = this.#deps;
       const deps = { traffic, otherAddresses: usable, lane: this.#lane, pathSecret, ...ciphers };
       this.#links.set(connId, new Link(peering, deps));
@@ -151,6 +148,19 @@ export class LinkSupervisor {
     if (link === undefined) return;
     link.lifecycle.forceTcp(nowMs);
     this.markDirty(link);
+  }
+
+  setEndpoints(connId: number, endpoints: readonly Endpoint[], nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    link.lifecycle.setOtherAddresses(this.#toUsableAddresses(endpoints), nowMs);
+    this.markDirty(link);
+  }
+
+  #toUsableAddresses(endpoints: readonly Endpoint[] = []): SocketAddress[] {
+    return endpoints
+      .map((endpoint) => SocketAddress.of(endpoint))
+      .filter(({ family }) => this.#deps.datagramPort.families.includes(family));
   }
 
   testPath(connId: number, nowMs: number): void {

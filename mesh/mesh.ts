@@ -284,6 +284,7 @@ export class Mesh {
     const forcedTcp = new ForcedTcpList(this.#options, peerTable);
     this.#forcedTcp = forcedTcp;
     this.#sessionTransports = new SessionTransportManager(this.#options, {
+      endpoints: this.endpoints,
       forcedTcp,
       transports: overlays,
       sessions,
@@ -295,6 +296,8 @@ export class Mesh {
 
     // Peers that have no session: relaying to them, and dialling them.
     this.#relayedPeers = new RelayedPeerManager(this.#options, {
+      endpoints: this.endpoints,
+      refreshNatMapping: () => this.#sessionTransports.refreshNatMapping(),
       random,
       transports: overlays,
       sessions: sessionTable,
@@ -883,6 +886,8 @@ export class Mesh {
         this.endpoints.handleProbed(event.ip);
         break;
       case 'endpoints-changed':
+        if (event.peer === this.#options.name) this.#relayedPeers.handleAddressObserved(nowMs);
+        else this.#sessionTransports.updateEndpoints(event.peer);
         this.#probeOwnAddress(nowMs);
         this.#neighbours.handleEndpointsChanged(nowMs);
         break;

@@ -313,6 +313,11 @@ export interface OverlayTransport {
   stop(connId: number, isFinal?: boolean): void;
   /** Immediately probes whether large packets still reach the neighbour. */
   testPath?(connId: number): void;
+  /**
+   * Replaces a connection's `alternativeEndpoints`. A link over IPv6 also probes one with IPv4,
+   * which causes a `seen` event for that family.
+   */
+  setEndpoints?(connId: number, endpoints: readonly Endpoint[]): void;
   /** Passes on another transport's traffic to the transport that measures the link's quality. */
   noteTraffic?(connId: number, traffic: LinkTraffic): void;
   /** Passes on the path MTU that another overlay transport has discovered for this neighbour. */

@@ -464,7 +464,7 @@ export class SessionManager {
       established: false,
       establishedAtMs: null,
       lastTransportError: null,
-      observedEndpoint: null,
+      observedEndpoints: {},
       isWriteBlocked: false,
       bufferedBytes: 0,
       ownNamePriorityMs: maxVersion === 3 ? namePriorityMs : null,

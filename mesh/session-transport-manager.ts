@@ -7,15 +7,22 @@
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
-import { parseEndpoint } from '../lib/core/ip.js';
+import {
+  type Endpoint,
+  ipFamily,
+  isPrivateAddress,
+  parseEndpoint,
+  parseEndpointIp,
+} from '../lib/core/ip.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import { CONTROL_TAG } from './control-message.js';
 import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.js';
 import type { MeshOptions } from './mesh-types.js';
 import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay-transport.js';
-import { listAlternativeEndpoints } from './pair/nat-candidates.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import { type HostEndpoints, isPublicIpv4, selectEndpoints } from './records/host-endpoints.js';
 import type { SessionManager } from './session-manager.js';
 import { TcpFallbackQueues } from './tcp-fallback-queues.js';
 import type { LinkAvoidance } from './topology/link-avoidance.js';
@@ -25,6 +32,8 @@ import type {
   TransportSelectorAction,
 } from './transport-selector.js';
 
+/** Number of neighbours that are asked for this host's NAT mapping. Two reveal a symmetric NAT. */
+const MAX_OBSERVERS = 2;
 const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked-udp' };
 
 type SessionTransportOptions = Pick<
@@ -37,6 +46,7 @@ export interface SessionTransportManagerDeps {
   readonly transports: TransportSelector;
   readonly sessions: SessionManager;
   readonly linkAvoidance: LinkAvoidance;
+  readonly endpoints: HostEndpoints;
   readonly forcedTcp: ForcedTcpList;
   /** Increments the counter for an event. */
   readonly countEvent: (event: string) => void;
@@ -82,9 +92,7 @@ export class SessionTransportManager {
     const { connId, outbound, introduction } = session;
     const [local, remote] = [session.localAddr, session.remoteAddr].map(parseEndpoint);
     const { transports } = this.#deps;
-    const { isOverlayAddress = () => false } = this.#options;
     const isPinned = cipher === 'none' && introduction.sessionKey !== null;
-    const hasOthers = remote !== undefined && remote !== null && !isPinned;
     transports.prepare(
       {
         connId,
@@ -101,15 +109,49 @@ export class SessionTransportManager {
           formatCiphersHandshakeField(this.#options.ciphers) !== null,
         isPinned,
         hasTcpFallback: canCarryDatagrams(this.#options, session),
-        alternativeEndpoints: hasOthers
-          ? listAlternativeEndpoints(remote.ip, introduction.advertisedEndpoints, isOverlayAddress)
-          : [],
+        alternativeEndpoints: isPinned ? [] : this.#listOtherEndpoints(session),
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
       introduction.transportNames,
     );
     transports.confirm(connId);
     this.#forceTcpIfListed(session, nowMs);
+  }
+
+  /** Passes a neighbour's current endpoints to its link. */
+  updateEndpoints(peer: PeerName): void {
+    const session = this.#deps.sessions.table.byPeer(peer);
+    if (session !== undefined)
+      this.#deps.transports.setEndpoints(session.connId, this.#listOtherEndpoints(session));
+  }
+
+  /** Renews this host's IPv4 NAT mapping, which links over IPv6 allow to expire. */
+  refreshNatMapping(): void {
+    const observers = [...this.#deps.sessions.table.admitted()].filter(
+      ({ observedEndpoints, introduction }) =>
+        observedEndpoints[6] !== undefined &&
+        this.#deps.endpoints.of(introduction.name).some(isPublicIpv4),
+    );
+    for (const { introduction } of observers.slice(0, MAX_OBSERVERS))
+      this.updateEndpoints(introduction.name);
+  }
+
+  /** Lists a neighbour's other endpoints. Those from its handshake are known before its record. */
+  #listOtherEndpoints({ introduction, remoteAddr }: AdmittedSession): readonly Endpoint[] {
+    const { endpoints } = this.#deps;
+    const remote = parseEndpointIp(remoteAddr);
+    if (remote === null) return [];
+    const advertised = introduction.advertisedEndpoints.map((endpoint) => ({
+      ...endpoint,
+      isObserved: true,
+    }));
+    const all = [...endpoints.of(introduction.name), ...advertised];
+    return selectEndpoints(
+      all,
+      endpoints.own,
+      isPrivateAddress(remote),
+      this.#options.isOverlayAddress,
+    ).filter(({ ip }) => ip !== remote);
   }
 
   /** Applies `--force-tcp` to neighbours that have been renamed since they connected. */
@@ -150,7 +192,7 @@ export class SessionTransportManager {
     if (session === undefined || !isAdmitted(session)) return;
     switch (action.type) {
       case 'seen':
-        session.observedEndpoint = action.endpoint;
+        session.observedEndpoints[ipFamily(action.endpoint.ip)] = action.endpoint;
         this.#deps.onAddressObserved();
         break;
       case 'moved':

@@ -9,6 +9,7 @@
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
+import type { Endpoint } from '../lib/core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { TokenBucket } from '../lib/core/token-bucket.js';
@@ -331,6 +332,10 @@ export class TransportSelector {
     for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
       if (state !== 'failed') transport.testPath?.(connId);
     }
+  }
+
+  setEndpoints(connId: number, endpoints: readonly Endpoint[]): void {
+    for (const transport of this.#transports) transport.setEndpoints?.(connId, endpoints);
   }
 
   stop(connId: number, isFinal = false): void {

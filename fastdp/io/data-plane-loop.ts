@@ -467,6 +467,9 @@ export class DataPlaneLoop {
       case 'force-tcp':
         dataPlane.forceTcp(command.connId, this.#nowMs);
         return;
+      case 'endpoints':
+        dataPlane.setEndpoints(command.connId, command.endpoints, this.#nowMs);
+        break;
       case 'test-path':
         dataPlane.testPath(command.connId, this.#nowMs);
         return;

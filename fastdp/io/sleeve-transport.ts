@@ -5,6 +5,7 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { WeaveError } from '../../lib/core/errors.js';
+import type { Endpoint } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { Mac } from '../../lib/core/mac.js';
 import type {
@@ -206,6 +207,10 @@ export class SleeveTransport implements OverlayTransport {
 
   forceTcp(connId: number): void {
     this.#send({ type: 'force-tcp', connId });
+  }
+
+  setEndpoints(connId: number, endpoints: readonly Endpoint[]): void {
+    this.#send({ type: 'endpoints', connId, endpoints });
   }
 
   testPath(connId: number): void {

@@ -4,7 +4,7 @@
  * data plane thread sends reports back through the same MessagePort. All messages must support
  * structured cloning.
  */
-import type { Ip } from '../../lib/core/ip.js';
+import type { Endpoint, Ip } from '../../lib/core/ip.js';
 import type { LogFields, LogLevel } from '../../lib/core/log.js';
 import type { Mac } from '../../lib/core/mac.js';
 import type {
@@ -79,6 +79,7 @@ export type DataPlaneCommand =
   | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   | { readonly type: 'use-new-key'; readonly connId: number }
   | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
+  | { readonly type: 'endpoints'; readonly connId: number; readonly endpoints: readonly Endpoint[] }
   | { readonly type: 'test-path'; readonly connId: number }
   | { readonly type: 'force-tcp'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }

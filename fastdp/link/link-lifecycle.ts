@@ -302,6 +302,12 @@ export class LinkLifecycle {
     this.#collectActions(nowMs);
   }
 
+  setOtherAddresses(addresses: readonly SocketAddress[], nowMs: number): void {
+    if (!this.#isLive() || this.#options.isRemoteIpPinned === true) return;
+    this.#reachability.setOtherAddresses?.(addresses);
+    this.#collectActions(nowMs);
+  }
+
   /** Rechecks reachability and the path MTU after a suspected path failure. */
   probeNow(nowMs: number): void {
     this.#tcpFallback?.probeNow(nowMs);
@@ -365,12 +371,9 @@ export class LinkLifecycle {
   }
 
   #mayUse(address: SocketAddress): boolean {
-    const { remote, otherAddresses = [], isRemoteIpPinned } = this.#options;
+    const { remote, isV3Peer, isRemoteIpPinned } = this.#options;
     if (isRemoteIpPinned === true) return address.hasSameIp(remote);
-    return (
-      address.family === remote.family ||
-      otherAddresses.some(({ family }) => family === address.family)
-    );
+    return isV3Peer || address.family === remote.family;
   }
 
   #isLive(): boolean {

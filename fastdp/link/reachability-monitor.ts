@@ -106,6 +106,7 @@ export interface ReachabilityMonitor {
    * path, gets no replies.
    */
   probeNow?(nowMs: number): void;
+  setOtherAddresses?(addresses: readonly SocketAddress[]): void;
   nextTimeoutMs(): number;
   handleTimeout(nowMs: number): void;
   pollAction(): ReachabilityAction | null;

@@ -14,6 +14,7 @@
  * validation (RFC 9000 8.2, 9.3).
  */
 import { createHmac } from 'node:crypto';
+import { isPrivateAddress } from '../../lib/core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
 import { AddressReporter } from './address-reporter.js';
 import {
@@ -52,6 +53,8 @@ const MAX_SUCCESSES_NEEDED = 32;
  * that opened the connection ignores the other host's choice for this long after making its own.
  */
 const KEEP_MS = 3_000;
+/** Interval between probes of a private address while frames are sent to a public one. */
+const UPGRADE_INTERVAL_MS = 30_000;
 /** Minimum interval between probes to unexpected addresses. */
 const VALIDATION_INTERVAL_MS = 200;
 /** How long an unexpected address is ignored after the current path has proved to work. */
@@ -90,7 +93,8 @@ type PathSelectionState = PathSearchState | { readonly name: 'working'; readonly
 
 export class UdpPathSelector implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
-  readonly #candidates: readonly SocketAddress[];
+  #candidates: readonly SocketAddress[] = [];
+  #nextUpgradeAtMs = 0;
   readonly #silenceDetector: SilenceDetector;
   readonly #addressReporter = new AddressReporter((action) => this.#actions.push(action));
   #state: PathSelectionState = newSearch(0);
@@ -116,8 +120,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   constructor(options: ReachabilityOptions) {
     const { remote, otherAddresses = [] } = options;
     this.#options = options;
-    const known = remote.port === 0 ? [] : [remote];
-    this.#candidates = [...known, ...otherAddresses.filter((other) => !other.equals(remote))];
+    this.setOtherAddresses(otherAddresses);
     if (remote.port !== 0) this.#path = this.#pathTo(remote);
     this.#silenceDetector = new SilenceDetector(options, {
       sendProbes: (count) => this.#probeCurrentPath(count),
@@ -146,7 +149,18 @@ export class UdpPathSelector implements ReachabilityMonitor {
     );
   }
 
+  setOtherAddresses(addresses: readonly SocketAddress[]): void {
+    const { remote } = this.#options;
+    const known = remote.port === 0 ? [] : [remote];
+    this.#candidates = [...known, ...addresses.filter((other) => !other.equals(remote))];
+    // Hole punching needs this host's NAT mapping, which a neighbour sees only over IPv4.
+    const ipv4 = this.#candidates.find(({ family, ip }) => family === 4 && !isPrivateAddress(ip));
+    if (ipv4 !== undefined && this.isReachable && this.#path?.remote.family === 6)
+      this.#probe(ipv4);
+  }
+
   start(nowMs: number): void {
+    this.#nextUpgradeAtMs = nowMs + UPGRADE_INTERVAL_MS;
     this.#startedMs = nowMs;
     this.#probeCandidates(nowMs);
   }
@@ -180,6 +194,16 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   checkForSilence(nowMs: number): void {
     this.#silenceDetector.checkTraffic(nowMs);
+    if (this.isReachable && nowMs >= this.#nextUpgradeAtMs) this.#tryPrivatePath(nowMs);
+  }
+
+  /** Looks for a private path, which is not billed and works without the Internet. */
+  #tryPrivatePath(nowMs: number): void {
+    if (this.#validation !== null && nowMs < this.#validation.probedAtMs + KEEP_MS) return;
+    this.#nextUpgradeAtMs = nowMs + UPGRADE_INTERVAL_MS;
+    if (isPrivateAddress((this.#path as UnderlayPath).remote.ip)) return;
+    const better = this.#candidates.find(({ ip }) => isPrivateAddress(ip));
+    if (better !== undefined) this.#validate(better, true, nowMs);
   }
 
   probeNow(nowMs: number): void {
@@ -208,7 +232,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
   }
 
   #handleProbe(from: SocketAddress, token: number, nowMs: number): void {
-    if (!this.isReachable || this.#isCurrent(from))
+    if (!this.isReachable || this.#isCurrent(from) || from.family !== this.#path?.remote.family)
       this.#addressReporter.reportAddress(from, this.isReachable);
     this.#send(ReachabilityFrame.answer, from, token);
     // The TCP handshake has already validated the connection's own address.

@@ -30,7 +30,7 @@ import {
   wipeBytes,
 } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
-import { type Endpoint, type Ip, ipFamily } from '../../lib/core/ip.js';
+import { type Endpoint, ipFamily } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
 import { CONTROL_TAG } from '../control-message.js';
@@ -40,13 +40,9 @@ import {
   type PartialGossipChannel,
 } from '../gossip-channel.js';
 import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay-transport.js';
+import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { TransportSelector, TransportSelectorAction } from '../transport-selector.js';
-import {
-  filterUsableNatCandidates,
-  isCarrierNat,
-  isSymmetricNat,
-  type NatCandidate,
-} from './nat-candidates.js';
+import { isCarrierNat, isSymmetricNat, type NatCandidate } from './nat-candidates.js';
 import type { PairKeyExchangeResult } from './pair-key-exchange.js';
 
 const DIRECT_CHANNEL = 'direct';
@@ -170,11 +166,7 @@ export interface HolePunchManagerDeps {
    */
   readonly hasSession: (peer: PeerName) => boolean;
   readonly canGossipWith: (peer: PeerName) => boolean;
-  /**
-   * Returns whether an IP address is in the overlay network. Such addresses are never probed,
-   * because the overlay must not be tunnelled through itself.
-   */
-  readonly isOverlayAddress: (ip: Ip) => boolean;
+  readonly endpoints: Pick<HostEndpoints, 'usable'>;
   /** Called when the cost of a link changes. The cost is null if the link is good or closed. */
   readonly onLinkCostChanged: (peer: PeerName, cost: LinkCost | null) => void;
   /** Called when the set of open links changes, and when a silent link is abandoned. */
@@ -273,7 +265,7 @@ export class HolePunchManager implements PartialGossipChannel {
       pair.remoteCandidatesKey !== tried.remoteCandidatesKey;
     if (isNew) Object.assign(pair, tried, { failureCount: 0 });
     const endpoints = inCommonFamilies(
-      filterUsableNatCandidates(remoteCandidates, localCandidates, this.#deps.isOverlayAddress),
+      this.#deps.endpoints.usable(peer, remoteCandidates),
       localCandidates,
     );
     if (endpoints.length === 0) return;

@@ -21,7 +21,6 @@ import {
   ipFromBytes,
   isIpv6,
   isLinkLocal,
-  isPrivateAddress,
   parseCidr,
 } from '../../lib/core/ip.js';
 
@@ -48,24 +47,13 @@ const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127',
 );
 
 /**
- * This host's address on a connection to a neighbour, both as it is configured locally and as the
- * neighbour sees it. The two differ if there is a NAT in between.
- */
-export interface LocalAndObservedAddress {
-  /** The local address of the connection. */
-  readonly localIp: Ip;
-  /** The source address that the neighbour observes, or null if it has not reported one. */
-  readonly observedEndpoint: Endpoint | null;
-}
-
-/**
- * Returns the endpoints at which other hosts may be able to reach this host directly. Addresses
- * that neighbours have observed come first, followed by local addresses.
- * @param port The router's UDP port, which is combined with each local address.
+ * Returns the endpoints that this host offers for hole punching.
+ * @param mappings The sources of this host's datagrams, as its neighbours see them.
+ * @param published This host's endpoint list, whose ports say nothing about its NAT's mappings.
  */
 export function listLocalNatCandidates(
-  port: number,
-  observations: Iterable<LocalAndObservedAddress>,
+  mappings: readonly Endpoint[],
+  published: readonly Endpoint[],
 ): readonly NatCandidate[] {
   const found = new Map<string, NatCandidate>();
   const add = (endpoint: Endpoint, isObserved: boolean): void => {
@@ -76,10 +64,8 @@ export function listLocalNatCandidates(
     if (found.has(text) || ports >= MAX_PORTS || found.size >= MAX_CANDIDATES) return;
     found.set(text, { ...endpoint, isObserved });
   };
-  const all = [...observations];
-  for (const { observedEndpoint } of all)
-    if (observedEndpoint !== null) add(observedEndpoint, true);
-  for (const { localIp } of all) add({ ip: localIp, port }, false);
+  for (const endpoint of mappings) add(endpoint, true);
+  for (const endpoint of published) add(endpoint, false);
   return [...found.values()];
 }
 
@@ -106,51 +92,6 @@ export function readNatCandidates(reader: ByteReader): readonly NatCandidate[] {
     return { ip, port: reader.u16be(), isObserved: (flags & OBSERVED) !== 0 };
   });
 }
-
-/**
- * Returns the peer's NAT traversal candidates that are worth probing. The peer's private interface
- * addresses are included only if this host and the peer are behind the same public address. In any
- * other network, those addresses could belong to unrelated hosts.
- * @param isOverlayAddress Returns whether an address belongs to the overlay network.
- */
-export function filterUsableNatCandidates(
-  remoteCandidates: readonly NatCandidate[],
-  hostCandidates: readonly NatCandidate[],
-  isOverlayAddress: (ip: Ip) => boolean,
-): readonly Endpoint[] {
-  const observedIps = new Set(
-    hostCandidates.filter(({ isObserved }) => isObserved).map(({ ip }) => ip),
-  );
-  const isBehindSameNat = remoteCandidates.some(
-    ({ isObserved, ip }) => isObserved && observedIps.has(ip),
-  );
-  const ports = new Map<Ip, number>();
-  return remoteCandidates.filter((candidate) => {
-    const { ip, isObserved } = candidate;
-    const count = ports.get(ip) ?? 0;
-    ports.set(ip, count + 1);
-    const isReachable = isObserved || isBehindSameNat || !isPrivateAddress(ip);
-    return isReachable && isValidRemote(candidate, isOverlayAddress) && count < MAX_PORTS;
-  });
-}
-
-/**
- * Returns a neighbour's usable endpoints other than the connection's remote address. Private
- * addresses are only included if the remote address is private too.
- */
-export const listAlternativeEndpoints = (
-  remote: Ip,
-  remoteCandidates: readonly Endpoint[],
-  isOverlayAddress: (ip: Ip) => boolean,
-): readonly Endpoint[] =>
-  remoteCandidates.filter((endpoint) => {
-    const { ip } = endpoint;
-    return (
-      ip !== remote &&
-      (isPrivateAddress(remote) || !isPrivateAddress(ip)) &&
-      isValidRemote(endpoint, isOverlayAddress)
-    );
-  });
 
 export function isValidRemote(
   { ip, port }: Endpoint,

@@ -4,7 +4,8 @@
  * (hole-punch-manager.ts). Keys and direct links both affect forwarding, so this class amends
  * the forwarding tables before they reach the data plane.
  */
-import { parseEndpoint } from '../../lib/core/ip.js';
+
+import { isIpv6 } from '../../lib/core/ip.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
@@ -12,21 +13,20 @@ import type { ForcedTcpList } from '../forced-tcp.js';
 import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
 import type { SessionTable } from '../peer/session-table.js';
+import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
 import type { PeerEntry } from '../topology/peer-entry.js';
 import type { TransportSelector } from '../transport-selector.js';
 import { HolePunchManager } from './hole-punch-manager.js';
-import {
-  type LocalAndObservedAddress,
-  listLocalNatCandidates,
-  type NatCandidate,
-} from './nat-candidates.js';
+import { listLocalNatCandidates, type NatCandidate } from './nat-candidates.js';
 import { PairKeyExchange } from './pair-key-exchange.js';
 
 export interface RelayedPeerManagerDeps {
   readonly random: Random;
   readonly transports: TransportSelector;
   readonly sessions: SessionTable;
+  readonly endpoints: HostEndpoints;
+  readonly refreshNatMapping: () => void;
   readonly linkAvoidance: LinkAvoidance;
   readonly forcedTcp: ForcedTcpList;
   readonly topologyPeers: ReadonlyMap<PeerName, PeerEntry>;
@@ -63,12 +63,14 @@ export class RelayedPeerManager {
   }
 
   /**
-   * Returns true if a neighbour observes a source address that is not local, which indicates NAT.
+   * Returns true if a neighbour observes an IPv4 address that is not local, which indicates NAT.
    */
   isBehindNat(): boolean {
     const seen = this.#localCandidates().filter(({ isObserved }) => isObserved);
-    const own = new Set(this.#observedAddresses().map(({ localIp }) => localIp));
-    return seen.some(({ ip }) => !own.has(ip));
+    const local = this.#deps.endpoints.own.filter(({ isObserved }) => !isObserved);
+    return (
+      local.length > 0 && seen.some(({ ip }) => !isIpv6(ip) && local.every((own) => own.ip !== ip))
+    );
   }
 
   /** Applies new forwarding tables from the topology. */
@@ -135,7 +137,9 @@ export class RelayedPeerManager {
         onKey: (peer, key) => transports.setPairKey(peer, key),
         localCandidates: (peer) => (this.#mayPunchHoleTo(peer) ? this.#localCandidates() : []),
         onKeyAgreed: (paired, nowMs) => {
-          if (this.#mayPunchHoleTo(paired.peer)) this.holePuncher?.handlePairKey(paired, nowMs);
+          if (!this.#mayPunchHoleTo(paired.peer)) return;
+          if (!this.holePuncher?.isOpen(paired.peer)) this.#deps.refreshNatMapping();
+          this.holePuncher?.handlePairKey(paired, nowMs);
         },
         onPathMtu: (peer, mtu) => transports.setPairMtu(peer, mtu),
         countEvent,
@@ -149,15 +153,14 @@ export class RelayedPeerManager {
   }
 
   #createHolePuncher(): HolePunchManager {
-    const { name, isOverlayAddress = () => false } = this.#options;
     const { transports, sessions, countEvent, linkAvoidance, canGossipWith, nowMs } = this.#deps;
-    return new HolePunchManager(name, {
+    return new HolePunchManager(this.#options.name, {
       transports,
       requestPairKey: (peer, nowMs) => this.keyExchange?.requestKey(peer, nowMs),
       localCandidates: () => this.#localCandidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
       canGossipWith,
-      isOverlayAddress,
+      endpoints: this.#deps.endpoints,
       onLinkCostChanged: (peer, cost) => linkAvoidance.setDirectCost(peer, cost, nowMs()),
       onOpenLinksChanged: () => {
         linkAvoidance.reviewLinks(nowMs());
@@ -170,14 +173,10 @@ export class RelayedPeerManager {
 
   /** Returns this host's NAT traversal candidates. */
   #localCandidates(): readonly NatCandidate[] {
-    return listLocalNatCandidates(this.#options.port, this.#observedAddresses());
-  }
-
-  #observedAddresses(): readonly LocalAndObservedAddress[] {
-    return [...this.#deps.sessions.admitted()].flatMap(({ localAddr, observedEndpoint }) => {
-      const local = parseEndpoint(localAddr)?.ip;
-      return local === undefined ? [] : [{ localIp: local, observedEndpoint }];
-    });
+    const mappings = [...this.#deps.sessions.admitted()].flatMap(({ observedEndpoints }) =>
+      Object.values(observedEndpoints),
+    );
+    return listLocalNatCandidates(mappings, this.#deps.endpoints.own);
   }
 
   /**

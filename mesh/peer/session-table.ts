@@ -2,7 +2,7 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * apply to all sessions combined.
  */
-import type { Endpoint } from '../../lib/core/ip.js';
+import type { Endpoint, Family } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Connection, PeerHandshakeInfo } from './connection.js';
 
@@ -50,11 +50,8 @@ export interface Session {
    * can flow.
    */
   lastTransportError: { readonly code: string; readonly text: string } | null;
-  /**
-   * The source address that the peer sees on this host's datagrams, or null if it has not reported
-   * an address.
-   */
-  observedEndpoint: Endpoint | null;
+  /** The source address that the peer last saw on this host's datagrams, in each family. */
+  readonly observedEndpoints: Partial<Record<Family, Endpoint>>;
   /**
    * The error with which the socket failed after an address change. The session then only carries
    * datagrams, until a new connection replaces it.

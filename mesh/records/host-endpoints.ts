@@ -46,7 +46,7 @@ interface Options {
 
 type Endpoints = readonly NatCandidate[];
 
-const isPublicIpv4 = ({ ip }: Endpoint): boolean => !isIpv6(ip) && !isPrivateAddress(ip);
+export const isPublicIpv4 = ({ ip }: Endpoint): boolean => !isIpv6(ip) && !isPrivateAddress(ip);
 
 /**
  * Returns the endpoints of a peer that this host may try, best first. Providers lock servers that

@@ -4,6 +4,7 @@
  */
 
 import { DataPlane } from '../../../fastdp/data-plane.js';
+import type { Endpoint } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type {
   ForwardingTables,
@@ -79,6 +80,10 @@ export class DataPath implements OverlayTransport {
 
   useNewKey(connId: number): void {
     this.driver.input(() => this.plane.useNewKey(connId));
+  }
+
+  setEndpoints(connId: number, endpoints: readonly Endpoint[]): void {
+    this.driver.input((nowMs) => this.plane.setEndpoints(connId, endpoints, nowMs));
   }
 
   testPath(connId: number): void {

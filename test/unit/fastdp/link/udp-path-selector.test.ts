@@ -104,3 +104,36 @@ test('a validated address replaces the current path only if that path does not r
 test("tokens depend on the router's secret", () => {
   assert.notEqual(takeToken(startWorkingPath('a'), PEER), takeToken(startWorkingPath('b'), PEER));
 });
+
+test('a public path keeps probing a private address, and moves there once it replies', () => {
+  const lan = SocketAddress.of({ ip: parseIp('192.168.1.2'), port: 6783 });
+  const selector = startWorkingPath();
+  selector.setOtherAddresses([OTHER, lan]);
+  for (let ms = 0; ms < 90_000; ms += 250) selector.checkForSilence(ms);
+  assert.deepEqual([takeFrames(selector, lan).length, selector.path?.remote], [2, PEER]);
+  selector.checkForSilence(90_000);
+  selector.handleFrame(ReachabilityFrame.answer, lan, 90_001, takeToken(selector, lan));
+  assert.equal(selector.path?.remote, lan);
+});
+
+test('a link over IPv6 probes IPv4 and reports probes from it, without moving', () => {
+  const remote = SocketAddress.of({ ip: parseIp('2001:db8::1'), port: 6783 });
+  const selector = new UdpPathSelector({
+    remote,
+    source: null,
+    traffic: new PeerTrafficCounters(),
+  });
+  selector.start(0);
+  selector.handleFrame(ReachabilityFrame.answer, remote, 10, takeToken(selector, remote));
+  selector.setOtherAddresses([PEER]);
+  selector.handleFrame(ReachabilityFrame.answer, PEER, 20, takeToken(selector, PEER));
+  selector.handleFrame(ReachabilityFrame.question, PEER, 30, 0);
+  const data = Uint8Array.of(198, 51, 100, 1, 0x1a, 0x7f);
+  assert.deepEqual(selector.pollAction(), {
+    type: 'control',
+    subTag: LinkControlMessageType.seen,
+    data,
+  });
+  selector.handleTimeout(500);
+  assert.equal(selector.path?.remote, remote);
+});

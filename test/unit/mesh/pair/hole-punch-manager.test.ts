@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseEndpoint, parseIp } from '../../../../lib/core/ip.js';
+import { parseEndpoint } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { TransportConnectionParams } from '../../../../mesh/overlay-transport.js';
 import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
 import {
-  filterUsableNatCandidates,
   isSymmetricNat,
   listLocalNatCandidates,
   type NatCandidate,
 } from '../../../../mesh/pair/nat-candidates.js';
+import { selectEndpoints } from '../../../../mesh/records/host-endpoints.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;
@@ -56,7 +56,7 @@ class Host {
       localCandidates: () => this.candidates,
       hasSession: () => false,
       canGossipWith: () => true,
-      isOverlayAddress: (ip) => ip.startsWith('10.32.'),
+      endpoints: { usable: (_, theirs = []) => selectEndpoints(theirs, this.candidates, false) },
       onLinkCostChanged: () => {},
       onOpenLinksChanged: () => {
         this.changes += 1;
@@ -364,31 +364,26 @@ test('hole punching skips loopback, multicast, link-local and overlay addresses,
   const own = [candidate('192.168.1.5:6783', false), candidate('172.17.0.1:6783', false)];
   const isOwn = (ip: string): boolean => ip.startsWith('10.32.');
   const addresses = (ours: readonly NatCandidate[]): string[] =>
-    filterUsableNatCandidates([...theirs, ...own], ours, isOwn).map(
-      ({ ip, port }) => `${ip} ${port}`,
-    );
+    selectEndpoints([...theirs, ...own], ours, false, isOwn).map(({ ip, port }) => `${ip} ${port}`);
   assert.deepEqual(addresses(LOCAL_CANDIDATES), ['203.0.113.9 1', '203.0.113.9 2']);
   // Private candidates are usable when both hosts are behind the same public address.
   assert.ok(addresses([candidate('203.0.113.9:7')]).includes('192.168.1.5 6783'));
 });
 
 test("hole punching candidates include both the host's observed public addresses and its interface addresses", () => {
-  const port = 6783;
-  const local = parseIp('192.168.1.5');
-  const seen = (text: string) => ({ localIp: local, observedEndpoint: parseEndpoint(text) });
-  const own = listLocalNatCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
-  assert.deepEqual(own, [candidate('203.0.113.9:6783'), candidate('192.168.1.5:6783', false)]);
-  assert.equal(isSymmetricNat(own), false);
-  const other = listLocalNatCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
-  assert.equal(isSymmetricNat(other), true);
-  // The many ports of a symmetric NAT must not crowd out other candidates.
-  const many = Array.from({ length: 20 }, (_, i) => seen(`203.0.113.9:${7000 + i}`));
-  const ipv6 = {
-    localIp: parseIp('2001:db8::5'),
-    observedEndpoint: parseEndpoint('[2001:db8::5]:6783'),
-  };
-  assert.deepEqual(listLocalNatCandidates(port, [...many, ipv6]), [
-    ...[candidate('203.0.113.9:7000'), candidate('203.0.113.9:7001')],
-    ...[candidate('[2001:db8::5]:6783'), candidate('192.168.1.5:6783', false)],
+  const published = ['203.0.113.9:6783', '[2001:db8::5]:6783'];
+  const list = (...ports: number[]) =>
+    listLocalNatCandidates(
+      ports.map((port) => candidate(`203.0.113.9:${port}`)),
+      published.map((text) => candidate(text)),
+    );
+  assert.deepEqual(list(7000, 7000), [
+    candidate('203.0.113.9:7000'),
+    ...published.map((text) => candidate(text, false)),
   ]);
+  assert.equal(isSymmetricNat(list(7000, 7000)), false);
+  // The many ports of a symmetric NAT must not crowd out other candidates.
+  const many = list(...Array.from({ length: 20 }, (_, i) => 7000 + i));
+  assert.equal(isSymmetricNat(many), true);
+  assert.deepEqual(many.slice(2), [candidate('[2001:db8::5]:6783', false)]);
 });

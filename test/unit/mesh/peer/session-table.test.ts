@@ -24,7 +24,7 @@ function session(connId: number): Session & { readonly connection: { bufferedByt
     established: false,
     establishedAtMs: null,
     lastTransportError: null,
-    observedEndpoint: null,
+    observedEndpoints: {},
     isWriteBlocked: false,
     bufferedBytes: 0,
     ownNamePriorityMs: 0,
