@@ -29,6 +29,7 @@ import { formatJoinToken } from '../../lib/api/join/token.js';
 import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
@@ -614,10 +615,13 @@ export class JoinService {
    * reset`. The member must have given that place up. A reusable token is stored on other workers,
    * so it must not pass on a host name to which rules grant access.
    */
-  #maySucceed({ name, former }: JoiningHost, { isReusable }: IssuedJoinToken): boolean {
+  #maySucceed({ name, nickname, former }: JoiningHost, { isReusable }: IssuedJoinToken): boolean {
     const { hasAnnouncedDeparture, isNameWithheld } = this.#deps;
     if (former !== undefined || !hasAnnouncedDeparture(name)) return false;
-    return !isReusable || !isNameWithheld(this.#nameOf(name), name, false);
+    const label = this.#nameOf(name);
+    // A machine that returns under another name has a new purpose, and must not inherit access.
+    if (toDnsLabel(nickname) !== label) return false;
+    return !isReusable || !isNameWithheld(label, name, false);
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */

@@ -292,8 +292,8 @@ test('an ordinary token does not replace a stopped member', (t) => {
 
 test('a host that has left gets its name back, but not its role, nor its access with a reusable token', (t) => {
   const { service, members, departed, namesInRules } = serve(t);
-  const rejoin = (limits: JoinTokenLimits): void => {
-    const host = { name: HOST, nickname: 'server', hostKey: newKey() };
+  const rejoin = (limits: JoinTokenLimits, nickname = 'server'): void => {
+    const host = { name: HOST, nickname, hostKey: newKey() };
     joinAs(t, service, tokenOf(service, limits), host);
     assert.deepEqual(members.keyOf(HOST), host.hostKey.publicKey);
     assert.equal(members.hostNames.nameOf(HOST), 'server');
@@ -304,6 +304,7 @@ test('a host that has left gets its name back, but not its role, nor its access 
   assert.equal(members.hasAdminCertificate(HOST), false);
   namesInRules.add('server');
   assert.throws(() => rejoin(ANY), { code: 'join-name-held' });
+  assert.throws(() => rejoin(ONE, 'other'), { code: 'join-name-held' });
   rejoin(ONE);
 });
 
