@@ -100,7 +100,6 @@ e2e(
       return (await h2.report()).Router.NickName;
     };
     await join();
-    await h1.weaveOk('allow', '--yes', h2.nickname, 'db:5432');
     await h2.weaveOk('reset');
     assert.equal(await join(), h2.nickname);
     assert.deepEqual(
