@@ -168,6 +168,7 @@ const BENCHMARKS = {
   'take-over': ['bench/take-over.js', {}],
   lanes: ['bench/lanes.js', {}],
   limits: ['bench/limits/run.js', {}],
+  outages: ['bench/outages.js', { conntrack: 'conntrack', nebula: 'nebula' }],
   memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale/run.js', {}],

@@ -51,6 +51,11 @@ export class PingStream {
     return this.#read().filter(({ atMs }) => atMs > sinceMs).length;
   }
 
+  /** Returns the time of the first reply after `sinceMs` (Unix milliseconds), or Infinity. */
+  firstReplyAfterMs(sinceMs: number): number {
+    return this.#read().find(({ atMs }) => atMs > sinceMs)?.atMs ?? Infinity;
+  }
+
   /** Waits for a new reply. An interruption is only measured once a reply has ended it. */
   async waitForReply(): Promise<void> {
     const sinceMs = Date.now();
