@@ -242,7 +242,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     } else this.handleUnexpectedAddress(from, nowMs);
   }
 
-  /** Handles a heartbeat, which the neighbour sends only on a path that works in both directions. */
+  /** Handles a heartbeat, which the neighbour sends only on a path that works both ways. */
   #handleHeartbeat(frameBytes: number, from: SocketAddress, nowMs: number): void {
     if (!this.#isCurrent(from)) {
       const isKept = this.#options.winsPathConflicts === true && nowMs < this.#keepPathUntilMs;
@@ -337,7 +337,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#usePath(from, nowMs);
     this.#keepPathUntilMs = nowMs + KEEP_MS;
     if (hasMoved) {
-      // A host behind NAT has no other way to learn that its address has changed, so allow for loss.
+      // A host behind NAT has no other way to learn of its new address, so allow for loss.
       for (let i = 0; i < PROBES_PER_RETRY; i++) this.#send(ReachabilityFrame.moved, from);
       this.#actions.push({ type: 'moved', ip: from.ip });
     } else this.#send(ReachabilityFrame.heartbeat, from);
