@@ -26,6 +26,7 @@ const UML_TOOLS = { 'linux.uml': 'user-mode-linux', kmod: 'kmod' };
 /** Tools that the hosts of the chaos test use. */
 export const CHAOS_TOOLS = {
   busybox: 'busybox-static',
+  conntrack: 'conntrack',
   dnsmasq: 'dnsmasq-base',
   iptables: 'iptables',
   pgrep: 'procps',

@@ -5,10 +5,10 @@ import { OPEN_PORTS } from './environment.js';
 import { expectHealth, targetExists } from './expected-health.js';
 import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
 import {
+  canConnect,
   type Host,
   hasLostRelay,
   hostById,
-  isCut,
   isMember,
   isRunning,
   isWhole,
@@ -171,8 +171,7 @@ function checkSweep(sandbox: Sandbox, model: Model, random: Random): Check[] {
   const from = random.pick(members(model));
   const to = random.pick(members(model));
   const mtu = Math.min(from.mtu, to.mtu);
-  const isDirect = from !== to && !isCut(model, from, to) && !(from.isBehindNat && to.isBehindNat);
-  if (!isDirect || mtu === 1500) return [];
+  if (!canConnect(model, from, to) || mtu === 1500) return [];
   const args = `ping --sweep ${to.name}`;
   const command = `on ${from.id} weave ${args}`;
   return [

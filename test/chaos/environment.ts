@@ -5,12 +5,23 @@ export type Lan = 'lan1' | 'lan2';
 export const LANS: readonly Lan[] = ['lan1', 'lan2'];
 export const subnetOf = (lan: Lan): string => `192.168.${lan.slice(-1)}.0/24`;
 
+/** The gateways of homes, which admit no connections. ../support/lab/sites.sh describes them. */
+const HOME_KINDS = ['lenient', 'strict', 'cgnat'] as const;
+
+/** A public site has no gateway, and a cloud has 1:1 NAT. */
+type SiteKind = 'public' | 'cloud' | (typeof HOME_KINDS)[number];
+
+export const isHome = ({ siteKind }: HostEnvironment): boolean =>
+  HOME_KINDS.some((kind) => kind === siteKind);
+
 /** The properties of a host that never change during a scenario. */
 export interface HostEnvironment {
   readonly id: string;
-  /** The ID of the first host at this host's site. A site is either public or behind one NAT. */
+  /** The ID of the first host at this host's site. */
   readonly site: string;
-  readonly isBehindNat: boolean;
+  readonly siteKind: SiteKind;
+  /** Whether the site's gateway also routes IPv6, through its stateful firewall. */
+  readonly hasGlobalIpv6?: boolean;
   readonly mtu: number;
   readonly lans: readonly Lan[];
   readonly firewall: keyof typeof FIREWALLS;
@@ -24,7 +35,7 @@ export interface HostEnvironment {
 
 export interface Environment {
   readonly hosts: readonly HostEnvironment[];
-  /** Whether the scenario is about outages: its only faults are the loss of a host or a site. */
+  /** Whether the scenario is about outages: it has faults of power and of sites' lines. */
   readonly hasOutages: boolean;
   /** Whether the underlay is a trusted subnet, so that the kernel forwards the traffic. */
   readonly usesKernelPath: boolean;
@@ -88,7 +99,7 @@ export function generateEnvironment(random: Random): Environment {
     return {
       id: `host${index + 1}`,
       site: `host${index + 1}`,
-      isBehindNat: nat() && index > 0,
+      siteKind: nat() && index > 0 ? random.pick(HOME_KINDS) : 'public',
       mtu: narrow() ? random.pick([1304, 1420]) : 1500,
       lans: LANS_BY_HOST[index] ?? [],
       firewall: firewall() ? random.pick(['drop-forward', 'drop-input', 'closed']) : 'none',
@@ -108,19 +119,18 @@ export function generateEnvironment(random: Random): Environment {
   };
 }
 
-interface Site {
+interface Site extends Pick<HostEnvironment, 'siteKind' | 'hasGlobalIpv6'> {
   readonly size: number;
-  readonly isBehindNat: boolean;
 }
 
 /** Returns the environment of an outage scenario, whose hosts have no other difficulty. */
 export function createSites(sites: readonly Site[]): Environment {
   const hosts: HostEnvironment[] = [];
-  for (const { size, isBehindNat } of sites) {
+  for (const { size, ...line } of sites) {
     const first = hosts.length;
     for (let index = first; index < first + size; index++) {
       hosts.push({
-        ...{ id: `host${index + 1}`, site: `host${first + 1}`, isBehindNat },
+        ...{ id: `host${index + 1}`, site: `host${first + 1}`, ...line },
         ...{ mtu: 1500, lans: LANS_BY_HOST[index] ?? [], firewall: 'none', takenPort: null },
         ...{ forwards: true, rpFilter: 0, hasIpv6: true, hasLocalResolver: true },
       });
@@ -133,23 +143,42 @@ export function createSites(sites: readonly Site[]): Environment {
 /** Divides three to five hosts into sites. Half of the time, only the first host is public. */
 export function generateSites(random: Random): Environment {
   const hasOnePublicHost = random.chance(0.5);
-  const first = { size: hasOnePublicHost ? 1 : 1 + random.below(2), isBehindNat: false };
+  const generateSite = (size: number, isPublic: boolean): Site => {
+    const siteKind = random.pick<SiteKind>(isPublic ? ['public', 'cloud', 'cloud'] : HOME_KINDS);
+    return { size, siteKind, hasGlobalIpv6: siteKind !== 'public' && random.chance(0.5) };
+  };
+  const first = generateSite(hasOnePublicHost ? 1 : 1 + random.below(2), true);
   const sites = [first];
   for (let left = 3 + random.below(3) - first.size; left > 0; ) {
-    const size = 1 + random.below(Math.min(left, 3));
-    sites.push({ size, isBehindNat: hasOnePublicHost || random.chance(0.4) });
+    const size = 1 + random.below(Math.min(left, 2));
+    sites.push(generateSite(size, !hasOnePublicHost && random.chance(0.4)));
     left -= size;
   }
-  return createSites(sites);
+  return { ...createSites(sites), joinsByName: random.chance(0.5) };
 }
 
-/** Returns the name of the underlay port that a host uses. It is shared behind a NAT. */
-export const uplinkOf = ({ id, site, isBehindNat }: HostEnvironment): string =>
-  isBehindNat ? site : id;
+/** Returns the name of the underlay port that a host uses. It is shared behind a gateway. */
+export const uplinkOf = ({ id, site, siteKind }: HostEnvironment): string =>
+  siteKind === 'public' ? id : site;
+
+/** Returns the namespace of the gateway of a host whose site has one. */
+export const gatewayOf = ({ site }: HostEnvironment): string => site.replace('host', 'site');
+
+/** Returns the address of a host behind a gateway. */
+export const privateAddress = ({ id, site }: HostEnvironment): string =>
+  `172.20.${site.slice(-1)}.${id.slice(-1)}`;
+
+function listSiteCommands(host: HostEnvironment): string[] {
+  if (host.siteKind === 'public' || host.site !== host.id) return [];
+  return [
+    `add_site ${gatewayOf(host)} ${host.siteKind}`,
+    ...(host.hasGlobalIpv6 ? [`next_ipv6_prefix ${gatewayOf(host)}`] : []),
+  ];
+}
 
 export function listSetupCommands({ hosts }: Environment): string[] {
   return hosts.flatMap((host) => {
-    const { id, mtu, isBehindNat, lans, takenPort } = host;
+    const { id, mtu, siteKind, lans, takenPort } = host;
     const sysctls = [
       `net.ipv4.ip_forward=${Number(host.forwards)}`,
       `net.ipv4.conf.all.rp_filter=${host.rpFilter}`,
@@ -161,9 +190,10 @@ export function listSetupCommands({ hosts }: Environment): string[] {
       ...(host.hasLocalResolver ? LOCAL_RESOLVER : []),
       ...(takenPort === null ? [] : [`socat -u ${takenPort} /dev/null >/dev/null 2>&1 &`]),
     ];
-    const nat = host.site === id ? 'nat' : `nat-of-${host.site}`;
+    const site = siteKind === 'public' ? siteKind : gatewayOf(host);
     return [
-      `add_host ${id} ${mtu} ${isBehindNat ? nat : 'public'} ${lans.join(' ')}`.trim(),
+      ...listSiteCommands(host),
+      `add_host ${id} ${mtu} ${site} ${lans.join(' ')}`.trim(),
       ...bootScript.map((command) => `at_boot ${id} '${command}'`),
       `power_on ${id}`,
     ];

@@ -84,7 +84,7 @@ export function listEndpoints(model: Model): Endpoint[] {
     ...listOverlayEndpoints(model),
     ...LANS.map((lan) => ({ kind: 'printer' as const, id: `printer${lan.slice(-1)}`, lan })),
     ...model.hosts
-      .filter(({ isBehindNat, isPowered }) => !isBehindNat && isPowered)
+      .filter(({ siteKind, isPowered }) => siteKind === 'public' && isPowered)
       .map((host) => ({ kind: 'outsider' as const, id: `outsider-via-${host.id}`, host })),
     { kind: 'internet', id: 'internet' },
   ];

@@ -1,7 +1,7 @@
 /** Generates a scenario from a seed, without running anything. */
 
 import { type Environment, generateEnvironment, generateSites } from './environment.js';
-import { createModel, gossip, isWhole, type Model } from './model.js';
+import { createModel, gossip, hasOutage, type Model } from './model.js';
 import {
   FAULTS,
   FEATURES,
@@ -57,7 +57,6 @@ const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
 
 /** The operations of an outage scenario and their weights, by what the scenario is doing. */
 const OUTAGE_WEIGHTS = {
-  joins: { join: 1, 'join-fleet': 1 },
   builders: {
     ...{ attach: 2, allow: 4, 'create-vm': 2 },
     ...{ 'offer-lan': 1, 'approve-route': 8, 'offer-exit': 1, 'use-exit': 4 },
@@ -70,10 +69,11 @@ const OUTAGE_WEIGHTS = {
       'remove-from-fleet': 2,
       'empty-state': 30,
     },
+    ...{ 'change-address': 8, 'change-prefix': 6, 'flush-nat': 4, 'reboot-gateway': 3 },
     ...{ attach: 2, allow: 3, 'create-vm': 1, 'start-vm': 1, 'use-new-subnet': 1 },
   },
   duringOutage: {
-    ...{ 'end-outage': 6, 'use-new-subnet': 3, attach: 3 },
+    ...{ 'end-outage': 6, 'use-new-subnet': 3, attach: 3, 'restart-in-outage': 3 },
     ...{ detach: 1, allow: 1, 'remove-rule': 1 },
   },
 };
@@ -130,11 +130,12 @@ export function generateScenario(seed: number, length: number): Scenario {
   if (environment.hasOutages) {
     const add = (phase: keyof typeof OUTAGE_WEIGHTS): boolean =>
       addStep(weighted(Object.keys(OUTAGE_WEIGHTS[phase]), OUTAGE_WEIGHTS[phase]));
-    for (let count = 1; count < environment.initialMembers; count++) add('joins');
+    // Hosts that can expire rule out the brief faults, so most scenarios have none.
+    const joins = random.chance(0.4) ? ['join', 'join-fleet'] : ['join'];
+    for (let count = 1; count < environment.initialMembers; count++) addStep(joins);
     for (let count = 0; count < 2; count++) addStep(['attach']);
     for (let count = 0; count < BUILD_UP_STEPS; count++) add('builders');
-    const hasOutage = (): boolean => !isWhole(model) || model.cuts.length > 0;
-    while (steps.length < length && add(hasOutage() ? 'duringOutage' : 'whileWhole'));
+    while (steps.length < length && add(hasOutage(model) ? 'duringOutage' : 'whileWhole'));
     addStep(['end-outage']);
     if (random.chance(0.5)) addStep(['start-over']);
     return { seed, environment, steps };

@@ -4,11 +4,13 @@
 #   internet (198.51.100.80, DNS on .53)      outsider (192.0.2.20N routes through hostN)
 #       └───────────────┬─────────────────────────┘
 #      ┌────────┬── underlay 192.0.2.0/24 ──┬────────┐
-#    host1    host2                      (NAT)      ...
+#    host1    host2                      (gateway)  ...
 #      │        │ │                       host3 host4 ...
 #      └─ lan1 ─┘ └───────── lan2 ──────────┘        printerN is 192.168.N.9 on lanN
 #
 # LAB is an empty directory, CHECKOUT a built clone, and NODE the Node.js binary.
+
+. "${BASH_SOURCE%/*}/../support/lab/sites.sh"
 
 # Runs a command as root on a host.
 on() {
@@ -47,6 +49,8 @@ create_lab() {
       iifname . oifname @cut drop
       oifname . iifname @cut drop
       ip frag-off & 0x1fff != 0 accept
+      # The LANs of the printers span sites, so routers must not use them as an underlay.
+      ip daddr 192.168.0.0/16 meta l4proto { tcp, udp } th dport 6783-6784 drop
       udp dport { 53, 81 } accept
       udp sport { 53, 81 } accept
       meta l4proto udp iifname @no_udp drop
@@ -67,7 +71,28 @@ create_lab() {
   for n in 1 2; do add_machine printer$n lan$n 192.168.$n.9/24; done
 }
 
-# Installs a host, which stays powered off: HOST MTU public|nat|nat-of-HOST [LAN...]
+# Creates the gateway siteN, where N is the number of its first host: SITE KIND (see sites.sh)
+add_site() {
+  local n=${1#site}
+  mkdir "$LAB/$1"
+  echo "$2" >"$LAB/$1/kind"
+  ip netns add "$1"
+  ip link add "host$n" up master underlay type veth peer name wan netns "$1"
+  create_gateway "$1" "$2" "172.20.$n.254"
+}
+
+# Gives a site its first or next IPv6 prefix, and its running hosts an address in it: SITE [HOST...]
+next_ipv6_prefix() {
+  local subnet=1 host
+  [ ! -e "$LAB/$1/subnet" ] || subnet=$(($(<"$LAB/$1/subnet") + 1))
+  echo $subnet >"$LAB/$1/subnet"
+  set_ipv6_prefix "$1" "${1#site}" $subnet
+  for host in "${@:2}"; do configure_ipv6 "$1" "$host"; done
+}
+
+configure_ipv6() { use_ipv6_address "2001:db8:${1#site}:$(<"$LAB/$1/subnet")::${2#host}" on "$2"; }
+
+# Installs a host, which stays powered off: HOST MTU public|SITE [LAN...]
 add_host() {
   local host=$1 n=${1#host} disk=$LAB/$1
   mkdir -p "$disk"/{etc,work,log,state}
@@ -81,48 +106,41 @@ add_host() {
   : >"$disk/etc/rc.local"
   # The packages create this empty file, which makes the first launch generate a password.
   install -D -m 600 /dev/null "$disk/etc/weave/password"
-  if [ "$3" = nat ]; then
-    echo "$n" >"$disk/nat"
-    ip netns add "nat$n"
-    ip -n "nat$n" link add inside up address "02:00:00:00:ff:0$n" type bridge
-    ip -n "nat$n" address add "172.20.$n.254/24" dev inside
-    ip link add "$host" up master underlay type veth peer name eth0 netns "nat$n"
-    ip netns exec "nat$n" sh -ec "ip link set eth0 up; sysctl -qw net.ipv4.ip_forward=1
-      nft 'table nat { chain out { type nat hook postrouting priority 100; oifname eth0 masquerade; }; }'
-      nft 'table filter { chain in { type filter hook input priority 0; iifname eth0 drop; }; }'"
+  if [ "$3" != public ]; then
+    echo "$3" >"$disk/site"
+    is_cloud "$3" || n=${3#site}
     set_address "$host" "192.0.2.$n"
-  elif [ "$3" != public ]; then
-    echo "${3#nat-of-host}" >"$disk/nat"
   else
     ip -n outsider address add "192.0.2.20$n/24" dev eth0
     ip -n outsider rule add from "192.0.2.20$n" table "$n"
   fi
 }
 
-is_behind_nat() { [ -e "$LAB/$1/nat" ]; }
+is_cloud() { [ "$(<"$LAB/$1/kind")" = cloud ]; }
 
 # Adds a command to the boot script of a host.
 at_boot() { echo "$2" >>"$LAB/$1/etc/rc.local"; }
 
-# Gives a host, or its NAT gateway, a public address, and updates HOST.example.com.
+# Gives a host, or its whole home, a public address, and updates HOST.example.com.
 set_address() {
-  local host=$1 n=${1#host}
-  local commands="ip -4 address flush dev eth0; ip address add $2/24 dev eth0
-    ip route add default via 192.0.2.254"
+  local host=$1 n=${1#host} site private=
   echo "$2" >"$LAB/$host/address"
   echo "$2 $host.example.com" >"$LAB/names/$host"
   kill -HUP "$(<"$LAB/dns.pid")"
-  if is_behind_nat "$host"; then
-    ip netns exec "nat$(<"$LAB/$host/nat")" sh -ec "$commands"
+  if [ -e "$LAB/$host/site" ]; then
+    site=$(<"$LAB/$host/site")
+    ! is_cloud "$site" || private=172.20.${site#site}.$n
+    set_public_address "$site" "$2" "$private"
   else
-    on "$host" "$commands"
+    on "$host" "ip -4 address flush dev eth0; ip address add $2/24 dev eth0
+      ip route add default via 192.0.2.254"
     ip -n outsider route replace default via "$2" table "$n"
   fi
 }
 
 # Boots a host with new namespaces. Only /etc, /var/log and /var/lib/weave survive from before.
 power_on() {
-  local host=$1 n=${1#host} disk=$LAB/$1 pid mtu lan nat
+  local host=$1 n=${1#host} disk=$LAB/$1 pid mtu lan site
   mtu=$(<"$disk/mtu")
   rm -f "$disk/pid"
   cat /proc/sys/kernel/random/uuid >"$disk/boot-id"
@@ -144,11 +162,11 @@ power_on() {
   until [ -s "$disk/pid" ]; do kill -0 $! || { cat "$disk/log/boot"; return 1; }; sleep 0.02; done
   pid=$(<"$disk/pid")
   local nic="mtu $mtu type veth peer name eth0 mtu $mtu address 02:00:00:00:00:0$n netns $pid"
-  if is_behind_nat "$host"; then
-    nat=$(<"$disk/nat")
-    ip -n "nat$nat" link add "$host" up master inside $nic
-    on "$host" "ip link set eth0 up; ip address add 172.20.$nat.$n/24 dev eth0
-      ip route add default via 172.20.$nat.254"
+  if [ -e "$disk/site" ]; then
+    site=$(<"$disk/site")
+    ip -n "$site" link add "$host" up master lan $nic
+    use_ipv4_address "$(<"$LAB/$site/kind")" "172.20.${site#site}".{$n,254} on "$host"
+    [ ! -e "$LAB/$site/subnet" ] || configure_ipv6 "$site" "$host"
   else
     ip link add "$host" up master underlay $nic
     on "$host" ip link set eth0 up

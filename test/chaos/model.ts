@@ -2,7 +2,7 @@
  * The reference model's state: what the operator has done so far, and which faults are present. It
  * is written from the manual, and knows nothing about how the router works.
  */
-import { type Environment, type HostEnvironment, type Lan, uplinkOf } from './environment.js';
+import { type Environment, type HostEnvironment, isHome, type Lan } from './environment.js';
 
 /** A rule of `weave allow`. Its source and target are names or LAN subnets. */
 export interface Rule {
@@ -101,7 +101,7 @@ export interface Model {
   tokens: Token[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
-  /** Pairs of hosts behind NAT that had a direct link when an outage began, and must keep it. */
+  /** Pairs of hosts in different homes that must have a direct link, and keep it in an outage. */
   directLinks: (readonly [string, string])[];
   /** The records of the workloads that have not changed since hosts behind NAT lost their relay. */
   lastKnownRecords: string[];
@@ -172,17 +172,35 @@ export const members = (model: Model): Host[] => model.hosts.filter(isMember);
 export const runningMembers = (model: Model): Host[] => members(model).filter(isRunning);
 
 export const publicAddress = (host: Host): string =>
-  `192.0.2.${host.hasMoved ? '10' : ''}${uplinkOf(host).slice(-1)}`;
+  `192.0.2.${host.hasMoved ? '10' : ''}${(isHome(host) ? host.site : host.id).slice(-1)}`;
 
 export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
   model.workloads.filter(({ host }) => host === id);
 
-export const isCut = (model: Model, a: Host, b: Host): boolean =>
+const isCut = (model: Model, a: Host, b: Host): boolean =>
   model.cuts.some((pair) => pair.includes(a.id) && pair.includes(b.id));
+
+/** Returns whether the underlay lets one host open a connection to another. */
+export const canDial = (model: Model, from: Host, to: Host): boolean =>
+  from !== to && !isCut(model, from, to) && (!isHome(to) || from.site === to.site);
+
+export const canConnect = (model: Model, a: Host, b: Host): boolean =>
+  canDial(model, a, b) || canDial(model, b, a);
+
+/**
+ * Returns whether datagrams pass once both hosts send them. Each must know the other's port, which
+ * CGNAT makes unpredictable for IPv4.
+ */
+const canPunch = (model: Model, a: Host, b: Host): boolean =>
+  !isCut(model, a, b) &&
+  ([a, b].every((host) => host.hasGlobalIpv6) || [a, b].every((host) => host.siteKind !== 'cgnat'));
+
+const listPairs = (hosts: readonly Host[]): (readonly [Host, Host])[] =>
+  hosts.flatMap((a, index) => hosts.slice(index + 1).map((b) => [a, b] as const));
 
 /**
  * Returns the running members that a host can reach directly or through relays, including itself.
- * @param acrossNats Whether to count links between two hosts behind NAT, which exist only if a
+ * @param acrossNats Whether to count links between two homes, which exist only if a
  *   third host helped to set them up.
  */
 export function reachableFrom(model: Model, start: Host, acrossNats = false): Host[] {
@@ -190,8 +208,7 @@ export function reachableFrom(model: Model, start: Host, acrossNats = false): Ho
   const found = new Set([start]);
   for (const a of found) {
     for (const b of runningMembers(model)) {
-      const canDial = acrossNats || !a.isBehindNat || !b.isBehindNat;
-      if (canDial && !isCut(model, a, b)) found.add(b);
+      if (canConnect(model, a, b) || (acrossNats && canPunch(model, a, b))) found.add(b);
     }
   }
   return [...found];
@@ -244,8 +261,19 @@ export function isWhole(model: Model): boolean {
   return all.every((host) => isRunning(host) && reachableFrom(model, host).length === all.length);
 }
 
+export const hasOutage = (model: Model): boolean => !isWhole(model) || model.cuts.length > 0;
+
+/** While the network is whole, a public host can introduce any two homes to each other. */
+function openDirectLinks(model: Model): void {
+  if (!model.environment.hasOutages || hasOutage(model)) return;
+  model.directLinks = listPairs(members(model))
+    .filter(([a, b]) => !canConnect(model, a, b) && canPunch(model, a, b))
+    .map(([a, b]) => [a.id, b.id]);
+}
+
 /** Records what follows from a step, and spreads the newest rules among connected hosts. */
 export function gossip(model: Model): void {
+  openDirectLinks(model);
   dropDirectLinks(model);
   for (const host of model.hosts) host.hasRejoined ||= mayHaveExpired(model, host);
   const isRelayLost = model.hosts.some((host) => hasLostRelay(model, host));

@@ -2,7 +2,7 @@
  * Runs the chaos test on new seeds for `npm run explore`. See README.md in this directory.
  *
  * @suite explore
- * @tools busybox dnsmasq iptables socat
+ * @tools busybox conntrack dnsmasq iptables socat
  */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
@@ -13,7 +13,7 @@ import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../suppor
 import { SEED_OFFSET } from '../support/seed.js';
 
 const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
-const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
+const TOOLS = ['nft', 'busybox', 'conntrack', 'dnsmasq', 'iptables', 'socat'];
 
 test('ten minutes of chaos on new seeds find no violation', (t) => {
   if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;

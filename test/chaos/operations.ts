@@ -2,12 +2,21 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
-import { LANS, type Lan, subnetOf, uplinkOf } from './environment.js';
 import {
+  gatewayOf,
+  isHome,
+  LANS,
+  type Lan,
+  privateAddress,
+  subnetOf,
+  uplinkOf,
+} from './environment.js';
+import {
+  canDial,
   type Host,
   hasLostRelay,
+  hasOutage,
   hostById,
-  isCut,
   isMember,
   isRunning,
   isWhole,
@@ -99,16 +108,16 @@ function forget(model: Model, workload: Workload): void {
 const launchOptions = ({ environment }: Model): string =>
   environment.usesKernelPath ? ' --trusted-subnets 192.0.2.0/24' : '';
 
-const peerOf = ({ environment }: Model, admin: Host): string =>
-  environment.joinsByName ? `${admin.id}.example.com` : publicAddress(admin);
+/** Returns the peer in a host's join command. Within a site, it is the private address. */
+function peerOf({ environment }: Model, host: Host, admin: Host): string {
+  if (uplinkOf(host) === uplinkOf(admin)) return privateAddress(admin);
+  return environment.joinsByName ? `${admin.id}.example.com` : publicAddress(admin);
+}
 
 function joinCommand(model: Model, host: Host, admin: Host, tokenOptions: string, options = '') {
   const token = `$(on ${admin.id} weave join-token${tokenOptions} 2>&1 | grep -o 'weave-[^ ]*')`;
-  return on(host, `echo ${token} | weave join ${peerOf(model, admin)}${options}`);
+  return on(host, `echo ${token} | weave join ${peerOf(model, host, admin)}${options}`);
 }
-
-const canBeDialled = (model: Model, host: Host, admin: Host): boolean =>
-  host !== admin && !admin.isBehindNat && !isCut(model, host, admin);
 
 /** Returns the commands that delete a host's workloads. */
 const deleteWorkloads = (model: Model, host: Host): string[] =>
@@ -156,7 +165,7 @@ const ADMIN = { role: 'admin', kind: 'permanent', mayOwnLargeRange: true } as co
 /** Returns whether the other members can stay connected and in control without a host. */
 function isDispensable(model: Model, host: Host): boolean {
   const others = members(model).filter((other) => other !== host);
-  return model.cuts.length === 0 && others.some((other) => isAdmin(other) && !other.isBehindNat);
+  return model.cuts.length === 0 && others.some((other) => isAdmin(other) && !isHome(other));
 }
 
 export function foundNetwork(model: Model): Step {
@@ -213,7 +222,7 @@ const MEMBERSHIP: Record<string, Operation> = {
     ),
   promote: (model) =>
     withAdmin(model, members(model), (host, admin) =>
-      isAdmin(host) || !canBeDialled(model, host, admin)
+      isAdmin(host) || !canDial(model, host, admin)
         ? []
         : [
             {
@@ -226,7 +235,7 @@ const MEMBERSHIP: Record<string, Operation> = {
   reset: listResets,
   remove: (model) =>
     withAdmin(model, members(model), (host, admin) =>
-      host === admin || admin.isBehindNat || !isDispensable(model, host)
+      host === admin || isHome(admin) || !isDispensable(model, host)
         ? []
         : [
             {
@@ -238,7 +247,7 @@ const MEMBERSHIP: Record<string, Operation> = {
     ),
   reinstall: (model) =>
     withAdmin(model, members(model), (host, admin) => {
-      if (!canBeDialled(model, host, admin) || !isDispensable(model, host)) return [];
+      if (!canDial(model, host, admin) || !isDispensable(model, host)) return [];
       const { name, formerNames } = host;
       if (formerNames.length > 0) return [];
       const tokenOptions = `${isAdmin(host) ? ' --admin' : ''} --replace ${name}`;
@@ -278,7 +287,7 @@ const MEMBERSHIP: Record<string, Operation> = {
     }),
   'rotate-password': (model) =>
     hostsIfHealthy(model)
-      .filter((host) => isAdmin(host) && !host.isBehindNat)
+      .filter((host) => isAdmin(host) && !isHome(host))
       .map((admin) => ({
         title: admin.id,
         commands: [on(admin, 'weave password rotate --yes')],
@@ -286,7 +295,7 @@ const MEMBERSHIP: Record<string, Operation> = {
       })),
   'connect-and-forget': (model) =>
     withAdmin(model, members(model), (host, admin) =>
-      canBeDialled(model, host, admin)
+      canDial(model, host, admin)
         ? [
             {
               title: `${host.id} to ${admin.id}`,
@@ -357,7 +366,8 @@ function canRejoin(model: Model, host: Host): boolean {
   const token = tokenOf(model, host);
   if (!token?.isValid) return false;
   return (
-    host.joinedWith?.command.includes(`${peerOf(model, hostById(model, token.issuer))} `) === true
+    host.joinedWith?.command.includes(`${peerOf(model, host, hostById(model, token.issuer))} `) ===
+    true
   );
 }
 
@@ -371,7 +381,7 @@ const withNewHost = (model: Model, steps: (host: Host, admin: Host) => Step[]): 
   withAdmin(
     model,
     model.hosts.filter(({ role, isPowered }) => role === null && isPowered),
-    (host, admin) => (canBeDialled(model, host, admin) ? steps(host, admin) : []),
+    (host, admin) => (canDial(model, host, admin) ? steps(host, admin) : []),
   );
 
 /** Returns the step in which a host presents a reusable token, after issuing it if it is new. */
@@ -382,7 +392,7 @@ function joinWithToken(model: Model, host: Host, token: Token, waits = false): S
   const options = `--nickname ${name}${launchOptions(model)}${waits ? ' --wait 1m' : ''}`;
   const command = on(
     host,
-    `echo $(token_of ${token.id}) | weave join ${peerOf(model, admin)} ${options}`,
+    `echo $(token_of ${token.id}) | weave join ${peerOf(model, host, admin)} ${options}`,
   );
   const tokenOptions = `--ttl 1d --uses 100${tokenOptionsOf(model, token)}`;
   const issue = `issue_token ${admin.id} ${token.id} ${tokenOptions}`;
@@ -495,7 +505,7 @@ const FLEET: Record<string, Operation> = {
       // A name that a rule mentions stays reserved.
       const isReserved = admin.ruleSet.rules.some(({ from, to }) => [from, to].includes(name));
       const isReachable =
-        model.cuts.length === 0 && joinedWith.command.includes(`${peerOf(model, admin)} `);
+        model.cuts.length === 0 && joinedWith.command.includes(`${peerOf(model, host, admin)} `);
       if (isReserved || !isReachable || workloadsOn(model, host).length > 0) return [];
       if (!token.isValid && !isPowered) return [];
       return [
@@ -972,6 +982,13 @@ const onAnyHost =
 
 const killRouter = (host: Host): string => on(host, `kill -KILL $(router_pid ${host.id})`);
 
+const crashAndRestart = onAnyHost((host, model) => ({
+  commands: [killRouter(host), on(host, 'weave launch')],
+  apply() {
+    model.directLinks = model.directLinks.filter((pair) => !pair.includes(host.id));
+  },
+}));
+
 const RESTARTS: Record<string, Operation> = {
   stop: unlessHostsExpire(
     onAnyHost((host) => ({
@@ -985,9 +1002,7 @@ const RESTARTS: Record<string, Operation> = {
       apply: () => Object.assign(host, { router: 'killed' }),
     })),
   ),
-  'crash-and-restart': onAnyHost((host) => ({
-    commands: [killRouter(host), on(host, 'weave launch')],
-  })),
+  'crash-and-restart': crashAndRestart,
   upgrade: (model) =>
     hostsIfHealthy(model).map((host) => ({
       title: host.id,
@@ -1132,6 +1147,9 @@ const partition = (model: Model, host: Host, side: readonly Host[]): Step => ({
   apply: () => model.cuts.push(...side.map(({ id }) => [host.id, id] as const)),
 });
 
+const hostsAtSiteOf = (model: Model, { site }: Host): Host[] =>
+  model.hosts.filter((host) => host.site === site);
+
 const NETWORK_FAULTS: Record<string, Operation> = {
   partition: unlessHostsExpire((model) =>
     runningMembers(model).flatMap((host) => {
@@ -1156,8 +1174,8 @@ const NETWORK_FAULTS: Record<string, Operation> = {
     hostsIfHealthy(model)
       .filter((host) => {
         // Either the host can dial another one, or the others find its new address in DNS.
-        const hasAnchor = members(model).some((other) => other !== host && !other.isBehindNat);
-        const isFound = model.environment.joinsByName && host.id === 'host1' && !host.isBehindNat;
+        const hasAnchor = members(model).some((other) => other !== host && !isHome(other));
+        const isFound = model.environment.joinsByName && host.id === 'host1' && !isHome(host);
         return model.cuts.length === 0 && (hasAnchor || isFound);
       })
       .map((host) => ({
@@ -1165,7 +1183,10 @@ const NETWORK_FAULTS: Record<string, Operation> = {
         commands: [
           `set_address ${host.id} ${publicAddress({ ...host, hasMoved: !host.hasMoved })}`,
         ],
-        apply: () => Object.assign(host, { hasMoved: !host.hasMoved }),
+        apply() {
+          for (const moved of isHome(host) ? hostsAtSiteOf(model, host) : [host])
+            moved.hasMoved = !moved.hasMoved;
+        },
       })),
   ),
   'break-lan-port': (model) =>
@@ -1195,7 +1216,7 @@ export const REPAIRS: Record<string, Operation> = {
     if (dead.length === 0 || !isRestHealthy || model.cuts.length > 0) return [];
     const names = dead.map(({ name }) => name).join(' ');
     return runningMembers(model)
-      .filter((admin) => isAdmin(admin) && !admin.isBehindNat)
+      .filter((admin) => isAdmin(admin) && !isHome(admin))
       .flatMap((admin) =>
         (dead.some(isAdmin) ? [''] : ['', ' --keep-token']).map((option) => ({
           title: `${dead.map(({ id }) => id).join(' ')} by ${admin.id}${option}`,
@@ -1268,7 +1289,7 @@ export const REPAIRS: Record<string, Operation> = {
 const outage =
   (operation: Operation): Operation =>
   (model) =>
-    isWhole(model) && model.cuts.length === 0 ? operation(model) : [];
+    hasOutage(model) ? [] : operation(model);
 
 /** Returns the members at each site. */
 const listSites = (model: Model): Host[][] =>
@@ -1313,11 +1334,39 @@ export const LOSSES: Record<string, Operation> = {
   ),
 };
 
+/** Creates an operation on the gateway of each matching site. It leaves the model unchanged. */
+const onGateway = (
+  matches: (host: Host) => boolean,
+  command: (gateway: string, hosts: readonly Host[]) => string,
+): Operation =>
+  unlessHostsExpire(
+    outage((model) =>
+      model.hosts
+        .filter((host) => host.id === host.site && matches(host))
+        .map((host) => ({
+          title: gatewayOf(host),
+          commands: [command(gatewayOf(host), hostsAtSiteOf(model, host))],
+        })),
+    ),
+  );
+
 /** The second octets of subnets at the start, in the middle and at the end of 10.32.0.0/12. */
 const NEW_SUBNETS = [33, 39, 46];
 
 const OUTAGES: Record<string, Operation> = {
   ...LOSSES,
+  'flush-nat': onGateway(isHome, (gateway) => `flush_nat ${gateway}`),
+  'reboot-gateway': onGateway(
+    isHome,
+    (gateway) => `cut_line ${gateway}; sleep 20; flush_nat ${gateway}; restore_line ${gateway}`,
+  ),
+  'change-prefix': onGateway(
+    (host) => isHome(host) && host.hasGlobalIpv6 === true,
+    (gateway, hosts) => `next_ipv6_prefix ${gateway} ${idsOf(hosts)}`,
+  ),
+  'restart-in-outage': unlessHostsExpire((model) =>
+    hasOutage(model) ? crashAndRestart(model) : [],
+  ),
   /** Ends the outage. No host needs more than its boot. */
   'end-outage': (model) => {
     const lost = members(model).filter(({ isPowered }) => !isPowered);
@@ -1363,7 +1412,7 @@ const OUTAGES: Record<string, Operation> = {
   /** An admin removes all other hosts, and founds a new network. They must stay out of it. */
   'start-over': outage((model) =>
     members(model)
-      .filter((admin) => isAdmin(admin) && !admin.isBehindNat && members(model).length > 1)
+      .filter((admin) => isAdmin(admin) && !isHome(admin) && members(model).length > 1)
       .map((admin) => {
         const others = members(model).filter((host) => host !== admin);
         return {
@@ -1394,7 +1443,7 @@ const OUTAGES: Record<string, Operation> = {
         workloads.some((workload) => workload.kind === 'vm' && isProtected(workload, host)) &&
         workloads.every((workload) => workload.isRunning) &&
         model.tokens.every(({ issuer }) => issuer !== host.id) &&
-        canBeDialled(model, host, admin);
+        canDial(model, host, admin);
       if (!isPossible || hasRoutes || isShortLived(host)) return [];
       const namespaces = workloads.filter(({ kind }) => kind === 'namespace');
       const tokenOptions = `${isAdmin(host) ? ' --admin' : ''} --replace ${host.name}`;

@@ -1,42 +1,41 @@
-/** Finds the direct links that must survive an outage, and judges the requests that fail in one. */
-import { setTimeout as delay } from 'node:timers/promises';
+/** Checks the paths that hosts use between sites, and the requests that fail in an outage. */
 import { underLoad } from '../support/wait.js';
-import { hostById, type Model, members, reachableFrom, runningMembers } from './model.js';
+import { gatewayOf, privateAddress } from './environment.js';
+import { canConnect, hostById, type Model, members, reachableFrom } from './model.js';
 import type { Sandbox } from './sandbox.js';
-import { type Violation, violation } from './violation.js';
+import { type Check, type Violation, violation } from './violation.js';
 
-/** How long to wait for hole punching, which takes three seconds and is allowed to fail. */
-const PUNCH_WAIT_MS = 5000;
 /** How long a request may wait for an absent owner. */
 const PROMPT_FAILURE_MS = 18_000;
 /** When `try_subnet` in lab.sh gives up. */
 const SUBNET_TIMEOUT_MS = 30_000;
 
-/** The part of `weave report` that shows direct links, as routes whose next hop is the peer. */
-interface RouterReport {
-  readonly Name: string;
-  readonly UnicastRoutes: readonly { Dest: string; Via: string }[];
+/** Checks that no member uses a relay to reach a host to which the underlay has a path. */
+export function listDirectPathChecks(sandbox: Sandbox, model: Model): Check[] {
+  return members(model).map((host) => async () => {
+    const { output } = await sandbox.query(host.id, 'status connections');
+    const direct = output
+      .split('\n')
+      .filter((line) => /established|direct through NAT|direct link is avoided/.test(line));
+    const linked = model.directLinks.filter((pair) => pair.includes(host.id)).flat();
+    return members(model)
+      .filter((other) => other !== host)
+      .filter((other) => canConnect(model, host, other) || linked.includes(other.id))
+      .filter(({ name }) => !direct.some((line) => line.includes(`(${name})`)))
+      .map(({ id }) => violation('no-direct-path', `${host.id} to ${id}`, output));
+  });
 }
 
-/** Returns the pairs of hosts behind NAT that both report a direct link to each other. */
-export async function findDirectLinks(sandbox: Sandbox, model: Model): Promise<[string, string][]> {
-  const ids = runningMembers(model).flatMap(({ id, isBehindNat }) => (isBehindNat ? id : []));
-  const endMs = performance.now() + underLoad(PUNCH_WAIT_MS);
-  for (; ; await delay(500)) {
-    const hosts = await Promise.all(
-      ids.map(async (id) => {
-        const { output } = await sandbox.query(id, 'report');
-        return { id, ...(JSON.parse(output) as { Router: RouterReport }).Router };
-      }),
-    );
-    const isDirect = (from: RouterReport, { Name }: RouterReport): boolean =>
-      from.UnicastRoutes.some(({ Dest, Via }) => Dest === Name && Via === Name);
-    const pairs = hosts.flatMap((a, index) => hosts.slice(index + 1).map((b) => [a, b] as const));
-    const linked = pairs.filter(([a, b]) => isDirect(a, b) && isDirect(b, a));
-    if (linked.length === pairs.length || performance.now() > endMs) {
-      return linked.map(([a, b]) => [a.id, b.id]);
-    }
-  }
+/** Checks that no cloud has sent a packet to a private address of another site. */
+export function listPrivateProbeChecks(sandbox: Sandbox, { hosts }: Model): Check[] {
+  const clouds = new Set(hosts.filter(({ siteKind }) => siteKind === 'cloud').map(gatewayOf));
+  return [...clouds].map((gateway) => async () => {
+    const { code, output } = await sandbox.run(`list_private_destinations ${gateway}`);
+    const probed = output.split('\n');
+    return code !== 0 || hosts.some((host) => probed.includes(privateAddress(host)))
+      ? [violation('probes-private-address', gateway, output)]
+      : [];
+  });
 }
 
 /**

@@ -58,6 +58,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
       ...['launch', 'reboot', 'crash-and-restart', 'damage-state'],
       ...['upgrade', 'launch-with-option', 'rotate-password', 'change-address'],
       ...['join-fleet', 'empty-state'],
+      ...['flush-nat', 'reboot-gateway', 'change-prefix', 'restart-in-outage'],
     ],
   },
   // A host connects, learns that it has expired, joins again, and reconnects to the others.

@@ -24,7 +24,11 @@ import {
   repeatCommandOf,
   type Step,
 } from './operations.js';
-import { checkFailedRequest, findDirectLinks } from './outage-checks.js';
+import {
+  checkFailedRequest,
+  listDirectPathChecks,
+  listPrivateProbeChecks,
+} from './outage-checks.js';
 import { createRandom } from './random.js';
 import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
@@ -38,7 +42,7 @@ import {
   startBeacons,
   stopBeacons,
 } from './traffic-checks.js';
-import { STACK_TRACE, type Violation, violation } from './violation.js';
+import { type Check, STACK_TRACE, type Violation, violation } from './violation.js';
 
 const FIX_TIMERS: readonly Timer[] = ['reconcile', 'redial', 'gossip'];
 /** Lets names lapse and ephemeral hosts expire after a loss, before the checks run again. */
@@ -130,12 +134,7 @@ class ScenarioRun {
     const { operation, title } = name;
     const step = findStep(this.#model, name);
     if (step === undefined) return null;
-    if (operation in LOSSES) {
-      this.#model.directLinks = await findDirectLinks(this.#sandbox, this.#model);
-      this.commands.push(
-        ...this.#model.directLinks.map(([a, b]) => `# ${a} reaches ${b} directly`),
-      );
-    }
+    if (operation in LOSSES) await this.#waitForDirectPaths();
     this.#model.mayHaveLostProbes ||= mayInterruptLinks(operation);
     const next = structuredClone(this.#model);
     findStep(next, name)?.apply?.();
@@ -150,6 +149,20 @@ class ScenarioRun {
     const setback = await this.#runStep({ ...step, commands }, next, timers, repeat);
     if (operation in LOSSES) await this.#runStep(OUTLAST_TIMERS, this.#model, timers);
     return setback;
+  }
+
+  /** Waits for the paths that must survive an outage. Homes open theirs only for traffic. */
+  async #waitForDirectPaths(): Promise<void> {
+    const sandbox = this.#sandbox;
+    const model = this.#model;
+    const check: Check = async () => {
+      const runAll = async (checks: readonly Check[]) =>
+        (await Promise.all(checks.map((each) => each()))).flat();
+      const missing = await runAll(listDirectPathChecks(sandbox, model));
+      if (missing.length > 0) await runAll(listTrafficChecks(sandbox, model, this.#seen).open);
+      return missing;
+    };
+    await this.#settle(['redial', 'pathProbe', 'gossip'], () => [check]);
   }
 
   /** Pastes the fixes that are on offer. The network must still match the unchanged model. */
@@ -296,6 +309,7 @@ class ScenarioRun {
         return [
           ...listDiagnosisChecks(sandbox, [before, model], this.#seen, random),
           ...listMembershipChecks(sandbox, model, random),
+          ...listPrivateProbeChecks(sandbox, model),
           ...justReset.map((host) => checkLeftovers(sandbox, host)),
         ];
       },

@@ -6,7 +6,7 @@ import { dirname, resolve } from 'node:path';
 import { parseProgramOptions } from '../../lib/core/io/program-options.js';
 import { isolation } from '../runner/isolation.js';
 import { projectRoot } from '../support/vectors.js';
-import { generateScenario, type Scenario, type StepReference } from './generator.js';
+import { generateScenario, isOutageSeed, type Scenario, type StepReference } from './generator.js';
 import { reduceSteps } from './reduce.js';
 import { formatCoverage, formatFailure } from './report.js';
 import { type RunResult, runScenario } from './run-scenario.js';
@@ -18,6 +18,7 @@ const HELP = `npm run chaos [-- OPTION...]
 
   --minutes N          Start no step after this time (default: 10).
   --seed N             The seed of the first scenario; the next has N+1 (default: random).
+  --sites              Run only the seeds with homes, clouds and outages: every fourth.
   --replay FILE        Run only this saved scenario, to its end.
   --scenarios N        Stop after this many scenarios.
   --steps N            Steps in each scenario (default: 35).
@@ -35,6 +36,7 @@ const { values } = parseProgramOptions({
   options: {
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: `${randomInt(1e9)}` },
+    sites: { type: 'boolean' },
     replay: { type: 'string' },
     scenarios: { type: 'string', default: 'Infinity' },
     steps: { type: 'string', default: '35' },
@@ -70,7 +72,7 @@ const saved =
   values.replay === undefined ? null : parseScenario(readFileSync(values.replay, 'utf8'));
 const firstSeed = saved?.seed ?? numberOption('seed');
 const length = numberOption('steps');
-const endSeed = firstSeed + (saved ? 1 : numberOption('scenarios'));
+let scenariosLeft = saved ? 1 : numberOption('scenarios');
 const reduceMs = numberOption('reduce-minutes') * 60_000;
 const runs: RunResult[] = [];
 const failures: { scenario: Scenario; result: RunResult }[] = [];
@@ -104,7 +106,8 @@ function reportFailure(scenario: Scenario, failure: RunResult, suffix = ''): voi
 }
 
 async function runScenarios(): Promise<void> {
-  while (nextSeed < endSeed && performance.now() < deadlineMs) {
+  while (scenariosLeft-- > 0 && performance.now() < deadlineMs) {
+    while (values.sites && !saved && !isOutageSeed(nextSeed)) nextSeed++;
     const seed = nextSeed++;
     const scenario = saved ?? generateScenario(seed, length);
     const result = await runScenario(scenario, {

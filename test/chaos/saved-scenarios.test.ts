@@ -1,7 +1,7 @@
 /**
  * Replays the saved scenarios on real hosts. See README.md in this directory.
  *
- * @tools busybox dnsmasq iptables socat
+ * @tools busybox conntrack dnsmasq iptables socat
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -11,7 +11,7 @@ import { formatFailure } from './report.js';
 import { runScenario } from './run-scenario.js';
 import { listSavedScenarios } from './scenario-file.js';
 
-const TOOLS = ['nft', 'busybox', 'dnsmasq', 'iptables', 'socat'];
+const TOOLS = ['nft', 'busybox', 'conntrack', 'dnsmasq', 'iptables', 'socat'];
 /** Scenarios spend much of their time waiting for timers, so three can share two cores. */
 const CONCURRENCY = 3;
 

@@ -1,6 +1,6 @@
 /**
- * Tests that hosts in homes and a cloud use every path that the underlay allows. The hosts join with
- * tokens, and know only the address in their join command. `npm run bench -- outages` measures the gaps.
+ * Tests that hosts in homes and a cloud use every path that the underlay allows. They know only
+ * the address in their join command. `npm run bench -- outages` measures the gaps.
  *
  * @tools conntrack dig
  */

@@ -5,7 +5,7 @@
  *   h1 198.51.100.1 ──┬── backbone ──┬── r3 198.51.100.103 │ 192.168.1.1 ── 192.168.1.2 h3
  *   h2 198.51.100.2 ──┘              └── r4 198.51.100.104 │ 192.168.1.1 ── 192.168.1.2 h4
  *
- * Further hosts of a home are 192.168.1.3, 192.168.1.4 and so on. sites.sh describes each type of NAT.
+ * Further hosts of a home are 192.168.1.3, 192.168.1.4 and so on. sites.sh describes the NATs.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';

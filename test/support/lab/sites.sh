@@ -117,7 +117,9 @@ restore_line() { ip netns exec "$1" nft flush chain inet firewall line; }
 
 # Prints the private addresses to which a gateway's hosts have sent packets over the line: GATEWAY
 list_private_destinations() {
-  ip netns exec "$1" nft list set inet firewall private_destinations | { grep -oE '([0-9]+\.){3}[0-9]+' || true; }
+  local listing
+  listing=$(ip netns exec "$1" nft list set inet firewall private_destinations) || return
+  grep -oE '([0-9]+\.){3}[0-9]+' <<<"$listing" || true
 }
 
 # The remaining functions configure a host's eth0. ENTER... runs its arguments on that host.

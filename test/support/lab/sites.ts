@@ -1,5 +1,5 @@
 /**
- * Homes and clouds on a routed Internet. sites.sh implements their gateways, and describes each kind.
+ * Homes and clouds on a routed Internet. sites.sh describes the kinds of gateway.
  *
  *   h1 10.128.0.1 ── cloud 198.51.100.1 ──┬── 198.51.100.102 home ──┬── 192.168.1.2 h2
  *                                      backbone                     └── 192.168.1.3 h3

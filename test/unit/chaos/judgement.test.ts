@@ -16,7 +16,7 @@ import { SAFETY_VIOLATION } from '../../support/safety.js';
 
 /** Returns what the first of two hosts should report after the given steps. */
 function expectAfter(...lines: string[]): ExpectedHealth {
-  const model = createModel(createSites([{ size: 2, isBehindNat: false }]));
+  const model = createModel(createSites([{ size: 2, siteKind: 'public' }]));
   foundNetwork(model).apply?.();
   for (const line of ['join host2 through host1 as worker', ...lines]) {
     const [operation = '', ...words] = line.split(' ');
