@@ -26,7 +26,11 @@ export { handleDeviceEvent } from './bridge/tap-event-handler.js';
 export { createHostDeps } from './create-host-deps.js';
 export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/traffic-limit-monitor.js';
 export type { HostNetwork } from './host-network.js';
-export { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from './linux/interface-names.js';
+export {
+  DEFAULT_TAP_NAME,
+  isWorkloadInterface,
+  VXLAN_DEVICE_NAME,
+} from './linux/interface-names.js';
 export {
   describeLeftoverResources,
   listRemovableHostResources,

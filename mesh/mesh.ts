@@ -30,6 +30,7 @@ import type { MeshStatus } from './mesh-status-types.js';
 import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
 import { NeighbourManager } from './neighbour-manager.js';
 import type { DataCipher } from './overlay-transport.js';
+import { HostEndpoints } from './pair/host-endpoints.js';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
@@ -50,7 +51,6 @@ import {
   type Session,
   SessionTable,
 } from './peer/session-table.js';
-import { HostEndpoints } from './records/host-endpoints.js';
 import {
   type AnnouncedHostState,
   type PeerPresence,

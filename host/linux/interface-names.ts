@@ -9,6 +9,7 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
+import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;
@@ -81,3 +82,17 @@ export function isValidInterfaceName(name: string): boolean {
   if (RESERVED_NAMES.includes(name)) return false;
   return name.length <= MAX_INTERFACE_NAME_LENGTH && /^[A-Za-z_][A-Za-z0-9_.-]*$/.test(name);
 }
+
+/**
+ * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
+ * skips such interfaces. Otherwise a container could pose as a router and join a network that has
+ * no password.
+ */
+export const isWorkloadInterface = (
+  interfaceName: string,
+  bridge: string,
+  dockerBridges: readonly string[],
+): boolean =>
+  interfaceName === bridge ||
+  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
+  isDockerBridge(interfaceName, dockerBridges);

@@ -1,8 +1,6 @@
 /** Finds the local IPv4 and IPv6 addresses for this host's list of endpoints. */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
 import {
   IPV6_ADDRESSES_FILE,
@@ -33,20 +31,6 @@ export function listInterfaceAddresses(): LocalIpv6Address[] {
   const ipv6 = hasIpv6 ? readFileSync(IPV6_ADDRESSES_FILE, 'utf8') : '';
   return [...parseStableIpv6Addresses(ipv6), ...ipv4];
 }
-
-/**
- * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
- * skips such interfaces. Otherwise a container could pose as a router and join a network that has
- * no password.
- */
-export const isWorkloadInterface = (
-  interfaceName: string,
-  bridge: string,
-  dockerBridges: readonly string[],
-): boolean =>
-  interfaceName === bridge ||
-  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
-  isDockerBridge(interfaceName, dockerBridges);
 
 /**
  * Returns the local addresses to advertise: those that sessions and default routes use, and then

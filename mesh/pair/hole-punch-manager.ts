@@ -40,8 +40,8 @@ import {
   type PartialGossipChannel,
 } from '../gossip-channel.js';
 import { DEFAULT_TRANSPORT_NAME, type LinkCost } from '../overlay-transport.js';
-import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { TransportSelector, TransportSelectorAction } from '../transport-selector.js';
+import type { HostEndpoints } from './host-endpoints.js';
 import { isCarrierNat, isSymmetricNat, type NatCandidate } from './nat-candidates.js';
 import type { PairKeyExchangeResult } from './pair-key-exchange.js';
 

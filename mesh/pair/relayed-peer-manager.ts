@@ -13,11 +13,11 @@ import type { ForcedTcpList } from '../forced-tcp.js';
 import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
 import type { SessionTable } from '../peer/session-table.js';
-import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
 import type { PeerEntry } from '../topology/peer-entry.js';
 import type { TransportSelector } from '../transport-selector.js';
 import { HolePunchManager } from './hole-punch-manager.js';
+import type { HostEndpoints } from './host-endpoints.js';
 import { listLocalNatCandidates, type NatCandidate } from './nat-candidates.js';
 import { PairKeyExchange } from './pair-key-exchange.js';
 

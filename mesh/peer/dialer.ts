@@ -20,6 +20,7 @@
  */
 import { LRUCache } from 'lru-cache';
 import {
+  type Endpoint,
   formatEndpoint,
   isPrivateAddress,
   parseEndpoint,
@@ -28,7 +29,6 @@ import {
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { Random } from '../../lib/core/random.js';
-import type { HostEndpoints } from '../records/host-endpoints.js';
 import type { PeerPresence } from '../records/peer-presence-tracker.js';
 import { toDiallableAddress } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
@@ -49,6 +49,8 @@ import {
   SELF_DIAL_BACKOFF_MS,
 } from './dial-target.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
+
+type Endpoints = readonly (Endpoint & { readonly isObserved: boolean })[];
 
 /**
  * If more than this many peers are configured, the first connection attempts are spread out over
@@ -122,7 +124,11 @@ export interface DialerMeshState {
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
   /** All sessions, including those whose handshake is in progress. */
   readonly sessions?: Iterable<{ readonly remoteAddr: string }>;
-  readonly endpoints?: Pick<HostEndpoints, 'of' | 'usable' | 'isPrivatelyLinked'>;
+  readonly endpoints?: {
+    of(peer: PeerName): Endpoints;
+    usable(peer: PeerName, candidates?: Endpoints): Endpoints;
+    isPrivatelyLinked(peer: PeerName): boolean;
+  };
   /** Returns whether `weave forget` was run at either end of the connection to a neighbour. */
   readonly isForgotten?: (peer: PeerName) => boolean;
   /** All peers in the topology, possibly including this router. */

@@ -85,7 +85,7 @@ function isPrivateLink(link: LinkAddress | undefined): boolean {
   return privateLinks.get(link) === true;
 }
 
-/** Returns the peers to which a chain of links leads that each have a private address at one end. */
+/** Returns the peers reached by a chain of links that each have a private address at one end. */
 export function findPrivatelyLinkedPeers(
   start: PeerName,
   peers: ReadonlyMap<PeerName, PeerEntry>,

@@ -3,9 +3,9 @@
  * them.
  */
 
+import { isWorkloadInterface } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { isWorkloadInterface } from '../../mesh/io/advertised-addresses.js';
 import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.js';
 import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';

@@ -6,6 +6,7 @@
 
 import type { MembershipStore } from '../../features/membership/index.js';
 import type { HostFeature, HostNetwork } from '../../host/index.js';
+import { isWorkloadInterface } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
@@ -16,10 +17,7 @@ import { randomIntBelow } from '../../lib/core/random.js';
 import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import {
-  isWorkloadInterface,
-  listAdvertisedAddresses,
-} from '../../mesh/io/advertised-addresses.js';
+import { listAdvertisedAddresses } from '../../mesh/io/advertised-addresses.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';

@@ -8,12 +8,12 @@ import { parseEndpoint } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { TransportConnectionParams } from '../../../../mesh/overlay-transport.js';
 import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
+import { selectEndpoints } from '../../../../mesh/pair/host-endpoints.js';
 import {
   isSymmetricNat,
   listLocalNatCandidates,
   type NatCandidate,
 } from '../../../../mesh/pair/nat-candidates.js';
-import { selectEndpoints } from '../../../../mesh/records/host-endpoints.js';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;

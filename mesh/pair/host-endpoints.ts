@@ -17,17 +17,17 @@ import {
 } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
+import type { SessionTable } from '../peer/session-table.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
+import { findPrivatelyLinkedPeers, toDiallableAddress } from '../topology/link-address.js';
+import type { PeerEntry } from '../topology/peer-entry.js';
 import {
   encodeNatCandidates,
   isValidRemote,
   MAX_PORTS,
   type NatCandidate,
   readNatCandidates,
-} from '../pair/nat-candidates.js';
-import type { SessionTable } from '../peer/session-table.js';
-import { findPrivatelyLinkedPeers, toDiallableAddress } from '../topology/link-address.js';
-import type { PeerEntry } from '../topology/peer-entry.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
+} from './nat-candidates.js';
 
 /** Maximum number of observed addresses in a list, and of local ones. */
 const MAX_PER_KIND = 4;
