@@ -122,7 +122,7 @@ const SCENARIOS: readonly Scenario[] = [
 
 const nebulaAddress = ({ label }: Host): string => `172.29.0.${label.slice(1)}`;
 
-/** Starts Nebula with the cloud host as its lighthouse and relay, and with hole punching enabled. */
+/** Starts Nebula with the cloud host as its lighthouse and relay, and with hole punching. */
 function startNebula(hosts: ReadonlySet<Host>, cloud: Host, cloudName: string): void {
   const { lab } = cloud;
   const [ca, caKey] = [join(lab.folder, 'ca.crt'), join(lab.folder, 'ca.key')];
