@@ -18,9 +18,8 @@ function setUp() {
 
 test('a topology update that is too large for one message is split into several', () => {
   const from = setUp();
-  const remoteTcpAddr =
-    '[fe80:1111:2222:3333:4444:5555:6666:7777%enx001122334455].65535,192.168.100.100';
-  const peers = Array.from({ length: 300 }, (_, p) => {
+  const remoteTcpAddr = '[fe80:1111:2222:3333:4444:5555:6666:7777%enx001122334455].65535';
+  const peers = Array.from({ length: 380 }, (_, p) => {
     const links = Array.from({ length: 400 }, (_, i) => link(1000 + i, { remoteTcpAddr }));
     return entry(2 + p, { connections: linkMap(links) });
   });
