@@ -120,7 +120,9 @@ export class DhcpServer {
       if (nowMs < atMs) return;
       this.#pendingRequests.delete(clientMac);
       const { requestedAddress, clientAddress } = message;
-      this.#actions.push({ type: 'obtain', message, wanted: requestedAddress ?? clientAddress });
+      // An earlier copy of a retransmitted message may have obtained an address in the meantime.
+      const wanted = this.#findLease(message) ?? requestedAddress ?? clientAddress;
+      this.#actions.push({ type: 'obtain', message, wanted });
     }
   }
 

@@ -17,7 +17,13 @@ const VM_MAC = 0x525400112233 as Mac;
  */
 function ask(
   question: Partial<DhcpMessage>,
-  { held = [] as Ip[], lost = [] as Ip[], isBeside = true, own = OWN as Ip | null } = {},
+  {
+    held = [] as Ip[],
+    heldLater = [] as Ip[],
+    lost = [] as Ip[],
+    isBeside = true,
+    own = OWN as Ip | null,
+  } = {},
   then: Partial<DhcpMessage> | null = null,
 ): string[] {
   const server = new DhcpServer({
@@ -47,6 +53,7 @@ function ask(
   listen('at once');
   if (then !== null) server.handleMessage({ ...message, ...then }, isBeside, 100);
   listen('then');
+  held.push(...heldLater);
   server.handleTimeout(499);
   listen('too early');
   server.handleTimeout(500);
@@ -103,4 +110,8 @@ test("only a message from the VM's own port can free its address", () => {
   for (const forged of [release, decline]) {
     assert.deepEqual(ask(forged, { held: [A], isBeside: false }), []);
   }
+});
+
+test('a retransmitted DHCPDISCOVER keeps the address that its first copy obtained meanwhile', () => {
+  assert.match(ask({}, { heldLater: [A] }).join(), /: obtain 10\.32\.0\.7$/);
 });
