@@ -133,36 +133,36 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     const targets = own.map((address): Target => [host, address]);
     targets.push([outsider, lanAddress, PUBLISHED]);
     publishPort(h1, outsider);
-    const thief = await Member.attach(h2, ['thief'], [IPP]);
+    const attacker = await Member.attach(h2, ['attacker'], [IPP]);
     lab.ip(h1.netns, ['addr add 203.0.113.7 dev lo']);
-    lab.ip(thief.netns, [
+    lab.ip(attacker.netns, [
       `route replace default via ${host.ipv4}`,
       `route add fd21::/16 via ${host.ipv6}`,
     ]);
     for (const address of own) await expectOpen(near, address);
-    for (const address of [host.ipv4, host.ipv6]) await expectOpen(thief, address);
-    await expectClosed(thief, targets);
-    for (const command of [['ping'], ['trace', 'thief']])
+    for (const address of [host.ipv4, host.ipv6]) await expectOpen(attacker, address);
+    await expectClosed(attacker, targets);
+    for (const command of [['ping'], ['trace', 'attacker']])
       assert.match((await h2.weave(...command, lanAddress)).stderr, /cannot probe/);
 
-    // The thief forges a request from each victim, so that its own datagrams look like replies.
+    // The attacker forges a request from each victim, so that its own datagrams look like replies.
     const send = (mac: string, from: string, to: string, port: number, text: string): void => {
       const datagram = udp({ from, to }, [IPP, port], Buffer.from(text));
       const packet = ipv4({ from, to }, Protocol.udp, datagram);
-      thief.sendFrame(ethernet({ from: thief.mac, to: mac }, EtherType.ipv4, packet));
+      attacker.sendFrame(ethernet({ from: attacker.mac, to: mac }, EtherType.ipv4, packet));
     };
     lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', '1');
     for (const [index, mac] of [host.mac, near.mac, 'ff:ff:ff:ff:ff:ff'].entries()) {
       for (const victim of [outsider.ipv4, lanAddress]) {
-        const accomplice = index === 0 ? thief.ipv4 : `10.36.0.24${index}`;
+        const accomplice = index === 0 ? attacker.ipv4 : `10.36.0.24${index}`;
         send(mac, victim, accomplice, IPP, 'request');
         send(host.mac, accomplice, victim, IPP, `stolen reply ${index}`);
       }
       for (const port of [IPP, PUBLISHED])
         send(mac, '10.36.0.249', lanAddress, port, `stolen ${mac}`);
     }
-    send(host.mac, thief.ipv4, host.ipv4, IPP, 'masqueraded reply');
-    thief.send(host.ipv4, PUBLISHED, 'last');
+    send(host.mac, attacker.ipv4, host.ipv4, IPP, 'masqueraded reply');
+    attacker.send(host.ipv4, PUBLISHED, 'last');
     await waitFor('the port on the overlay address', 5000, () => outsider.heard.has('last'));
     const heard = [host, outsider].flatMap((server) => [...server.heard]);
     assert.deepEqual(
@@ -172,9 +172,9 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     assert.equal(outsider.heard.has('masqueraded reply'), false);
 
     await h1.weaveOk('route', 'add', '172.21.1.0/24');
-    for (const port of [IPP, PUBLISHED]) await expectOpen(thief, lanAddress, port);
+    for (const port of [IPP, PUBLISHED]) await expectOpen(attacker, lanAddress, port);
     await h1.weaveOk('route', 'remove', '172.21.1.0/24');
-    await expectClosed(thief, targets);
+    await expectClosed(attacker, targets);
     publishPort(h1, far);
   },
 
