@@ -351,8 +351,8 @@ export class DataPlane {
     this.#links.setEndpoints(connId, endpoints, nowMs);
   }
 
-  testPath(connId: number, nowMs: number): void {
-    this.#links.testPath(connId, nowMs);
+  testPath(connId: number, nowMs: number, isTcpLost?: boolean): void {
+    this.#links.testPath(connId, nowMs, isTcpLost);
     this.flush(nowMs);
   }
 

@@ -163,10 +163,10 @@ export class LinkSupervisor {
       .filter(({ family }) => this.#deps.datagramPort.families.includes(family));
   }
 
-  testPath(connId: number, nowMs: number): void {
+  testPath(connId: number, nowMs: number, isTcpLost?: boolean): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
-    link.lifecycle.probeNow(nowMs);
+    link.lifecycle.probeNow(nowMs, isTcpLost);
     this.markDirty(link);
   }
 

@@ -13,8 +13,10 @@
  * A component calls the components that were constructed before it directly. It notifies later ones
  * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
  */
+
 import { strict as assert } from 'node:assert';
 import { fromHex, toHex } from '../lib/core/bytes.js';
+import { errorCode } from '../lib/core/errors.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { RateLimitedLog } from '../lib/core/rate-limited-log.js';
@@ -534,6 +536,7 @@ export class Mesh {
   /** Starts the mesh's timers. Call this once, before passing any event to the mesh. */
   start(nowMs: number): void {
     this.#nowMs = nowMs;
+    this.#neighbours.dialer.start(nowMs);
     this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
     this.#neighbours.start(nowMs);
     this.#nameConflicts.start(nowMs);
@@ -607,6 +610,8 @@ export class Mesh {
   /** Handles a closed socket. `error` is null if the peer closed the connection cleanly. */
   handleSocketClosed(connId: number, error: Error | null, nowMs: number): void {
     this.#nowMs = nowMs;
+    if (errorCode(error) === 'ETIMEDOUT' && this.#sessions.awaitReplacement(connId, nowMs))
+      this.#transports.testPath(connId, true);
     this.#sessions.handleSocketClosed(connId, error, nowMs);
   }
 

@@ -311,8 +311,11 @@ export interface OverlayTransport {
    *   not keep forwarding to it.
    */
   stop(connId: number, isFinal?: boolean): void;
-  /** Immediately probes whether large packets still reach the neighbour. */
-  testPath?(connId: number): void;
+  /**
+   * Immediately probes whether large packets still reach the neighbour.
+   * @param isTcpLost Whether to notify the neighbour that the TCP connection has failed.
+   */
+  testPath?(connId: number, isTcpLost?: boolean): void;
   /**
    * Replaces a connection's `alternativeEndpoints`. A link over IPv6 also probes one with IPv4,
    * which causes a `seen` event for that family.

@@ -53,7 +53,7 @@ import { isTrustedAddress } from './peer/trusted-subnets.js';
 
 /** Maximum number of peers whose last close reason is remembered. */
 const MAX_REMEMBERED_ENDS = 256;
-/** How long after an address change a session may outlive its socket. */
+/** How long after an address change or a TCP timeout a session may outlive its socket. */
 const REPLACEMENT_TIMEOUT_MS = 10_000;
 
 /** Close codes that do not indicate a problem, and so are not shown in the status. */
@@ -150,7 +150,7 @@ export class SessionManager {
   >({
     max: MAX_REMEMBERED_ENDS,
   });
-  /** The sessions whose datagrams have recently changed path, with the peer's current address. */
+  /** The sessions that may outlive their sockets, with the peer's current address. */
   readonly #moves = new Map<Session, { readonly ip: Ip; readonly untilMs: number }>();
   #terminationCount = 0;
   #isStopping = false;
@@ -253,6 +253,19 @@ export class SessionManager {
     this.#moves.set(session, { ip, untilMs: nowMs + REPLACEMENT_TIMEOUT_MS });
     this.#log(session, 'connection changed path', { ip }, nowMs);
     this.#probe(session, nowMs);
+  }
+
+  /**
+   * Lets a session outlive its socket as after a move, because a NAT may have forgotten only the
+   * TCP connection. Returns false if the session has no working UDP path.
+   */
+  awaitReplacement(connId: number, nowMs: number): boolean {
+    const session = this.table.get(connId);
+    if (!session?.established || session.lastTransportError !== null) return false;
+    const ip = this.#moves.get(session)?.ip ?? parseEndpointIp(session.remoteAddr);
+    if (ip === null) return false;
+    this.#moves.set(session, { ip, untilMs: nowMs + REPLACEMENT_TIMEOUT_MS });
+    return true;
   }
 
   /** Stops waiting for a replacement connection, and ends the session if its socket has failed. */

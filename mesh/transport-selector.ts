@@ -328,9 +328,9 @@ export class TransportSelector {
   }
 
   /** Makes every transport of a connection check that its path still works. */
-  testPath(connId: number): void {
+  testPath(connId: number, isTcpLost?: boolean): void {
     for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
-      if (state !== 'failed') transport.testPath?.(connId);
+      if (state !== 'failed') transport.testPath?.(connId, isTcpLost);
     }
   }
 

@@ -471,7 +471,7 @@ export class DataPlaneLoop {
         dataPlane.setEndpoints(command.connId, command.endpoints, this.#nowMs);
         break;
       case 'test-path':
-        dataPlane.testPath(command.connId, this.#nowMs);
+        dataPlane.testPath(command.connId, this.#nowMs, command.isTcpLost);
         return;
       case 'stop':
         dataPlane.stop(command.connId);

@@ -213,8 +213,8 @@ export class SleeveTransport implements OverlayTransport {
     this.#send({ type: 'endpoints', connId, endpoints });
   }
 
-  testPath(connId: number): void {
-    this.#send({ type: 'test-path', connId });
+  testPath(connId: number, isTcpLost = false): void {
+    this.#send({ type: 'test-path', connId, isTcpLost });
   }
 
   stop(connId: number): void {

@@ -80,7 +80,7 @@ export type DataPlaneCommand =
   | { readonly type: 'use-new-key'; readonly connId: number }
   | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
   | { readonly type: 'endpoints'; readonly connId: number; readonly endpoints: readonly Endpoint[] }
-  | { readonly type: 'test-path'; readonly connId: number }
+  | { readonly type: 'test-path'; readonly connId: number; readonly isTcpLost: boolean }
   | { readonly type: 'force-tcp'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }

@@ -309,11 +309,13 @@ export class LinkLifecycle {
   }
 
   /** Rechecks reachability and the path MTU after a suspected path failure. */
-  probeNow(nowMs: number): void {
+  probeNow(nowMs: number, isTcpLost?: boolean): void {
     this.#tcpFallback?.probeNow(nowMs);
     if (this.#state !== 'established') return;
     this.#reachability.probeNow?.(nowMs);
-    this.#pmtu.probeNow(nowMs);
+    // MTU probes are acknowledged over TCP.
+    if (isTcpLost) this.#reachability.sendMoveNotices?.();
+    else this.#pmtu.probeNow(nowMs);
     this.#collectActions(nowMs);
   }
 

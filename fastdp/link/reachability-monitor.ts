@@ -13,7 +13,7 @@ import type { PeerTrafficCounters } from '../counters.js';
 export const ReachabilityFrame = {
   /** A heartbeat tells the receiver that the sender has selected this UDP path for its traffic. */
   heartbeat: 22,
-  /** A heartbeat which also says that the sender used another path before. */
+  /** A heartbeat which also says that the sender has changed its path or lost its TCP socket. */
   moved: 23,
   /**
    * `question` is a probe that tests a UDP path. The receiver sends an `answer` with the same
@@ -106,6 +106,8 @@ export interface ReachabilityMonitor {
    * path, gets no replies.
    */
   probeNow?(nowMs: number): void;
+  /** Makes the neighbour test its TCP connection. The path must be working. */
+  sendMoveNotices?(): void;
   setOtherAddresses?(addresses: readonly SocketAddress[]): void;
   nextTimeoutMs(): number;
   handleTimeout(nowMs: number): void;

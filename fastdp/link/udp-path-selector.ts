@@ -210,6 +210,12 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#silenceDetector.probeNow(nowMs);
   }
 
+  sendMoveNotices(): void {
+    const { remote } = this.#path as UnderlayPath;
+    // A host behind NAT has no other way to learn of its new address, so allow for loss.
+    for (let i = 0; i < PROBES_PER_RETRY; i++) this.#send(ReachabilityFrame.moved, remote);
+  }
+
   nextTimeoutMs(): number {
     const state = this.#state;
     if (state.name === 'searching') return state.nextRoundAtMs ?? Infinity;
@@ -337,8 +343,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#usePath(from, nowMs);
     this.#keepPathUntilMs = nowMs + KEEP_MS;
     if (hasMoved) {
-      // A host behind NAT has no other way to learn of its new address, so allow for loss.
-      for (let i = 0; i < PROBES_PER_RETRY; i++) this.#send(ReachabilityFrame.moved, from);
+      this.sendMoveNotices();
       this.#actions.push({ type: 'moved', ip: from.ip });
     } else this.#send(ReachabilityFrame.heartbeat, from);
   }

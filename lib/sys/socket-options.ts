@@ -25,6 +25,7 @@ const SO_MARK = 36;
 export const SO_ATTACH_REUSEPORT_CBPF = 51;
 export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
+export const TCP_USER_TIMEOUT = 18;
 
 /** Opens an IPv4 UDP socket whose packets carry an fwmark, and returns its descriptor. */
 export function openMarkedUdpSocket(mark: number): number {

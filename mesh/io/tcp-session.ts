@@ -6,6 +6,11 @@
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../lib/core/errors.js';
 import {
+  IPPROTO_TCP,
+  TCP_USER_TIMEOUT,
+  trySetIntSocketOption,
+} from '../../lib/sys/socket-options.js';
+import {
   getUnacknowledgedBytes,
   limitUnsentBytes,
   readTcpAckState,
@@ -40,6 +45,11 @@ const MAX_RETRANSMISSIONS = 2;
  * acknowledged any TCP data for this long.
  */
 const SILENT_MS = 5_000;
+/**
+ * How long data may go unacknowledged, or face a zero window, before the socket fails with
+ * ETIMEDOUT. An idle UDP path gets the same time. Source: tcp(7).
+ */
+const USER_TIMEOUT_MS = 10_000;
 /** How long a clean close may take before the socket is destroyed. */
 const CLOSE_GRACE_MS = 5_000;
 
@@ -79,6 +89,7 @@ export class TcpSession {
     this.#socket = options.socket;
     this.#options = options;
     this.#events = events;
+    trySetIntSocketOption(this.#fd, IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS);
     this.#socket.on('data', (chunk: Uint8Array) => this.#read(chunk));
     this.#socket.on('drain', () => this.#handleDrain());
     this.#socket.on('error', (error) => {

@@ -34,7 +34,12 @@ export const OUTAGE_REDIAL = {
   maxPeers: 16,
 };
 /** The close codes of a session that has gone silent. */
-export const OUTAGE_CODES = ['socket-unacknowledged', 'message-timeout', 'replaced-by-peer'];
+export const OUTAGE_CODES = [
+  'socket-unacknowledged',
+  'socket-etimedout',
+  'message-timeout',
+  'replaced-by-peer',
+];
 
 /** Why an attempt or a session failed. */
 export interface DialError {

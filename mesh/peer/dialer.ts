@@ -226,7 +226,7 @@ export class Dialer {
    * action for each dial target.
    */
   readonly #actions: DialAction[] = [];
-  /** The peers whose sessions went silent, and the time until which OUTAGE_REDIAL applies. */
+  /** The peers that an outage may have cut off, and the time until which OUTAGE_REDIAL applies. */
   readonly #outageUntilMs = new LRUCache<PeerName, number>({ max: OUTAGE_REDIAL.maxPeers });
   #wakeAtMs: number | null = null;
   /**
@@ -360,6 +360,12 @@ export class Dialer {
     }
   }
 
+  /** Applies OUTAGE_REDIAL to the saved neighbours, because a host boots faster than its modem. */
+  start(nowMs: number): void {
+    for (const { name } of this.#knownNeighbours.list())
+      this.#outageUntilMs.set(name, nowMs + OUTAGE_REDIAL.durationMs);
+  }
+
   /**
    * Returns true if the peer is a current or former neighbour. Such a peer is accepted even if it
    * is not in the topology.
@@ -467,9 +473,9 @@ export class Dialer {
     if (target !== undefined) {
       target.peer = peer ?? target.peer;
       target.lastAddress = address;
-      // After an outage, a short session does not show that the peer refuses this host.
-      const isRelapse = target.state === 'connected' && this.#isInOutage(key, target);
-      const resetAfterMs = isRelapse ? OUTAGE_REDIAL.timeoutMs : BACKOFF_RESET_AFTER_MS;
+      // A socket error, such as a NAT's reset, does not show that the peer refuses this host.
+      const isBroken = target.state === 'connected' && reason.code.startsWith('socket-');
+      const resetAfterMs = isBroken ? OUTAGE_REDIAL.timeoutMs : BACKOFF_RESET_AFTER_MS;
       const isUseless =
         target.state === 'attempting' &&
         (peer === null || isSpeculative(key) || reason.code === CLOSE_CODE_LEGACY_PEER_OVER_IPV6);

@@ -10,6 +10,7 @@ import { SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
+const TIMED_OUT = new WeaveError('ETIMEDOUT', 'timed out');
 const NEW_IP = parseIp('203.0.113.7');
 
 /** A cloud host, and two homes that accept no TCP connections. */
@@ -37,9 +38,8 @@ function startNetwork() {
     }
     return 5_000 - (from.workload.answered.size - before) * intervalMs;
   };
-  /** Changes the home's address. Its TCP connection goes silent, and fails only if it is probed. */
-  const moveHome = (): void => {
-    network.underlay.publicIps.set(home.node.ip, NEW_IP);
+  /** Makes the home's TCP connection go silent, and returns its ends. They fail if probed. */
+  const flushNat = () => {
     const stale = [...home.node.sockets.keys()].flatMap((connId) => [
       { node: home.node, connId },
       { node: cloud.node, connId: connId + 1 },
@@ -59,8 +59,13 @@ function startNetwork() {
       };
       poll();
     }
+    return stale;
   };
-  return { network, cloud, home, other, measureLossMs, moveHome };
+  const moveHome = (): void => {
+    network.underlay.publicIps.set(home.node.ip, NEW_IP);
+    flushNat();
+  };
+  return { network, cloud, home, other, measureLossMs, flushNat, moveHome };
 }
 
 for (const [from, to, intervalMs, maxLossMs] of [
@@ -87,6 +92,29 @@ for (const [from, to, intervalMs, maxLossMs] of [
     );
   });
 }
+
+for (const [end, writer] of ['home', 'cloud'].entries()) {
+  test(`a connection that times out at the ${writer} is replaced while UDP keeps working`, () => {
+    const { network, cloud, home, measureLossMs, flushNat } = startNetwork();
+    measureLossMs(home, cloud);
+    const { node, connId } = flushNat()[end] ?? assert.fail();
+    node.input((nowMs) => node.mesh.handleSocketClosed(connId, TIMED_OUT, nowMs));
+    const lossMs = measureLossMs(home, cloud);
+    assert.ok(lossMs <= 300, `${lossMs} ms lost`);
+    assert.equal(home.node.sockets.size, 1, network.describe());
+    network.run(15_000);
+    assert.deepEqual([...cloud.node.gone, ...home.node.gone], []);
+  });
+}
+
+test('a session whose connection times out ends quickly if UDP has failed too', () => {
+  const { network, cloud, home, flushNat } = startNetwork();
+  network.underlay.isDown = true;
+  const { node, connId } = flushNat()[1] ?? assert.fail();
+  node.input((nowMs) => node.mesh.handleSocketClosed(connId, TIMED_OUT, nowMs));
+  network.run(3_000);
+  assert.ok(cloud.node.gone.includes(home.node.name));
+});
 
 test('a stale session ends if no connection replaces it', () => {
   const { network, cloud, home, measureLossMs, moveHome } = startNetwork();

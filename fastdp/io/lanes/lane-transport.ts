@@ -105,8 +105,8 @@ export class LaneTransport implements OverlayTransport {
     this.#sleeve.useNewKey(connId);
   }
 
-  testPath(connId: number): void {
-    this.#sleeve.testPath(connId);
+  testPath(connId: number, isTcpLost?: boolean): void {
+    this.#sleeve.testPath(connId, isTcpLost);
   }
 
   stop(connId: number): void {

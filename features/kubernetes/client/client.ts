@@ -10,7 +10,11 @@ import { isIP, type Socket } from 'node:net';
 import * as z from 'zod';
 import { errorCode, WeaveError } from '../../../lib/core/errors.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
-import { setIntSocketOption } from '../../../lib/sys/socket-options.js';
+import {
+  IPPROTO_TCP,
+  setIntSocketOption,
+  TCP_USER_TIMEOUT,
+} from '../../../lib/sys/socket-options.js';
 import {
   type ApiServerConnectionConfig,
   loadApiServerConnectionConfig,
@@ -27,8 +31,6 @@ const CONNECT_TIMEOUT_MS = 3_000;
 /** How long the server may leave data or keepalive probes unacknowledged. Source: tcp(7). */
 const SILENCE_TIMEOUT_MS = 10_000;
 const KEEPALIVE_IDLE_MS = 5_000;
-const IPPROTO_TCP = 6;
-const TCP_USER_TIMEOUT = 18;
 
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
 

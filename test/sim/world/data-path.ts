@@ -86,8 +86,8 @@ export class DataPath implements OverlayTransport {
     this.driver.input((nowMs) => this.plane.setEndpoints(connId, endpoints, nowMs));
   }
 
-  testPath(connId: number): void {
-    this.driver.input((nowMs) => this.plane.testPath(connId, nowMs));
+  testPath(connId: number, isTcpLost?: boolean): void {
+    this.driver.input((nowMs) => this.plane.testPath(connId, nowMs, isTcpLost));
   }
 
   stop(connId: number): void {

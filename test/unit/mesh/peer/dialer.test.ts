@@ -135,14 +135,31 @@ test('a peer whose session went silent is redialled quickly, but only for five m
   }
 });
 
-test('a connection that is reset soon after an address change is redialled immediately', () => {
+test('a broken connection is redialled immediately, unless it broke at once', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   dials(dialer);
-  for (const [i, code] of ['replaced-by-peer', 'socket-econnreset'].entries()) {
+  for (const [i, code] of ['socket-econnreset', 'replaced-by-peer', 'socket-epipe'].entries()) {
     dialer.handleConnected('10.0.0.1:6783', OTHER, i * 8_000);
     dialer.handleEnded('10.0.0.1:6783', { code, text: '' }, OTHER, (i + 1) * 8_000);
     assert.equal(dials(dialer).length, 1);
+  }
+  dialer.handleConnected('10.0.0.1:6783', OTHER, 24_000);
+  dialer.handleEnded('10.0.0.1:6783', { code: 'socket-econnreset', text: '' }, OTHER, 24_100);
+  assert.deepEqual(dials(dialer), []);
+});
+
+test('saved neighbours are dialled quickly for five minutes after a start', () => {
+  const { dialer } = setup();
+  const address = '10.0.0.1:6783';
+  dialer.restoreNeighbours([{ name: OTHER, address }]);
+  dialer.start(0);
+  dialer.refreshTargets(0);
+  for (let nowMs = 0; nowMs < 400_000; dialer.handleTimeout(nowMs)) {
+    const { timeoutMs = 10_000 } = dialer.pollAction() ?? assert.fail('no attempt');
+    dialer.handleAttemptFailed(address, REFUSED, nowMs + timeoutMs);
+    assert.equal(dialer.nextTimeoutMs() - nowMs < 5_000, nowMs < 300_000, `at ${nowMs} ms`);
+    nowMs = dialer.nextTimeoutMs();
   }
 });
 
