@@ -139,7 +139,6 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
   return [
     ...listAbsenceTolerances(model, host),
     ['udpBlocked', all.some(({ isUdpBlocked }) => isUdpBlocked), ['over-tcp', 'no-datagrams']],
-    ['narrowPath', all.some(({ mtu }) => mtu < 1500), ['path-mtu']],
     ['badLink', model.mayHaveLostProbes, ['poor-link']],
     [
       'portTaken',
@@ -147,7 +146,6 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
       ['dns-listen-failed', 'listener-failed', 'dhcp-unavailable'],
     ],
     ['operatorFirewall', host.blocksInternet, ['firewall-restricts']],
-    ['oldPassword', host.hasOldPassword, ['password-outdated']],
     ['diskFull', host.isDiskFull, ['allocation-unsaved', 'operation-failed']],
     ['renumbered', host.hasRejoined, ['renumbered']],
     ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), ['rule-name-kept']],

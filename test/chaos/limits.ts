@@ -25,7 +25,6 @@ export const LIMITS = {
   ],
   operatorFirewall: ['docs/guides/hosts.md', 'that block particular addresses or ports'],
   udpBlocked: ['docs/guides/difficult-networks.md', '`weave doctor` names the port to open'],
-  narrowPath: ['docs/guides/performance.md', 'If a path between hosts is too narrow for that MTU'],
   badLink: ['docs/guides/difficult-networks.md', 'fails twice within two minutes'],
   portTaken: ['test/README.md', "Other programs don't stop the router."],
   needsForwarding: [
@@ -38,7 +37,6 @@ export const LIMITS = {
     'docs/guides/workloads.md',
     "A stopped VM's name is reserved only if an [access rule]",
   ],
-  oldPassword: ['docs/guides/membership.md', '`weave status` warns on each of them'],
   renumbered: [
     'docs/guides/membership.md',
     '`weave status` lists the changed addresses for ten minutes',

@@ -48,8 +48,6 @@ export interface Host extends HostEnvironment {
   hasRejoined: boolean;
   /** Whether the host has been an admin, or may have inherited the address range of one. */
   mayOwnLargeRange: boolean;
-  /** Whether the host was an admin, and still has the password that was replaced. */
-  hasOldPassword: boolean;
   router: 'running' | 'stopped' | 'killed';
   isPowered: boolean;
   /** Whether the firewall still blocks the router's ports. */
@@ -124,7 +122,6 @@ export const unjoinedState = () => ({
   hasExpired: false,
   hasRejoined: false,
   mayOwnLargeRange: false,
-  hasOldPassword: false,
   router: 'stopped' as const,
   isOpen: false,
   declinedLans: [],

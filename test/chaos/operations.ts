@@ -148,7 +148,7 @@ function erase(model: Model, host: Host): void {
 function rotatePassword(model: Model, admin: Host): void {
   for (const token of model.tokens) token.isValid = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
-    Object.assign(other, { role: 'worker', hasOldPassword: true });
+    other.role = 'worker';
   }
 }
 
@@ -228,7 +228,7 @@ const MEMBERSHIP: Record<string, Operation> = {
             {
               title: `${host.id} through ${admin.id}`,
               commands: [joinCommand(model, host, admin, ' --admin')],
-              apply: () => Object.assign(host, { ...ADMIN, hasOldPassword: false }),
+              apply: () => Object.assign(host, ADMIN),
             },
           ],
     ),
