@@ -883,6 +883,7 @@ export class Mesh {
         this.#linkAvoidance.reviewIfRoutesChanged(nowMs);
         this.endpoints.handleLinksChanged();
         this.endpoints.updateOwnList();
+        this.#probeOwnAddress(nowMs);
         this.#relayedPeers.handleForwarding(event.tables, nowMs);
         this.records.scheduleRecheck();
         for (const listener of this.#peersChangedListeners) listener();

@@ -39,7 +39,6 @@ import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.j
 import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
 import type { PeerAdmittedDecision } from './peer/decide-admission.js';
 import { buildOpenConnectionsHandshakeField } from './peer/detect-stale-connection.js';
-import { buildAddressListHandshakeField } from './peer/handshake-features.js';
 import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.js';
 import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.js';
 import type { RekeyAction } from './peer/session-rekeyer.js';
@@ -437,8 +436,6 @@ export class SessionManager {
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
     const { uid, namePriorityMs } = this.#deps.nameConflicts.ownClaim(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
-    const localIp = parseEndpointIp(socket.localAddr);
-    const localIps = this.#options.listLocalIps?.(localIp === null ? [] : [localIp]) ?? [];
     const connection = new Connection(
       {
         ...socket,
@@ -454,7 +451,6 @@ export class SessionManager {
         extraFeatures: {
           ...extraFeatures,
           ...(maxVersion === 3 ? this.#deps.nameConflicts.buildHandshakeFeatures(nowMs) : {}),
-          ...buildAddressListHandshakeField(localIps, this.#options.port),
           ...(!outbound &&
             maxVersion === 3 && { [SOURCE_FEATURE_KEY]: parseEndpointIp(socket.remoteAddr) ?? '' }),
         },

@@ -7,19 +7,13 @@
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
-import {
-  type Endpoint,
-  ipFamily,
-  isPrivateAddress,
-  parseEndpoint,
-  parseEndpointIp,
-} from '../lib/core/ip.js';
+import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { CONTROL_TAG } from './control-message.js';
 import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.js';
 import type { MeshOptions } from './mesh-types.js';
 import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay-transport.js';
-import { type HostEndpoints, isPublicIpv4, selectEndpoints } from './pair/host-endpoints.js';
+import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
@@ -136,22 +130,10 @@ export class SessionTransportManager {
       this.updateEndpoints(introduction.name);
   }
 
-  /** Lists a neighbour's other endpoints. Those from its handshake are known before its record. */
+  /** Lists a neighbour's other endpoints. */
   #listOtherEndpoints({ introduction, remoteAddr }: AdmittedSession): readonly Endpoint[] {
-    const { endpoints } = this.#deps;
     const remote = parseEndpointIp(remoteAddr);
-    if (remote === null) return [];
-    const advertised = introduction.advertisedEndpoints.map((endpoint) => ({
-      ...endpoint,
-      isObserved: true,
-    }));
-    const all = [...endpoints.of(introduction.name), ...advertised];
-    return selectEndpoints(
-      all,
-      endpoints.own,
-      isPrivateAddress(remote),
-      this.#options.isOverlayAddress,
-    ).filter(({ ip }) => ip !== remote);
+    return this.#deps.endpoints.usable(introduction.name).filter(({ ip }) => ip !== remote);
   }
 
   /** Applies `--force-tcp` to neighbours that have been renamed since they connected. */

@@ -31,7 +31,7 @@ import {
 
 /** Maximum number of observed addresses in a list, and of local ones. */
 const MAX_PER_KIND = 4;
-/** Rate limit on changes to a peer's list, each of which causes new connection attempts. */
+/** Rate limit on changes to a peer's list and on probes, which both cause connection attempts. */
 const CHANGE_RATE = { capacity: 10, refillMs: 30_000 };
 /** Interval between attempts to learn this host's public address with a handshake probe. */
 const PROBE_INTERVAL_MS = 120_000;
@@ -64,9 +64,10 @@ export function selectEndpoints(
   const isBehindSameNat =
     !local.some(isPublicIpv4) &&
     ours.some((own) => isPublicIpv4(own) && theirs.some(({ ip }) => ip === own.ip));
+  const isPublicOnly = local.length > 0 && !local.some(({ ip }) => isPrivateAddress(ip));
   const isNearby = ({ ip, isObserved }: NatCandidate): boolean =>
     isBehindSameNat ||
-    (isObserved && isPrivatelyLinked) ||
+    (isObserved && isPrivatelyLinked && !isPublicOnly) ||
     local.some((own) => cidrContains({ address: own.ip, prefixLength: isIpv6(ip) ? 64 : 24 }, ip));
   // A private path comes first, because it is not billed and works without the Internet.
   const rank = ({ ip, isObserved }: NatCandidate): number =>
@@ -105,6 +106,9 @@ export class HostEndpoints {
   #local: { readonly key: string; readonly ips: readonly Ip[] } | null = null;
   /** The last known public IPv4 endpoint, which is kept while no neighbour observes one. */
   #publicEndpoint: Endpoint | undefined;
+  /** Whether a session has ever arrived from a public IPv4 address, as on a rented server. */
+  #isServer = false;
+  readonly #probes = new TokenBucket(CHANGE_RATE, 0);
   #needsProbe = false;
   #nextProbeAtMs = 0;
 
@@ -128,13 +132,19 @@ export class HostEndpoints {
     const cached = this.#selections.get(candidates);
     if (cached?.isLinked === isLinked) return cached.endpoints;
     const { isOverlayAddress } = this.#options;
-    const endpoints = selectEndpoints(candidates, this.own, isLinked, isOverlayAddress);
+    // Any member can claim to share a server's NAT. One that really does will dial the server.
+    const ours = this.own.filter(({ isObserved }) => !(isObserved && this.#isServer));
+    const endpoints = selectEndpoints(candidates, ours, isLinked, isOverlayAddress);
     this.#selections.set(candidates, { isLinked, endpoints });
     return endpoints;
   }
 
   isPrivatelyLinked(peer: PeerName): boolean {
-    this.#privatelyLinkedPeers ??= findPrivatelyLinkedPeers(this.#options.name, this.#deps.peers);
+    this.#privatelyLinkedPeers ??= findPrivatelyLinkedPeers(
+      this.#options.name,
+      this.#deps.peers,
+      !this.own.some(isPublicIpv4),
+    );
     return this.#privatelyLinkedPeers.has(peer);
   }
 
@@ -158,22 +168,33 @@ export class HostEndpoints {
   updateOwnList(): void {
     const { name, port, listLocalIps, isOverlayAddress = () => false } = this.#options;
     const { sessions, peers, records, onChange } = this.#deps;
-    const addresses = new Set<string | null>();
-    const sessionIps = new Set<Ip | null>();
-    for (const { introduction, localAddr } of sessions.admitted()) {
-      const link = peers.get(introduction.name)?.connections.get(name);
-      if (link !== undefined) addresses.add(toDiallableAddress(link, port));
-      sessionIps.add(parseEndpointIp(localAddr));
-    }
-    if (addresses.size === 0) return;
-    const ips = [...sessionIps].filter((ip) => ip !== null);
+    const admitted = [...sessions.admitted()];
+    const ips = [...new Set(admitted.flatMap(({ localAddr }) => parseEndpointIp(localAddr) ?? []))];
     if (this.#local?.key !== ips.join())
       this.#local = { key: ips.join(), ips: listLocalIps?.(ips) ?? ips };
+    const addresses = new Set<string>();
+    for (const { introduction, remoteAddr, outbound } of admitted) {
+      const link = peers.get(introduction.name)?.connections.get(name);
+      const remote = parseEndpoint(remoteAddr);
+      if (remote !== null && !outbound && isPublicIpv4(remote) && !this.#isServer) {
+        this.#isServer = true;
+        this.#selections = new WeakMap();
+      }
+      if (link === undefined || remote === null) continue;
+      const address = toDiallableAddress(link, port) ?? '';
+      const ip = parseEndpointIp(address);
+      // This host's own site would dial a private address that a distant neighbour has made up.
+      const isForeign = ip !== null && isPrivateAddress(ip) && !this.#local.ips.includes(ip);
+      addresses.add(isForeign && !isPrivateAddress(remote.ip) ? '' : address);
+    }
+    if (addresses.size === 0) return;
     const local = this.#local.ips.map((ip) => ({ ip, port }));
-    const observed = [...addresses].flatMap((address) => parseEndpoint(address ?? '') ?? []);
+    const observed = [...addresses].flatMap((address) => parseEndpoint(address) ?? []);
     this.#publicEndpoint = observed.find(isPublicIpv4) ?? this.#publicEndpoint;
     this.#needsProbe = ![...observed, ...local].some(isPublicIpv4);
-    if (this.#needsProbe && this.#publicEndpoint) observed.unshift(this.#publicEndpoint);
+    // The last observer may disappear because the address has changed, so a probe is due then.
+    if (!this.#needsProbe) this.#nextProbeAtMs = 0;
+    else if (this.#publicEndpoint) observed.unshift(this.#publicEndpoint);
     const own = [observed, local].flatMap((endpoints) =>
       endpoints
         .filter((endpoint) => isValidRemote(endpoint, isOverlayAddress))
@@ -183,6 +204,7 @@ export class HostEndpoints {
     );
     if (isDeepStrictEqual(own, this.own)) return;
     this.own = own;
+    this.#privatelyLinkedPeers = null;
     this.#selections = new WeakMap();
     records.publish(HOST_RECORD_TYPE.endpoints, 0, encodeNatCandidates(own));
     onChange(name);
@@ -199,7 +221,8 @@ export class HostEndpoints {
         .filter((endpoint) => isPublicIpv4(endpoint) && endpoint.ip !== parseEndpointIp(remoteAddr))
         .map(formatEndpoint),
     );
-    if (addresses.length > 0) this.#nextProbeAtMs = nowMs + PROBE_INTERVAL_MS;
+    if (addresses.length === 0 || !this.#probes.tryTake(nowMs)) return [];
+    this.#nextProbeAtMs = nowMs + PROBE_INTERVAL_MS;
     return addresses.slice(0, MAX_PER_KIND);
   }
 

@@ -856,7 +856,7 @@ export class Dialer {
           this.#targets.set(key, target);
           present.add(remotePeer);
         }
-        if (!isWanted || (address !== null && isAtOtherSite(address, remotePeer, view))) continue;
+        if (!isWanted || (address !== null && isAtOtherSite(address, name, view))) continue;
         if (key === null || found.size >= MAX_DISCOVERED_TARGETS) {
           this.#counters['dial-addresses-refused'] += 1;
         } else found.set(key, remotePeer);
@@ -891,7 +891,7 @@ function listMissingPeers({
   return [...wanted].filter((peer) => peer !== localPeer && !connectedPeers.has(peer));
 }
 
-/** Returns whether a link's address is a private one that this host must not try. */
+/** Returns whether a link of `peer` has a private address that this host must not try. */
 function isAtOtherSite(address: string, peer: PeerName, { endpoints }: DialerMeshState): boolean {
   const endpoint = endpoints?.isPrivatelyLinked(peer) ? null : parseEndpoint(address);
   if (endpoint === null || !isPrivateAddress(endpoint.ip)) return false;

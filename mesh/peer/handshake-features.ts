@@ -5,14 +5,7 @@
  */
 import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
-import {
-  type Endpoint,
-  formatCidr,
-  formatEndpoint,
-  type Ip,
-  parseCidr,
-  parseEndpoint,
-} from '../../lib/core/ip.js';
+import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import {
   formatPeerName,
   type PeerName,
@@ -88,8 +81,6 @@ export interface ParsedHandshakeFeatures {
    * peer-name-conflict-resolver.ts). It is null if the peer runs Weave Net 2.
    */
   readonly namePriorityMs: number | null;
-  /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
-  readonly advertisedEndpoints: readonly Endpoint[];
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
   /**
@@ -111,8 +102,6 @@ export const IPV4_RANGE_FEATURE_KEY = 'IPv4Range';
 
 const PEER_NAME_FLAVOUR = 'mac';
 const REQUIRED_KEYS = ['PeerNameFlavour', 'Name', 'NickName', 'UID', 'ConnID'] as const;
-const ADDRESSES_FEATURE = 'Addresses';
-const MAX_ADDRESSES = 8;
 const MAX_LIST_WORDS = 64;
 
 const MAX_UINT64 = 2n ** 64n - 1n;
@@ -192,30 +181,14 @@ export function parseFeatures(features: HandshakeFeatureMap): ParsedHandshakeFea
       features.get(OPEN_CONNECTIONS_FEATURE_KEY),
     ),
     namePriorityMs: parseNamePriorityHandshakeField(features.get(NAME_PRIORITY_FEATURE_KEY)),
-    advertisedEndpoints: parseAddresses(features.get(ADDRESSES_FEATURE)),
     ipv6Range: parseRange(features.get(IPV6_RANGE_FEATURE_KEY)),
     connectionId,
   };
 }
 
-/** Returns the feature map entry that advertises this host's addresses. */
-export function buildAddressListHandshakeField(
-  ips: readonly Ip[],
-  port: number,
-): Record<string, string> {
-  const texts = ips.slice(0, MAX_ADDRESSES).map((ip) => formatEndpoint({ ip, port }));
-  return texts.length === 0 ? {} : { [ADDRESSES_FEATURE]: texts.join(' ') };
-}
-
 /** Parses a space-separated list, keeping unknown names. Returns null if the feature is missing. */
 const parseWordList = (text: string | undefined): readonly string[] | null =>
   text?.split(' ', MAX_LIST_WORDS).flatMap((word) => toSafeWord(word) || []) ?? null;
-
-const parseAddresses = (text = ''): readonly Endpoint[] =>
-  text
-    .split(' ', MAX_ADDRESSES)
-    .map(parseEndpoint)
-    .filter((endpoint) => endpoint !== null);
 
 /**
  * Compares both ends' address ranges. Returns a description of the mismatch, or null if they are

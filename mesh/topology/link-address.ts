@@ -85,17 +85,23 @@ function isPrivateLink(link: LinkAddress | undefined): boolean {
   return privateLinks.get(link) === true;
 }
 
-/** Returns the peers reached by a chain of links that each have a private address at one end. */
+/**
+ * Returns the peers reached by a chain of links to private addresses. Each link is reported by a
+ * peer that is already in the chain, so an outsider cannot add itself.
+ * @param acceptsReverseLinks Whether a peer's own report of a private link counts too. Two private
+ *   subnets need that if they meet at a public host without NAT.
+ */
 export function findPrivatelyLinkedPeers(
   start: PeerName,
   peers: ReadonlyMap<PeerName, PeerEntry>,
+  acceptsReverseLinks: boolean,
 ): Set<PeerName> {
   const found = new Set([start]);
   for (const name of found) {
     for (const [remote, link] of peers.get(name)?.connections ?? []) {
       if (found.has(remote)) continue;
-      if (isPrivateLink(link) || isPrivateLink(peers.get(remote)?.connections.get(name)))
-        found.add(remote);
+      const reverse = acceptsReverseLinks ? peers.get(remote)?.connections.get(name) : undefined;
+      if (isPrivateLink(link) || isPrivateLink(reverse)) found.add(remote);
     }
   }
   return found;

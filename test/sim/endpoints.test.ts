@@ -25,6 +25,8 @@ const hostOf = (name: number) => HOSTS[name - 1] ?? assert.fail();
 
 class Sites extends SimNetwork {
   readonly dials: { readonly from: SimHost; readonly address: string }[] = [];
+  /** Replacements for the addresses in HOSTS, as other hosts see them. */
+  readonly seenAs = new Map<string, string>();
 
   constructor() {
     super(new SeededRandom(1), { password: new Uint8Array(32).fill(97) });
@@ -51,10 +53,11 @@ class Sites extends SimNetwork {
 
   override route(from: SimHost, ip: string): Route | null {
     const [ownSite, ownLocal, ownPublic] = hostOf(from.mesh.topology.self.name);
+    const seen = (address: string): string => this.seenAs.get(address) ?? address;
     for (const { name, ip: nodeIp } of this.closed.has(ip) ? [] : this.nodes) {
       const [site, local, publicIp] = hostOf(name);
       if (site === ownSite && ip === local) return { nodeIp, sourceIp: ownLocal };
-      if (site === 'cloud' && ip === publicIp) return { nodeIp, sourceIp: ownPublic };
+      if (site === 'cloud' && ip === seen(publicIp)) return { nodeIp, sourceIp: seen(ownPublic) };
     }
     return null;
   }
@@ -84,6 +87,32 @@ test('a home reaches a cloud host that joined privately, and survives the first 
   assert.equal(first.status().terminationCount, 0, 'the probe replaced no session');
   first.kill();
   assert.ok(isConnected(sites.join(3, undefined, home), second));
+});
+
+test('a cloud host that joined privately learns its new public address when it loses the homes', () => {
+  const sites = new Sites();
+  const [, second, home] = [sites.join(1), sites.join(2, '10.128.0.1'), sites.join(3)];
+  sites.seenAs.set('198.51.100.2', '198.51.100.99');
+  assert.ok(isConnected(sites.join(3, undefined, home), second));
+});
+
+test('a member cannot make a server try private addresses by forging a link or a common NAT', () => {
+  const sites = new Sites();
+  const [server] = [sites.join(1), sites.join(3)];
+  // The member reports that it has reached the server at a private address.
+  sites.seenAs.set('198.51.100.1', '172.16.0.1');
+  const hostile = sites.join(5, '172.16.0.1');
+  assert.ok(isConnected(server, hostile));
+  const claimed = ['198.51.100.1', '172.16.0.2'].map((ip) => ({
+    ip: ip as Ip,
+    port: 22,
+    isObserved: true,
+  }));
+  const { endpoints } = server.mesh;
+  assert.doesNotMatch(
+    JSON.stringify([endpoints.usable(hostile.name, claimed), endpoints.own]),
+    /172\.16\./,
+  );
 });
 
 test('a restarted host dials the saved endpoints of a neighbour whose last address fails', () => {

@@ -261,7 +261,6 @@ const OTHER_SURFACES: Record<string, Surface> = {
     const extraFeatures = {
       NamePriority: '999999999999999',
       Connections: '',
-      Addresses: '10.0.77.7:6783',
       FullMeshLimit: '0',
       IPv4Range: '192.0.2.0/24',
     };

@@ -191,7 +191,6 @@ const DECODERS: readonly Decoder[] = [
         Trusted: 'true',
         Overlays: 'sleeve',
         Ciphers: 'nacl',
-        Addresses: `${IP}:1`,
         IPv4Range: LAN,
         IPv6Range: 'fd00::/96',
       };
