@@ -351,7 +351,7 @@ function accountForNodes(
     ...targets.filter((target) => !isExplained(target)),
     ...missing.map(({ Name: nickname }): HostHealth => {
       const text =
-        "the node has not connected, and its address is missing, is another node's too, or is in another IP family";
+        "the node has not connected, and its address is missing, is another node's too, or is in another private network or IP family";
       const fix =
         "if it is behind NAT, check that it reaches a public node on port 6783; otherwise, set its kubelet's --node-ip";
       const problem = HOST_UNREACHABLE.create(`${HOST_AREA}/${nickname}`, text, fix);

@@ -229,7 +229,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await three.boot();
       await eventually('a problem with each home node', async () => {
         const subjects = (await problemsOn(cloud)).map(({ subject }) => subject).sort();
-        assert.deepEqual(subjects, ['host/192.168.1.3:6783', 'host/node-2', 'host/node-3']);
+        assert.deepEqual(subjects, ['host/node-2', 'host/node-3', 'host/node-4']);
         return true;
       });
       const pod = await cluster.podOn(cloud);

@@ -6,6 +6,7 @@
  */
 import * as z from 'zod';
 import {
+  cidrContains,
   FAMILIES,
   type Family,
   type Ip,
@@ -14,6 +15,8 @@ import {
   isPrivateAddress,
   parseIpOrNull,
 } from '../../../lib/core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import { selectEndpoints } from '../../../mesh/pair/host-endpoints.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import { conditionsSchema } from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
@@ -180,27 +183,37 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Returns the other nodes that run a router. An address that the local node also has is not
-   * usable. Nodes of one cloud provider do not dial each other's ExternalIP, because traffic on
-   * that path may be billed.
+   * Returns the other nodes that run a router, with the addresses that `selectEndpoints` allows.
+   * Nodes of one cloud provider do not dial each other's ExternalIP, because traffic on that path
+   * may be billed.
    */
   otherNodes(localNodeName: string): readonly OtherNode[] {
     const { addresses: local = [], provider: localProvider } = this.#nodes.get(localNodeName) ?? {};
     const families = new Set(local.length === 0 ? FAMILIES : local.map(ipFamily));
-    // Providers lock servers that probe private networks. The other node dials this one instead.
-    const isPublicOnly = local.length > 0 && !local.some(isPrivateAddress);
-    const isUsable = (ip: Ip): boolean =>
-      families.has(ipFamily(ip)) && !local.includes(ip) && !(isPublicOnly && isPrivateAddress(ip));
+    const ours = local.map((ip) => ({ ip, port: DEFAULT_MESH_PORT, isObserved: false }));
+    const select = (ips: readonly Ip[], isLinked: boolean): Ip[] =>
+      ips.filter((ip) => {
+        const theirs = [{ ip, port: DEFAULT_MESH_PORT, isObserved: true }];
+        return families.has(ipFamily(ip)) && selectEndpoints(theirs, ours, isLinked).length > 0;
+      });
+    // Every node reaches the API server, so only a public one suggests several sites.
+    const isOneSite = this.apiServerAddresses.every(isPrivateAddress);
+    // A VPC may have a public API server too. Its subnets then meet at the control plane.
+    const isInLocalBlock = (ip: Ip): boolean =>
+      isPrivateAddress(ip) &&
+      local.some((address) => cidrContains({ address, prefixLength: 8 }, ip));
     const all = [...this.#nodes.values()];
     const sorted = all.map(({ addresses }) => addresses[0]).sort();
     const shared = new Set(sorted.filter((ip, index) => ip === sorted[index + 1]));
-    const unlisted = this.apiServerAddresses.filter(
-      (ip) => isUsable(ip) && !all.some(({ state }) => state.internalIps.includes(ip)),
+    const unlisted = select(this.apiServerAddresses, true).filter(
+      (ip) => !all.some(({ state }) => state.internalIps.includes(ip)),
     );
     return [...this.#nodes].flatMap(([name, node]) => {
       if (name === localNodeName || !node.hasRouter) return [];
-      const usable = node.addresses.filter(isUsable);
       const isSameCloud = node.provider !== '' && node.provider === localProvider;
+      const isLinked =
+        isOneSite || isSameCloud || (node.isControlPlane && node.addresses.some(isInLocalBlock));
+      const usable = select(node.addresses, isLinked);
       const external = usable.filter((ip) => !isSameCloud && !node.state.internalIps.includes(ip));
       const addresses = [usable[0], external[0], ...(node.isControlPlane ? unlisted : [])];
       return {
@@ -248,7 +261,9 @@ export class NodeList implements ReflectorSink {
     const families = (internalIps.length === 0 ? external : internalIps).map(ipFamily);
     const state = { ...parseNodeState(parsed.data), families, internalIps };
     const isControlPlane = CONTROL_PLANE_LABEL in labels;
-    const [provider = ''] = spec?.providerID?.split(':') ?? [];
+    const [scheme = ''] = spec?.providerID?.split(':') ?? [];
+    // These distributions give every node a provider ID, wherever it runs.
+    const provider = ['k3s', 'rke2'].includes(scheme) ? '' : scheme;
     this.#nodes.set(metadata.name, { addresses, hasRouter, isControlPlane, provider, state });
     return (
       known?.addresses.join() !== addresses.join() ||

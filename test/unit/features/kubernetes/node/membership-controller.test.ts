@@ -75,7 +75,7 @@ test("the API server's address is dialled once it can be read, and is then not r
     if (round === 2) sink?.set({ metadata: { name: 'new' } });
   }
   controller.leave();
-  assert.deepEqual(dialled, [['10.0.0.4', '203.0.113.1']]);
+  assert.deepEqual(dialled, [['203.0.113.1']]);
 });
 
 const A = '7a:00:00:00:00:0a';

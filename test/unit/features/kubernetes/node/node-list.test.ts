@@ -209,3 +209,25 @@ test('a node that has only a public address dials no private ones', () => {
   list.replaceAll([node('rented', address('InternalIP', '198.51.100.11')), home]);
   assert.deepEqual([list.peers('rented'), list.peers('home')], [[], ['198.51.100.11']]);
 });
+
+test('cloud nodes behind 1:1 NAT dial no home, and the subnets of their VPC still meet', () => {
+  const { list } = nodeList();
+  const k3s = (name: string, ip: string, ...others: object[]) => ({
+    ...node(name, address('InternalIP', ip), ...others),
+    spec: { providerID: `k3s://${name}` },
+  });
+  const labels = { 'node-role.kubernetes.io/control-plane': '' };
+  list.replaceAll([
+    { ...k3s('first', '10.0.0.4'), metadata: { name: 'first', labels } },
+    k3s('second', '10.7.0.5', address('ExternalIP', '203.0.113.2')),
+    k3s('home', '192.168.1.2'),
+    k3s('nas', '192.168.1.3'),
+    k3s('office', '10.1.1.2'),
+  ]);
+  list.apiServerAddresses = [parseIp('203.0.113.1')];
+  assert.deepEqual(list.peers('first'), ['203.0.113.2']);
+  assert.deepEqual(list.peers('second'), ['10.0.0.4', '203.0.113.1']);
+  assert.deepEqual(list.peers('home'), ['192.168.1.3', '203.0.113.1', '203.0.113.2']);
+  list.apiServerAddresses = [parseIp('10.0.0.4')];
+  assert.deepEqual(list.peers('second'), ['10.0.0.4', '10.1.1.2', '192.168.1.2', '192.168.1.3']);
+});
