@@ -38,7 +38,7 @@ import {
   isAwaitingFirstPeer,
   JOIN_AREA,
 } from './firewall-checks.js';
-import { NO_ROUTER, SELF_TEST_FAILED } from './problems.js';
+import { NO_ROUTER, SELF_TEST_FAILED, SINGLE_PUBLIC_HOST } from './problems.js';
 
 /** A `weave doctor` check that can only be performed while a router is running. */
 type Check = (
@@ -122,7 +122,7 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
 
 /**
  * Reports that other sites connect to only one host, although a second host shares its private
- * network. This is not a warning, because the second host may have no public address at all.
+ * network. 192.168.0.0/16 is taken to be a home, whose hosts share one public address.
  */
 function describeSinglePublicHost({ Router }: RouterStatusReport): Problem[] {
   const links = (Router.Peers ?? []).flatMap((from) =>
@@ -138,12 +138,12 @@ function describeSinglePublicHost({ Router }: RouterStatusReport): Problem[] {
   const spare = links.find(
     ({ from, to, isPublic }) => !isPublic && to.Name === first.to.Name && !outside.has(from.Name),
   );
-  if (spare === undefined) return [];
+  if (spare === undefined || spare.to.Address.startsWith('192.168.')) return [];
   return [
-    createPassedCheck(
+    SINGLE_PUBLIC_HOST.create(
       'redundancy',
       `the network depends on one host, ${first.to.NickName}, because no other is reached at a public address`,
-      `if ${spare.from.NickName} has one, open the router's TCP and UDP port there, and run 'weave connect ADDRESS' with it on ${first.from.NickName}`,
+      `if ${spare.from.NickName} has one, open the router's TCP and UDP port there, run 'read address && weave connect $address' on ${first.from.NickName}, and type the address`,
     ),
   ];
 }

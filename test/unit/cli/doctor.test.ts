@@ -518,15 +518,16 @@ test('weave doctor says that the network depends on one host only if a second co
     const report = async () => ({ ...base, Router: { ...base.Router, Peers } });
     const findings = await runDoctorChecks({ ...HEALTHY, report }, null, true);
     const found = findings.filter(({ subject }) => subject.includes('redundancy'));
-    return found.map(({ message, fix }) => `${message}; ${fix?.text}`).join();
+    return found.map(({ severity, message, fix }) => `${severity} ${message}; ${fix?.text}`).join();
   };
   const homes = ['home one 203.0.113.1', 'nas one 203.0.113.1', 'nas home 192.168.1.2'];
   const second = 'two one 10.128.0.1';
   assert.equal(await check(...homes), '');
   assert.equal(await check(second), '');
+  assert.equal(await check('one home 203.0.113.9', 'nas home 192.168.1.2'), '');
   assert.match(
     await check(...homes, second),
-    /one host, one,.*if two .*'weave connect ADDRESS'.* on home$/,
+    /^warning .*one host, one,.*if two .*weave connect \$address' on home,/,
   );
   assert.equal(await check(...homes, second, 'home two 203.0.113.2'), '');
 });
