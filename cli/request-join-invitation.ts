@@ -6,6 +6,7 @@ import {
   type JoinTokenRequest,
 } from '../lib/api/join/join-endpoints.js';
 import type { MembershipReport, RouterStatusReport } from '../lib/api/status-report.js';
+import { parseEndpoint } from '../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.js';
 import {
   formatTargetHost,
@@ -92,23 +93,33 @@ export function formatPublicAddress(port: number, context: CommandContext): stri
   return shellQuote(withPort(address, port));
 }
 
-/** Lists this host's addresses and, if it is behind NAT, the public members that it has dialled. */
+/**
+ * Lists this host's addresses. Behind NAT, it adds a public address at which a member has dialled
+ * this host, and the public members that this host has dialled.
+ */
 export function formatJoinAddresses(
   { Router }: RouterStatusReport,
   context: CommandContext,
 ): string {
   const own = context.host.underlayAddresses().map((address) => withPort(address, Router.Port));
+  const observed = (Router.Peers ?? [])
+    .flatMap(({ Connections }) => Connections ?? [])
+    .flatMap(({ Name, Outbound, Address }) => (Outbound && Name === Router.Name ? Address : []))
+    .filter((address) => parseEndpoint(address) !== null && !isPrivateTarget(address))
+    .slice(0, 1);
   const dialled = (Router.Connections ?? [])
     .filter(({ Outbound, State }) => Outbound && State === 'established')
     .map(({ Address }) => Address);
   // The targets from LAN discovery contain a space, and are not addresses.
   const forwarders = (
-    Router.Encryption && isBehindNat(context) ? [...dialled, ...(Router.Targets ?? [])] : []
+    Router.Encryption && isBehindNat(context)
+      ? [...observed, ...dialled, ...(Router.Targets ?? [])]
+      : []
   )
     .filter((target) => !isPrivateTarget(target) && !target.includes(' '))
     .map((target) => withPort(parseTargetHost(target), parseTargetPort(target) ?? Router.Port));
   return (
-    [...own, ...[...new Set(forwarders)].slice(0, MAX_FORWARDERS)].join(',') ||
+    [...new Set([...own, ...forwarders])].slice(0, own.length + MAX_FORWARDERS).join(',') ||
     withPort(PLACEHOLDER, Router.Port)
   );
 }

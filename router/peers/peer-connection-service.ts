@@ -332,17 +332,19 @@ export class PeerConnectionService {
     };
     return {
       targets: chooseInitialPeers(input),
-      neighbours: shouldReuseStoredPeers(input)
-        ? neighbours.map(
-            ({ name, address, endpoints = [], hasLeft = false, hasMoved = false }) => ({
-              name: parsePeerName(name),
-              address,
-              endpoints,
-              hasLeft,
-              hasMoved,
-            }),
-          )
-        : [],
+      // An empty list names no other network, and no peer could redial a host behind NAT.
+      neighbours:
+        config.peers.length === 0 || shouldReuseStoredPeers(input)
+          ? neighbours.map(
+              ({ name, address, endpoints = [], hasLeft = false, hasMoved = false }) => ({
+                name: parsePeerName(name),
+                address,
+                endpoints,
+                hasLeft,
+                hasMoved,
+              }),
+            )
+          : [],
     };
   }
 

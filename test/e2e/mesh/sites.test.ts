@@ -168,6 +168,9 @@ e2e('a cloud host that joined by a private address outlives the first one', TOOL
   const [first, second] = cloud.hosts as [Host, Host];
   await foundNetwork(first);
   await joinCloud(home.host, cloud);
+  await waitFor('the public address in the join command', DEADLINE_MS, async () =>
+    (await first.weaveOk('join-token')).includes(`${first.address},${cloud.publicAddress()}`),
+  );
   await joinCloud(second, cloud, first.address);
   const web = await attach(home.host, 'web');
   await home.host.waitEstablished(second, DEADLINE_MS);
@@ -175,7 +178,7 @@ e2e('a cloud host that joined by a private address outlives the first one', TOOL
   lab.ip(cloud.router, [`link set ${first.label} down`]);
   await assertReachesNew(web, second, 'db');
   await home.host.weaveOk('stop');
-  await home.host.weaveOk('launch', ...optionsOf(home.host), cloud.publicAddress());
+  await home.host.weaveOk('launch', ...optionsOf(home.host));
   await assertReachesNew(web, second, 'restarted');
   assertNoPrivateProbes(cloud);
 });
