@@ -282,15 +282,19 @@ export class HolePunchManager implements PartialGossipChannel {
 
   /**
    * Immediately retries hole punching to unconnected peers if this host's NAT traversal candidates
-   * have changed since the last attempt.
+   * have changed since the last attempt. Open links are probed, because an idle or avoided one
+   * would otherwise seem to work, and it can only be replaced while a relay exists.
    */
   handleAddressObserved(nowMs: number): void {
     const ours = JSON.stringify(this.#deps.localCandidates());
-    const moved = [...this.#stateByPeer.values()].filter(
-      (pair) => pair.link?.state !== 'open' && pair.localCandidatesKey !== ours,
-    );
+    const moved = [...this.#stateByPeer].filter(([, pair]) => pair.localCandidatesKey !== ours);
     if (moved.length === 0 || !this.#addressChangeLimiter.tryTake(nowMs)) return;
-    for (const pair of moved) pair.requestAtMs = nowMs;
+    for (const [peer, pair] of moved) {
+      if (this.isOpen(peer)) {
+        pair.localCandidatesKey = ours;
+        this.probe(peer);
+      } else pair.requestAtMs = nowMs;
+    }
   }
 
   /** Closes any link to the peer and discards its state. */

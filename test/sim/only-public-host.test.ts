@@ -78,6 +78,18 @@ class Scenario {
     assert.ok(!this.a.node.mesh.canGossipWith(this.b.node.name));
   }
 
+  /** Gives a's NAT a new port, of which a learns through traffic with the public host. */
+  changeMapping(): void {
+    const pingPublicHost = (): void => {
+      this.a.workload.ping(this.#public.workload.ip, ++this.#pings);
+      this.network.run(5 * SECOND);
+    };
+    // The first ping's ARP request is a broadcast, which must not test the direct link later.
+    pingPublicHost();
+    this.network.underlay.translate(this.a.node.ip, true);
+    pingPublicHost();
+  }
+
   restorePublicHost(): void {
     this.#public.node.kill();
     this.#public = this.#start(1);
@@ -201,5 +213,15 @@ test('an idle direct link does not keep the names of a host that has crashed', (
     network.run(10 * SECOND);
     assert.ok(!a.node.mesh.canReach(b.node.name));
     assert.ok(!resolves(a, hostnameOf(b)));
+  });
+});
+
+test('an idle direct link is replaced as soon as a host learns of its new address', () => {
+  forSeeds(7900, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    scenario.changeMapping();
+    scenario.losePublicHost();
+    scenario.assertReachable(true);
+    assert.ok(scenario.ping());
   });
 });
