@@ -30,6 +30,8 @@ const WATCH_MS = 70_000;
 /** How long the overlays get to find their best paths before the first event. */
 const SETTLE_MS = 20_000;
 const START_DEADLINE_MS = 20_000;
+/** The one-way delay of the cloud's line. */
+const CLOUD_DELAY_MS = 15;
 
 interface Setting {
   /** The host that sends pings, and the host that answers. */
@@ -46,6 +48,8 @@ interface Scenario {
   readonly isFinal?: boolean;
   /** How long no traffic flows before the event. */
   readonly idleMs?: number;
+  /** The number of cloud hosts. The others join the first one by its private address. */
+  readonly cloudSize?: number;
   readonly build: (internet: Internet, cloud: Site) => Setting;
 }
 
@@ -78,6 +82,11 @@ const SCENARIOS: readonly Scenario[] = [
   newHomeAddress('lenient', 'home'),
   newHomeAddress('strict', 'cloud'),
   {
+    ...newHomeAddress('strict', 'cloud'),
+    title: 'new address while idle, cloud sends',
+    idleMs: 90_000,
+  },
+  {
     title: 'new address, between two homes',
     doesSenderMove: true,
     build(internet) {
@@ -93,6 +102,15 @@ const SCENARIOS: readonly Scenario[] = [
       const addHome = (): Host => internet.addSite('cgnat', { hasIpv6: true }).host;
       return { pair: [addHome(), addHome()], event: () => cloud.cutLine() };
     },
+  },
+  {
+    title: 'the first of two cloud hosts dies',
+    isFinal: true,
+    cloudSize: 2,
+    build: (internet, cloud) => ({
+      pair: [internet.addSite('strict').host, cloud.hosts[1] as Host],
+      event: () => internet.lab.ip(cloud.router, [`link set ${cloud.host.label} down`]),
+    }),
   },
   {
     title: 'home router reboots for 70 s',
@@ -176,14 +194,17 @@ interface Gaps {
 async function prepare(scenario: Scenario): Promise<(rounds: number) => Promise<Gaps>> {
   const lab = new Lab();
   const internet = new Internet(lab);
-  const cloud = internet.addSite('cloud', { openPorts: [NEBULA_PORT] });
+  const size = scenario.cloudSize ?? 1;
+  const cloud = internet.addSite('cloud', { size, openPorts: [NEBULA_PORT] });
+  await cloud.delayLine(CLOUD_DELAY_MS);
   const { pair, event } = scenario.build(internet, cloud);
   const cloudName = `${lab.prefix}.test`;
   publishName(cloudName, cloud.publicAddress());
   const hosts = new Set([cloud.host, ...pair]);
   startNebula(hosts, cloud.host, cloudName);
   for (const host of hosts) {
-    const peers = host === cloud.host ? [] : [cloudName];
+    const peer = cloud.hosts.includes(host) ? cloud.host.address : cloudName;
+    const peers = host === cloud.host ? [] : [peer];
     await host.startRouter({ password: PASSWORD, args: ['--no-dns'], peers });
   }
   const source = await Workload.attach(pair[0], 'source', '10.32.0.1/24');
@@ -194,22 +215,24 @@ async function prepare(scenario: Scenario): Promise<(rounds: number) => Promise<
   const { code, stdout } = await lab.exec(pair[0].netns, warmUp);
   if (code !== 0) throw new Error(`Nebula carries no traffic in "${scenario.title}": ${stdout}`);
 
-  const ping = (netns: string, address: string): PingStream =>
-    new PingStream(lab.start(netns, ['ping', '-Dn', '-i.1', address], { label: address }));
-  const startPings = () => ({
-    ours: ping(source.netns, target.address),
-    theirs: ping(pair[0].netns, nebulaAddress(pair[1])),
+  const ping = (netns: string, address: string, flags: string[]): PingStream =>
+    new PingStream(
+      lab.start(netns, ['ping', '-Dn', '-i.1', ...flags, address], { label: address }),
+    );
+  const startPings = (...flags: string[]) => ({
+    ours: ping(source.netns, target.address, flags),
+    theirs: ping(pair[0].netns, nebulaAddress(pair[1]), flags),
   });
   return async (rounds) => {
     const gaps: Gaps = { ours: [], theirs: [] };
-    let pings = scenario.idleMs === undefined ? startPings() : null;
-    await sleep(scenario.idleMs ?? SETTLE_MS);
+    const constantPings = scenario.idleMs === undefined ? startPings() : null;
+    await sleep(SETTLE_MS);
     for (let round = 0; round < (scenario.isFinal ? 1 : rounds); round++) {
       // Both overlays have periodic timers, so the events must not keep one phase.
-      await sleep(Math.random() * 10_000);
+      await sleep((scenario.idleMs ?? 0) + Math.random() * 10_000);
       await event((address) => publishName(cloudName, address));
       const sinceMs = Date.now();
-      pings ??= startPings();
+      const pings = constantPings ?? startPings(`-c${WATCH_MS / 100 + 10}`);
       await sleep(WATCH_MS);
       gaps.ours.push(measureGap(pings.ours, sinceMs));
       gaps.theirs.push(measureGap(pings.theirs, sinceMs));

@@ -6,8 +6,10 @@ import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
 import { HostKey } from '../../lib/core/crypto/host-key.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
+import type { Ip } from '../../lib/core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { encodeNatCandidates } from '../../mesh/pair/nat-candidates.js';
 import {
   HOST_RECORD_TYPE,
   type SignedRecord,
@@ -95,11 +97,14 @@ export function signRecordsOf(
   const roundTrips = new ByteWriter();
   for (const neighbour of neighbours) roundTrips.u48be(neighbour).u8(10);
   const facts = new ByteWriter().u48be(Math.floor(Date.now() / 1000)).bytes(encodeUtf8(VERSION));
+  const endpoint = { ip: member.underlayIp as Ip, port: MEMBER_PORT };
+  const endpoints = [true, false].map((isObserved) => ({ ...endpoint, isObserved }));
   const contents = [
     [HOST_RECORD_TYPE.host, new ByteWriter().u64be(uid).u8(0).finish()],
     [HOST_RECORD_TYPE.facts, facts.finish()],
     [HOST_RECORD_TYPE.names, encodeDnsNameEntries(names)],
     [HOST_RECORD_TYPE.roundTrips, roundTrips.finish()],
+    [HOST_RECORD_TYPE.endpoints, encodeNatCandidates(endpoints)],
   ] as const;
   return contents.map(([recordType, content]) => {
     const record = { origin, recordType, number: 0, version: Date.now(), content };
