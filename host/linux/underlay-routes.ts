@@ -15,6 +15,7 @@ import {
   cidrContains,
   FAMILIES,
   type Family,
+  formatCidr,
   getAddressBitLength,
   ipFamily,
   isLinkLocal,
@@ -96,9 +97,14 @@ export class UnderlayRouteManager {
       this.#knownRoutes.length > 0
         ? this.#knownRoutes
         : netlink.routes(family, UNDERLAY_ROUTING_TABLE);
+    // A route that has disappeared is stale, unless a route over the overlay has replaced it. Users
+    // typically delete the default route just before they replace it, so that one is always kept.
+    const replaced = new Set(over.map(({ destination }) => formatCidr(destination)));
     const kept = known.filter(
       ({ destination, interfaceIndex }) =>
-        ipFamily(destination.address) === family && devices.has(interfaceIndex),
+        ipFamily(destination.address) === family &&
+        devices.has(interfaceIndex) &&
+        (destination.prefixLength === 0 || replaced.has(formatCidr(destination))),
     );
     const last = { ...UNREACHABLE, destination: ANY_ADDRESS[family] };
     const wanted = isDiverted ? uniqueByDestination([...others, ...toOverlay, ...kept, last]) : [];
@@ -115,13 +121,7 @@ export class UnderlayRouteManager {
       : [];
     const routes = { [UNDERLAY_ROUTING_TABLE]: isDiverted ? [...usable, last] : [] };
     syncPolicyRouting(netlink, { purpose: 'underlay', families: [family], routes, rules });
-    if (isDiverted) return wanted.filter((route) => route.interfaceIndex !== 0);
-    // Remember the underlay's default route even after it has been deleted, because users typically
-    // delete it just before they add a default route over the overlay.
-    return uniqueByDestination([
-      ...others,
-      ...kept.filter(({ destination }) => destination.prefixLength === 0),
-    ]);
+    return uniqueByDestination([...others, ...kept]);
   }
 }
 

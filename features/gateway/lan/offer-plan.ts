@@ -74,7 +74,7 @@ export function findOfferObstacle(host: HostSnapshot, network: Cidr): OfferObsta
   if (host.exposedCidrs.length === 0) return NO_ADDRESS;
   if (findLanLink(host, network) !== null) return null;
   return {
-    reason: `this host has no route to ${name}, other than a default route`,
+    reason: `this host has no route to ${name}, other than a default route ('ip route add' can add one)`,
     fix: `${ROUTE_NOT_ADVERTISED.advice}; if that network is permanently gone, ${withdraw}`,
   };
 }

@@ -213,22 +213,23 @@ const ROUTES_OVER: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
+const UNDERLAY_PLAN = {
+  bridge: 'br0',
+  overlayNetworks: [parseCidr('10.2.0.0/16')],
+  meshPort: 6783,
+  peerPorts: [],
+};
+
 for (const [name, commands] of Object.entries(ROUTES_OVER)) {
   test(`mesh traffic stays on the underlay when the default route uses the overlay: ${name}`, (t) => {
     if (!requireNetns(t)) return;
     const netns = hostWithOverlay(t);
     const host = handle(netns.path);
     const ip = createIpConfigurator(host);
-    const plan = {
-      bridge: 'br0',
-      overlayNetworks: [parseCidr('10.2.0.0/16')],
-      meshPort: 6783,
-      peerPorts: [],
-    };
-    ip.syncUnderlayRoutes(host, plan);
+    ip.syncUnderlayRoutes(host, UNDERLAY_PLAN);
     for (const command of commands) {
       netns.ip(...command.split(' '));
-      ip.syncUnderlayRoutes(host, plan);
+      ip.syncUnderlayRoutes(host, UNDERLAY_PLAN);
     }
     const to = (port: string) =>
       netns.ip('route', 'get', '203.0.113.1', 'ipproto', 'udp', 'dport', port);
@@ -236,3 +237,23 @@ for (const [name, commands] of Object.entries(ROUTES_OVER)) {
     assert.doesNotMatch(to('80'), /table 22351/);
   });
 }
+
+test('mesh traffic reaches the previous subnet through the gateway after the host has moved', (t) => {
+  if (!requireNetns(t)) return;
+  const netns = hostWithOverlay(t);
+  const host = handle(netns.path);
+  const ip = createIpConfigurator(host);
+  for (const command of [
+    'route add 172.20.0.0/24 via 10.2.0.2',
+    '-4 addr flush dev eth0',
+    'addr add 192.0.2.5/24 dev eth0',
+    'route add default via 192.0.2.1',
+  ]) {
+    netns.ip(...command.split(' '));
+    ip.syncUnderlayRoutes(host, UNDERLAY_PLAN);
+  }
+  assert.match(
+    netns.ip('route', 'get', '198.51.100.9', 'ipproto', 'udp', 'dport', '6783'),
+    /via 192\.0\.2\.1 dev eth0 table 22351/,
+  );
+});
