@@ -193,7 +193,7 @@ export class SimulatedNetwork {
   #admit(index: number): SimulatedMember {
     const member = createMember(index);
     const { name, hostKey } = member;
-    const role = { isAdmin: name === this.#admin.name, tokenId: null };
+    const role = { isAdmin: name === this.#admin.name, tokenId: null, label: member.nickname };
     this.#members.set(name, member);
     this.#grants.set(name, this.#trust.admit({ name, publicKey: hostKey.publicKey }, role));
     return member;
