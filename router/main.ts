@@ -2,6 +2,7 @@
  * The entry point of the `weaver` daemon. It reads the options, starts the router and stops it on a
  * signal.
  */
+import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
 import { DEFAULT_DB_PREFIX } from '../lib/api/default-addresses-and-paths.js';
@@ -15,6 +16,7 @@ import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.j
 import { Scheduler } from '../lib/core/io/scheduler.js';
 import { type Logger, SwitchableLogger, silentLogger } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { Scope } from '../lib/core/scope.js';
 import { disableCoreDumps } from '../lib/sys/core-dumps.js';
 import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
@@ -50,154 +52,20 @@ const HANDED_OVER_EXIT_CODE = 4;
  */
 const STOP_TIMEOUT_MS = 10_000;
 
-async function run(first: LoadedConfig): Promise<void> {
-  process.umask(0o077);
-  const logFile = LogFile.ofThisProcess();
-  const log = new SwitchableLogger(createLog(first.config));
-  const health = new HealthTracker({ clock: systemClock, log });
-  // Install the SIGHUP handler early. Startup takes a second or two, and an unhandled SIGHUP would
-  // kill the process.
-  let hasHungUp = false;
-  let hangUp = (): void => {
-    hasHungUp = true;
-  };
-  process.on('SIGHUP', () => hangUp());
-  log.info('starting', { version, options: first.optionsForLog });
-  // Check that this host can run a router before writing any files, so that a failed start leaves
-  // nothing behind.
-  const unmet = findUnmetRouterRequirement();
-  if (unmet !== null) {
-    log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
-    process.exit(1);
-  }
-  const exitReason = new ExitReasonRecorder(first.config.dbPrefix);
-  applyMemorySettings();
-  raiseControlThreadPriority(log);
-  let node: KubernetesNode | null = null;
-  let router: Router | null = null;
-  const end = (code: number, why: string | null = null): void => {
-    const exit = (): void => {
-      exitReason.recordExit(why);
-      process.exit(code);
-    };
-    setTimeout(exit, STOP_TIMEOUT_MS).unref();
-    void (router?.stop() ?? Promise.resolve()).then(exit);
-  };
-  const failToStart = (error: unknown): void => {
-    const text = describeStartFailure(error, first.config);
-    log.error('failed to start the router', { code: errorCode(error), error: text });
-    exitReason.recordExit(text);
-    process.exit(1);
-  };
-  handleSignals(log, end, async () => await node?.waitForReplacement());
-  try {
-    checkStateFiles(first.config.dbPrefix, log);
-    exitReason.recordStarting();
-    const env = { clock: systemClock, random: systemRandom, log, health };
-    node = await prepareKubernetes(first.config, {
-      env,
-      processEnv: originalArgsAndEnv.env,
-      readConfig: (variables) => readWith(variables).config,
-      readStoredRange: async () =>
-        (await import('./state/legacy/import-database.js')).readStoredRange(first.config, env),
-    });
-    const read = node === null ? first : readWith(node.environmentVariables);
-    const loaded = ensureNetworkPassword(read, systemRandom);
-    for (const warning of loaded.warnings) log.warn(warning);
-    // Import the router lazily, so that --help and --check-config stay fast.
-    const { Router } = await import('./router.js');
-    const successor = new SuccessorProcess({
-      programPath: process.argv[1] ?? '',
-      originalArgsAndEnv,
-      runningVersion: version,
-      log,
-      readInstalledVersion: () => readPackageVersion(import.meta.url),
-    });
-    const installation = createInstallationFeature(loaded, {
-      runningVersion: version,
-      successor,
-      readConfig,
-      readSavedConfig: () => parseConfig({ argv: [], env: {} }),
-    });
-    let isHandingOver = false;
-    const handOver = async (): Promise<void> => {
-      isHandingOver = true;
-      log.info('stopping the router so that a new router process can take over');
-      node?.handOver();
-      // If a router outside the service takes over, systemd must not restart the service, which
-      // would take the host back with its own settings.
-      const isLeavingService = successor.pid === null && isRunByService();
-      // Clear the exit reason now, because the file belongs to the successor from here on.
-      exitReason.recordExit(null);
-      const exit = (): void => {
-        // Report the new PID as late as possible. systemd cannot see the successor exit while it is
-        // a child of this process, and would not restart the service.
-        const pid = successor.handleTakeOver();
-        if (pid !== null) started.notifyReplacedBy(pid);
-        process.exit(isLeavingService ? 0 : HANDED_OVER_EXIT_CODE);
-      };
-      const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
-      const hasSuccessorDied = await started.handOver();
-      // In Kubernetes, the restarted container takes the node back
-      // (features/kubernetes/node/standby-failover-monitor.ts).
-      if (!hasSuccessorDied || node !== null) return exit();
-      clearTimeout(timeout);
-      log.error('the new router process died during the take-over; restarting the current router');
-      await started.resume();
-      isHandingOver = false;
-      log.info('ready');
-      exitReason.recordRunning();
-    };
-    const started = new Router(loaded, {
-      log,
-      random: systemRandom,
-      version,
-      processEnv: originalArgsAndEnv.env,
-      kubernetes: node,
-      installation: node === null ? installation : null,
-      onExit: (failure) => {
-        if (failure === null) log.info('stopping the router as requested through the control API');
-        else
-          log.error('stopping the router because an essential component has failed', {
-            code: 'part-lost',
-            error: failure,
-          });
-        end(failure === null ? 0 : 1, failure);
-      },
-      onHandOver: () => {
-        if (!isHandingOver) handOver().catch(failToStart);
-      },
-      describeOptions: () => ({
-        options: describeOptions(reload.options),
-        hasSuccessor: successor.pid !== null,
-      }),
-      health,
-    });
-    router = started;
-    const reload: ConfigReloader = new ConfigReloader(loaded, {
-      readConfig,
-      log,
-      health,
-      startSuccessor: () => successor.start(),
-      applyLogOptions: (changed) => {
-        log.target = createLog(changed);
-      },
-      router: started,
-    });
-    hangUp = () => {
-      logFile.reopen(log);
-      if (isHandingOver) successor.requestReload();
-      else if (!successor.startIfUpgraded()) void reload.reload();
-    };
-    if (hasHungUp) hangUp();
-    await started.start();
-    log.info('ready');
-    exitReason.recordRunning();
-    reload.enableReloads();
-  } catch (error) {
-    failToStart(error);
-  }
-}
+const version = readPackageVersion(import.meta.url);
+const originalArgsAndEnv = concealSecrets('weaver');
+/** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
+let clusterVariables: UnredactedArgsAndEnv['env'] = {};
+const readConfig = (): StartupAction =>
+  parseConfig({ ...originalArgsAndEnv, env: { ...originalArgsAndEnv.env, ...clusterVariables } });
+const parseConfig = (given: UnredactedArgsAndEnv): StartupAction =>
+  parseStartupAction({
+    ...given,
+    readFile: readLocalFile,
+    hasMembership: hasStoredMembership,
+    hostName: hostname(),
+    version,
+  });
 
 /**
  * Parses the configuration again, this time including environment variables that were obtained from
@@ -216,6 +84,177 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
     { level: logLevel, format: logFormat },
     { clock: systemClock, write: writeToStandardError },
   );
+
+/** The process in which a router runs: its log, its signals and the ways in which it exits. */
+class Daemon {
+  readonly #first: LoadedConfig;
+  readonly #log: SwitchableLogger;
+  readonly #exitReason: ExitReasonRecorder;
+  readonly #successor: SuccessorProcess;
+  readonly #scope: Scope;
+  /** The Kubernetes integration, or null if this host is not known to be a cluster node. */
+  #node: KubernetesNode | null = null;
+  #isHandingOver = false;
+
+  /** @param first The configuration without the settings that come from a Kubernetes cluster. */
+  constructor(first: LoadedConfig) {
+    this.#first = first;
+    this.#log = new SwitchableLogger(createLog(first.config));
+    this.#exitReason = new ExitReasonRecorder(first.config.dbPrefix);
+    this.#scope = new Scope(this.#log);
+    this.#successor = new SuccessorProcess({
+      programPath: process.argv[1] ?? '',
+      originalArgsAndEnv,
+      runningVersion: version,
+      log: this.#log,
+      readInstalledVersion: () => readPackageVersion(import.meta.url),
+    });
+  }
+
+  /** Starts the router, and then reloads it after each SIGHUP. It never returns. */
+  async run(): Promise<void> {
+    const log = this.#log;
+    const logFile = LogFile.ofThisProcess();
+    // An unhandled SIGHUP would kill the process, so queue those that arrive during startup.
+    const hangUps = on(process, 'SIGHUP');
+    log.info('starting', { version, options: this.#first.optionsForLog });
+    // Check the host before writing any files, so that a failed start leaves nothing behind.
+    const unmet = findUnmetRouterRequirement();
+    if (unmet !== null) {
+      log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
+      process.exit(1);
+    }
+    applyMemorySettings();
+    raiseControlThreadPriority(log);
+    handleSignals(
+      log,
+      (fault) => this.#shutDown(fault),
+      async () => await this.#node?.waitForReplacement(),
+    );
+    const { router, reloader } = await this.#startRouter().catch((error) =>
+      this.#failToStart(error),
+    );
+    for await (const _ of hangUps) {
+      logFile.reopen(log);
+      if (this.#isHandingOver) this.#successor.requestReload();
+      else if (!this.#successor.startIfUpgraded()) void reloader.reload(router);
+    }
+  }
+
+  async #startRouter(): Promise<{ router: Router; reloader: ConfigReloader }> {
+    const log = this.#log;
+    const successor = this.#successor;
+    const { config } = this.#first;
+    const health = new HealthTracker({ clock: systemClock, log });
+    const env = { clock: systemClock, random: systemRandom, log, health };
+    const processEnv = originalArgsAndEnv.env;
+    checkStateFiles(config.dbPrefix, log);
+    this.#exitReason.recordStarting();
+    const kubernetes = await prepareKubernetes(config, {
+      env,
+      processEnv,
+      readConfig: (variables) => readWith(variables).config,
+      readStoredRange: async () =>
+        (await import('./state/legacy/import-database.js')).readStoredRange(config, env),
+    });
+    this.#node = kubernetes;
+    const read = kubernetes === null ? this.#first : readWith(kubernetes.environmentVariables);
+    const loaded = ensureNetworkPassword(read, systemRandom);
+    for (const warning of loaded.warnings) log.warn(warning);
+
+    const reloader = new ConfigReloader(loaded, {
+      readConfig,
+      log,
+      health,
+      startSuccessor: () => successor.start(),
+      applyLogOptions: (changed) => {
+        log.target = createLog(changed);
+      },
+    });
+    const installation = createInstallationFeature(loaded, {
+      runningVersion: version,
+      successor,
+      readConfig,
+      readSavedConfig: () => parseConfig({ argv: [], env: {} }),
+    });
+    // Import the router lazily, so that --help and --check-config stay fast.
+    const { Router } = await import('./router.js');
+    const router = new Router(loaded, {
+      env,
+      version,
+      processEnv,
+      kubernetes,
+      features: kubernetes === null ? [installation] : [],
+      describeOptions: () => ({
+        options: describeOptions(reloader.options),
+        hasSuccessor: successor.pid !== null,
+      }),
+    });
+    this.#scope.add('router', () => router.stop());
+    router.on('exit', (fault) => {
+      if (fault === null) log.info('stopping the router as requested through the control API');
+      else
+        log.error('stopping the router because an essential component has failed', {
+          code: 'part-lost',
+          error: fault,
+        });
+      this.#shutDown(fault);
+    });
+    router.on('handOver', () => this.#handOver(router).catch((error) => this.#failToStart(error)));
+    await router.start();
+    log.info('ready');
+    this.#exitReason.recordRunning();
+    return { router, reloader };
+  }
+
+  /** Exits in favour of a new router process, or starts the router again if that process dies. */
+  async #handOver(router: Router): Promise<void> {
+    if (this.#isHandingOver) return;
+    this.#isHandingOver = true;
+    const log = this.#log;
+    log.info('stopping the router so that a new router process can take over');
+    this.#node?.handOver();
+    // If a router outside the service takes over, systemd must not restart the service, which
+    // would take the host back with its own settings.
+    const isLeavingService = this.#successor.pid === null && isRunByService();
+    // Clear the exit reason now, because the file belongs to the successor from here on.
+    this.#exitReason.recordExit(null);
+    const exit = (): void => {
+      // Report the new PID as late as possible. systemd cannot see the successor exit while it is
+      // a child of this process, and would not restart the service.
+      const pid = this.#successor.handleTakeOver();
+      if (pid !== null) router.notifyReplacedBy(pid);
+      process.exit(isLeavingService ? 0 : HANDED_OVER_EXIT_CODE);
+    };
+    const timeout = setTimeout(exit, STOP_TIMEOUT_MS);
+    const hasSuccessorDied = await router.handOver();
+    // In Kubernetes, the restarted container takes the node back.
+    if (!hasSuccessorDied || this.#node !== null) return exit();
+    clearTimeout(timeout);
+    log.error('the new router process died during the take-over; restarting the current router');
+    await router.resume();
+    this.#isHandingOver = false;
+    log.info('ready');
+    this.#exitReason.recordRunning();
+  }
+
+  /** Stops the router and exits. `fault` is null if the user has requested the stop. */
+  #shutDown(fault: string | null): void {
+    setTimeout(() => this.#exit(fault), STOP_TIMEOUT_MS).unref();
+    void this.#scope.stop().then(() => this.#exit(fault));
+  }
+
+  #failToStart(error: unknown): never {
+    const text = describeStartFailure(error, this.#first.config);
+    this.#log.error('failed to start the router', { code: errorCode(error), error: text });
+    this.#exit(text);
+  }
+
+  #exit(fault: string | null): never {
+    this.#exitReason.recordExit(fault);
+    process.exit(fault === null ? 0 : 1);
+  }
+}
 
 /** Returns the peer name that a router would use with this configuration. Nothing is modified. */
 async function findPeerName({ config }: LoadedConfig): Promise<PeerName> {
@@ -263,21 +302,6 @@ function bridgeMac(bridge: string): string | null {
   return reading.ok ? reading.text.trim() : null;
 }
 
-const version = readPackageVersion(import.meta.url);
-const originalArgsAndEnv = concealSecrets('weaver');
-/** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
-let clusterVariables: UnredactedArgsAndEnv['env'] = {};
-const readConfig = (): StartupAction =>
-  parseConfig({ ...originalArgsAndEnv, env: { ...originalArgsAndEnv.env, ...clusterVariables } });
-const parseConfig = (given: UnredactedArgsAndEnv): StartupAction =>
-  parseStartupAction({
-    ...given,
-    readFile: readLocalFile,
-    hasMembership: hasStoredMembership,
-    hostName: hostname(),
-    version,
-  });
-
 async function main(): Promise<void> {
   // A core dump would contain the password and the keys.
   disableCoreDumps();
@@ -302,7 +326,8 @@ async function main(): Promise<void> {
       );
       return;
     case 'run':
-      return run(request.loaded);
+      process.umask(0o077);
+      return new Daemon(request.loaded).run();
   }
 }
 

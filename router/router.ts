@@ -3,12 +3,15 @@
  * key. The components are assembled in router-instance.ts.
  */
 
+import { EventEmitter } from 'node:events';
 import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.js';
-import { systemClock } from '../lib/core/clock.js';
+import type { HostContext } from '../host/context.js';
+import type { RunningSettings } from '../lib/api/settings-endpoint.js';
+import type { Env } from '../lib/core/env.js';
 import { errorText, WeaveError } from '../lib/core/errors.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
-import { ShutdownCoordinator } from '../lib/core/shutdown-coordinator.js';
-import type { RouterDeps, RouterInstanceContext } from './instance-context.js';
+import { Scope } from '../lib/core/scope.js';
+import type { RouterContext } from './context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
   discardHostKey,
@@ -17,59 +20,66 @@ import {
 } from './peers/change-identity.js';
 import { createPeerNameConflictError } from './peers/peer-name-conflict.js';
 import { rankSupportedCiphers } from './process/supported-ciphers.js';
-import { RouterInstance } from './router-instance.js';
-import type { RunningComponents } from './started-components.js';
+import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.js';
 import { formatResetCommand } from './state/format-reset-command.js';
 import { StateStore } from './state/state-store.js';
 import { Linger } from './upgrade/lingering-router.js';
 
-export class Router {
-  readonly #deps: RouterDeps;
-  /**
-   * The configuration and services that are kept when the router restarts within this process,
-   * which it does to change its identity or after a failed take-over.
-   */
-  #context: Omit<RouterInstanceContext, 'shutdown' | 'linger'>;
-  #instance: RouterInstance;
-  #isStopping = false;
-  /** The reason why this router must restart with another identity, or null if there is none. */
-  #identityChange: IdentityChange | null = null;
-  /** The components that were running when the take-over began, or null if none has begun. */
-  #handedOverComponents: RunningComponents | null = null;
-  /** The started components, or null until the router is ready. */
-  #runningComponents: RunningComponents | null = null;
+/** What the process provides to the router. */
+interface RouterProcess
+  extends Pick<RouterContext, 'version' | 'processEnv' | 'kubernetes' | 'features'> {
+  readonly env: Pick<Env, 'clock' | 'random' | 'log' | 'health'>;
+  /** Describes the options in effect, which a configuration reload can change. */
+  readonly describeOptions: () => Pick<RunningSettings, 'options' | 'hasSuccessor'>;
+}
 
-  constructor(loaded: LoadedConfig, deps: RouterDeps) {
+interface RouterEvents {
+  /** The process must exit, on request or because an essential component has this fault. */
+  exit: [fault: string | null];
+  /** A new router process has asked this one to exit so that it can take over. */
+  handOver: [];
+}
+
+/** A change of identity, and the context of the instance that needs it. */
+type PendingChange = IdentityChange & { readonly previous: HostContext };
+
+export class Router extends EventEmitter<RouterEvents> {
+  readonly #process: RouterProcess;
+  readonly #startInstance: typeof startInstance;
+  /** The context from which the next instance starts. `scope` and `linger` are the last one's. */
+  #context: Omit<RouterContext, 'register' | 'isReady'>;
+  /** The running instance, or null while the router is starting or has handed over. */
+  #instance: RouterInstance | null = null;
+  /** The instance that was running when the take-over began, or null if none has begun. */
+  #handedOver: RouterInstance | null = null;
+  #isStopping = false;
+  #identityChange: PendingChange | null = null;
+
+  constructor(loaded: LoadedConfig, process: RouterProcess, start = startInstance) {
+    super();
     const { config, args, password, passwordFile, isMember } = loaded;
-    const { log, random, health, version } = deps;
-    const { dbPrefix } = config;
-    const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
-    const store = new StateStore({ dbPrefix }, deps);
+    const { dbPrefix, nickname } = config;
+    const env = { ...process.env, scheduler: new Scheduler(process.env.health) };
     const isKubernetesNode = config.kubernetes !== null;
     const resetCommand = (): string => formatResetCommand(dbPrefix);
-    const members = new MembershipStore(
-      {
-        dbPrefix,
-        resetCommand,
-        password,
-        passwordFile,
-        isMember,
-        isKubernetesNode,
-        nickname: config.nickname,
-      },
+    const membershipStore = new MembershipStore(
+      { dbPrefix, resetCommand, password, passwordFile, isMember, isKubernetesNode, nickname },
       env,
     );
-    this.#deps = deps;
+    this.#process = process;
+    this.#startInstance = start;
     this.#context = {
+      ...process,
       config: { ...config, ciphers: rankSupportedCiphers(config.ciphers) },
       args,
-      hasPassword: members.isEncrypted,
-      version,
+      hasPassword: membershipStore.isEncrypted,
       env,
-      store,
-      members,
+      store: new StateStore(config, env),
+      membershipStore,
+      scope: new Scope(env.log),
+      linger: new Linger(env.log),
+      exit: (fault) => this.emit('exit', fault),
     };
-    this.#instance = this.#createInstance();
   }
 
   /**
@@ -79,13 +89,13 @@ export class Router {
    */
   async start(): Promise<void> {
     try {
-      const running = await this.#instance.start();
+      const running = await this.#startNewInstance();
       this.#checkIdentity();
-      this.#runningComponents = running;
+      this.#instance = running;
     } catch (error) {
       const change = this.#identityChange;
       if (change === null || this.#isStopping) {
-        await this.#instance.stop();
+        await this.#stopInstance();
         throw error;
       }
       await this.#changeIdentity(change);
@@ -96,7 +106,7 @@ export class Router {
   /** Shuts down cleanly. The bridge, the workloads and their addresses are left in place. */
   stop(): Promise<void> {
     this.#isStopping = true;
-    return this.#instance.stop();
+    return this.#stopInstance();
   }
 
   /**
@@ -104,11 +114,11 @@ export class Router {
    * died in the meantime, in which case the caller may call `resume`.
    */
   async handOver(): Promise<boolean> {
-    this.#handedOverComponents = this.#runningComponents;
-    this.#runningComponents = null;
-    this.#handedOverComponents?.systemdNotifier.notifyRestarting();
-    await this.#instance.stop();
-    return this.#instance.context.linger.isAbandoned && !this.#isStopping;
+    this.#handedOver = this.#instance;
+    this.#instance = null;
+    this.#handedOver?.systemd.notifyRestarting();
+    await this.#stopInstance();
+    return this.#context.linger.isAbandoned && !this.#isStopping;
   }
 
   /**
@@ -116,11 +126,10 @@ export class Router {
    * @throws {WeaveError} If startup fails, for example because another router holds the state lock.
    */
   async resume(): Promise<void> {
-    const { store, members } = this.#context;
+    const { store, membershipStore } = this.#context;
     store.reopen();
-    members.reopen();
+    membershipStore.reopen();
     this.#updateConfig({ takeOver: false });
-    this.#instance = this.#createInstance();
     await this.start();
   }
 
@@ -130,19 +139,19 @@ export class Router {
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     this.#updateConfig({ peers });
-    await this.#runningComponents?.connectionService.setPeers(peers);
+    await this.#instance?.context.peers.setPeers(peers);
   }
 
   /** Applies the password of a reloaded configuration. Returns false if that needs a restart. */
   reloadPassword(configured: ConfiguredPassword): boolean {
-    return this.#context.members.reloadPassword(configured);
+    return this.#context.membershipStore.reloadPassword(configured);
   }
 
   /** Enables or disables flow sampling. */
   sampleFlows(enabled: boolean): void {
     this.#updateConfig({ sampleFlows: enabled });
-    if (enabled) this.#runningComponents?.flowSampler.start();
-    else this.#runningComponents?.flowSampler.stop();
+    if (enabled) this.#instance?.dataPlane.flowSampler.start();
+    else this.#instance?.dataPlane.flowSampler.stop();
   }
 
   /**
@@ -150,14 +159,14 @@ export class Router {
    * process.
    */
   notifyReplacedBy(pid: number): void {
-    this.#handedOverComponents?.systemdNotifier.notifyReplacedBy(pid);
+    this.#handedOver?.systemd.notifyReplacedBy(pid);
   }
 
   /**
    * Tells systemd that a configuration reload has started (`isFinished` is false) or has finished.
    */
   notifyReloading(isFinished: boolean): void {
-    this.#runningComponents?.systemdNotifier.notifyReloading(isFinished);
+    this.#instance?.systemd.notifyReloading(isFinished);
   }
 
   /** Changes the configuration of the instances that are created from now on. */
@@ -165,18 +174,34 @@ export class Router {
     this.#context = { ...this.#context, config: { ...this.#context.config, ...changes } };
   }
 
-  #createInstance(): RouterInstance {
-    const { log } = this.#deps;
-    // The problems of an instance end with it.
-    const env = { ...this.#context.env, health: this.#deps.health.createChild() };
-    return new RouterInstance(
-      { ...this.#context, env, shutdown: new ShutdownCoordinator(log), linger: new Linger(log) },
-      {
-        ...this.#deps,
-        onIdentityChange: (change) => this.#handleIdentityChange(change),
-        checkIdentity: () => this.#checkIdentity(),
-      },
-    );
+  #startNewInstance(): Promise<RouterInstance> {
+    const { env, membershipStore } = this.#context;
+    this.#context = { ...this.#context, scope: new Scope(env.log), linger: new Linger(env.log) };
+    const lifecycle: Lifecycle = {
+      phase: 'starting',
+      changeIdentity: (change, previous) => this.#handleIdentityChange({ ...change, previous }),
+      checkIdentity: () => this.#checkIdentity(),
+      handOver: () => this.emit('handOver'),
+      describeSettings: () => ({
+        ...this.#process.describeOptions(),
+        ...membershipStore.describe(),
+      }),
+    };
+    const features = [...this.#process.features];
+    const context: RouterContext = {
+      ...this.#context,
+      // The problems of an instance end with it.
+      env: { ...env, health: env.health.createChild() },
+      features,
+      register: (feature) => features.push(feature),
+      isReady: () => lifecycle.phase === 'ready',
+    };
+    return this.#startInstance(context, lifecycle);
+  }
+
+  #stopInstance(): Promise<void> {
+    this.#context.env.scheduler.stop();
+    return this.#context.scope.stop();
   }
 
   /**
@@ -194,31 +219,31 @@ export class Router {
    * Restarts the router with another identity. If the router is still starting, `start` performs
    * the restart instead.
    */
-  #handleIdentityChange(change: IdentityChange): void {
+  #handleIdentityChange(change: PendingChange): void {
     this.#identityChange ??= change;
-    if (this.#runningComponents === null) return;
-    this.#runningComponents.systemdNotifier.notifyRestarting();
-    this.#runningComponents = null;
+    if (this.#instance === null) return;
+    this.#instance.systemd.notifyRestarting();
+    this.#instance = null;
     const restart = async (): Promise<void> => {
       await this.#changeIdentity(change);
       await this.start();
     };
     restart().catch((error: unknown) => {
-      if (!this.#isStopping) this.#deps.onExit(errorText(error));
+      if (!this.#isStopping) this.emit('exit', errorText(error));
     });
   }
 
   /**
-   * Stops the router, discards the identity that it must no longer use, and creates a new
-   * `RouterInstance` that is ready to be started. Addresses are discarded only with the peer name.
+   * Stops the router and discards the identity that it must no longer use. Addresses are discarded
+   * only with the peer name.
    */
-  async #changeIdentity(change: IdentityChange): Promise<void> {
-    await this.#instance.stop();
+  async #changeIdentity(change: PendingChange): Promise<void> {
+    await this.#stopInstance();
     const { config, store, env } = this.#context;
     const { dbPrefix } = config;
-    const { peerName: previousName = null, host = null } = this.#instance.host ?? {};
+    const { localPeer: previousName, host } = change.previous;
     if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {
-      for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
+      for (const { cidr } of host.exposures()) await host.hide(cidr);
     }
     this.#identityChange = null;
     if (change.type === 'name-lost') {
@@ -233,6 +258,5 @@ export class Router {
       env.log.warn('the host key has been revoked; restarting with a new key');
       discardHostKey(dbPrefix);
     }
-    this.#instance = this.#createInstance();
   }
 }

@@ -7,7 +7,7 @@ const PROTOCOL_LIB = ['lib/core/', 'lib/sys/'];
 const PROTOCOLS = ['mesh/', 'fastdp/', 'ipam/', 'dns/'];
 const MESH_INTERFACES =
   /^mesh\/.*(overlay-transport|gossip-channel|mesh-status-types|signed-record|keyring)\./;
-const ENTRY_POINTS = /^(features|workloads|host)\/(.+\/)?(index|options|state)\./;
+const ENTRY_POINTS = /^(features|workloads|host)\/(.+\/)?(index|context|options|state)\./;
 
 /**
  * What each directory may import besides its own files, including as a type. The first row that

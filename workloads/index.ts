@@ -18,7 +18,7 @@ import type { RouterFeature } from '../lib/api/router-feature.js';
 import type { Env } from '../lib/core/env.js';
 import { type Cidr, parseCidr } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
-import type { ShutdownCoordinator } from '../lib/core/shutdown-coordinator.js';
+import type { Scope } from '../lib/core/scope.js';
 import type { StoredState } from '../lib/core/stored-state.js';
 import type { MeshRunner } from '../mesh/io/mesh-runner.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
@@ -45,6 +45,7 @@ import {
 } from './containers/container-directory.js';
 import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { registerContainerMetrics } from './containers/metrics.js';
+import type { WorkloadParts } from './context.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
 import { findEtcHostsRoot, isInHostNetns } from './names/hosts-file.js';
@@ -106,24 +107,7 @@ export interface WorkloadsDeps {
    * The router's shutdown sequence. Each component adds its stop function when it starts, so that
    * components are stopped in reverse start order.
    */
-  readonly shutdown: Pick<ShutdownCoordinator, 'add'>;
-}
-
-/** The components that other features use. A disabled component is null. */
-interface WorkloadParts {
-  readonly workloads: WorkloadRegistryRunner;
-  readonly workloadStore: WorkloadStore;
-  readonly connector: WorkloadConnector;
-  readonly interfaceManager: WorkloadInterfaceManager;
-  readonly attachments: AttachService;
-  readonly arpProber: ArpAddressProber;
-  readonly ipam: AddressService | null;
-  readonly vms: VmService | null;
-  readonly names: NameService | null;
-  readonly containers: ContainerDirectory;
-  readonly localContainers: LocalContainerTracker;
-  /** Resolves when the DNS server is listening. The caller must await it. */
-  readonly dnsListening: Promise<void>;
+  readonly scope: Pick<Scope, 'add'>;
 }
 
 /**
@@ -195,7 +179,7 @@ export async function startWorkloads(
   config: WorkloadsConfig,
   deps: WorkloadsDeps,
 ): Promise<WorkloadsFeature> {
-  const { env, host, shutdown } = deps;
+  const { env, host, scope } = deps;
   const parts = await startParts(config, deps);
   const { workloads, attachments, ipam, names, vms, arpProber } = parts;
   const hostAddress = createHostAddress(config, deps, parts);
@@ -232,18 +216,18 @@ export async function startWorkloads(
       }),
     startWatching: (loops) => {
       if (names !== null)
-        shutdown.add(
+        scope.add(
           'DNS problems',
           env.health.watch(() => names.listProblems()),
         );
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
       watchForBridgeLoops(config.bridge, { env, host, listener: loops });
-      shutdown.add('path MTU discovery for VMs', answerOversizedPackets(deps));
+      scope.add('path MTU discovery for VMs', answerOversizedPackets(deps));
     },
     serve: async (previousRange) => {
       await attachments.removeOutdatedExposures(previousRange);
       hostAddress?.start();
-      shutdown.add('host address assignment', () => hostAddress?.stop());
+      scope.add('host address assignment', () => hostAddress?.stop());
       workloads.setActionHandlers({
         attach: (id, cidrs, spec) => attachments.reattach(id, cidrs, spec),
       });
@@ -264,12 +248,12 @@ export async function startWorkloads(
 }
 
 async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise<WorkloadParts> {
-  const { env, name: localPeer, host, hostDeps, peering, sections, shutdown } = deps;
+  const { env, name: localPeer, host, hostDeps, peering, sections, scope } = deps;
   const { dbPrefix, bridge } = config;
   const connector = new WorkloadConnector(bridge, { ...hostDeps, portSecurity: host.portSecurity });
   const interfaceManager = new WorkloadInterfaceManager(connector, hostDeps);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
-  shutdown.add('workload store', () => workloadStore.close());
+  scope.add('workload store', () => workloadStore.close());
   const namespaceExists = (target: string): boolean => targetNetnsExists(target, hostDeps.netns);
   const workloads = new WorkloadRegistryRunner(config, {
     env,
@@ -279,7 +263,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
     namespaceExists,
   });
   const arpProber = new ArpAddressProber(bridge, { env, host });
-  shutdown.add('address probes', () => arpProber.close());
+  scope.add('address probes', () => arpProber.close());
 
   const dialTargetCount = (): number => peering.targetCount();
   const shared = {
@@ -315,7 +299,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   // Start the workload registry last, so that the services above have subscribed before it emits
   // any events.
   workloads.start();
-  shutdown.add('workload registry', () => workloads.stop());
+  scope.add('workload registry', () => workloads.stop());
 
   const services = { connector, interfaceManager, ipam, vms, names, containers, localContainers };
   const attachments = new AttachService(config, { ...shared, ...services });
@@ -331,7 +315,7 @@ async function startAddresses(
   const options = { config, localPeer: deps.name, nickname, dbPrefix, keepSources };
   const service = new AddressService(options, deps);
   await service.start();
-  deps.shutdown.add('allocator', () => service.stop());
+  deps.scope.add('allocator', () => service.stop());
   return service;
 }
 
@@ -356,7 +340,7 @@ function startContainerDirectory(
   });
   deps.workloads.subscribe(localContainers);
   const stop = deps.env.scheduler.every(1000, 'container check', () => localContainers.check());
-  deps.shutdown.add('container directory', stop);
+  deps.scope.add('container directory', stop);
   return { containers, localContainers };
 }
 
@@ -383,7 +367,7 @@ async function startNames(
     },
     deps,
   );
-  deps.shutdown.add('name service', () => service.stop());
+  deps.scope.add('name service', () => service.stop());
   await service.start();
   return service;
 }
@@ -435,7 +419,7 @@ function startDhcp(
       applyAllowRules: (id) => rules.admitWorkload(id),
     },
   );
-  deps.shutdown.add('DHCP', () => dhcp.close());
+  deps.scope.add('DHCP', () => dhcp.close());
   return dhcp;
 }
 

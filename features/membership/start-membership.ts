@@ -30,7 +30,7 @@ export interface MembershipContext {
   readonly config: { readonly bridge: string; readonly dockerBridges: readonly string[] };
   readonly env: Env;
   readonly store: StoredState<StoredMembershipState & { readonly neighbours: readonly unknown[] }>;
-  readonly members: MembershipStore;
+  readonly membershipStore: MembershipStore;
 }
 
 /** The router's connections to its peers, and the services that were created together with them. */
@@ -53,7 +53,7 @@ export interface MembershipFeature extends RouterFeature {
 
 /** Starts tracking the members of the network. Returns null if the network has no password. */
 export function startMembership(
-  { config, env, store, members: membersStore }: MembershipContext,
+  { config, env, store, membershipStore: membersStore }: MembershipContext,
   peers: MembershipPeers,
   {
     ipam,
@@ -113,6 +113,7 @@ export function startMembership(
   return {
     service,
     monitor,
+    takeEvents: () => monitor.takeEvents(),
     routes: createMemberApiRoutes(service, (request) => {
       service.assertAdmin();
       const reply = hostNaming.rename(request);

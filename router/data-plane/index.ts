@@ -20,7 +20,7 @@ import { errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
+import type { Scope } from '../../lib/core/scope.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { DATA_PLANE_DEGRADED } from '../problems.js';
@@ -45,7 +45,7 @@ export interface DataPlaneContext {
    * Collects the cleanup functions to run on shutdown. Each component registers its function as
    * soon as it has started, so it is cleaned up even if a later component fails to start.
    */
-  readonly shutdown: ShutdownCoordinator;
+  readonly scope: Scope;
   readonly linger: Linger;
 }
 
@@ -101,7 +101,7 @@ export async function loadDataPlane(
   context: DataPlaneContext,
   deps: DataPlaneFeatureDeps,
 ): Promise<DataPlaneFeature> {
-  const { config, env, shutdown, hasPassword } = context;
+  const { config, env, scope, hasPassword } = context;
   const { sleeve, lanes } = startThreads(context, deps);
   await sleeve.waitUntilLoaded();
   // A lane that has failed to load is reported when it is opened.
@@ -140,7 +140,7 @@ export async function loadDataPlane(
     probeTapDevice: () => probeTapDevice(sleeve),
     startFlowSampling: () => {
       if (config.sampleFlows) sampler.start();
-      shutdown.add('flow sampler', () => sampler.stop());
+      scope.add('flow sampler', () => sampler.stop());
     },
   };
 }
@@ -149,7 +149,7 @@ function startThreads(
   context: DataPlaneContext,
   { localPeer }: DataPlaneFeatureDeps,
 ): { readonly sleeve: SleeveTransport; readonly lanes: Lanes | null } {
-  const { config, hasPassword, shutdown, linger, env } = context;
+  const { config, hasPassword, scope, linger, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
   const wanted = hasPassword ? (config.lanes ?? getDefaultLaneCount()) : 0;
@@ -170,7 +170,7 @@ function startThreads(
     await sleeve.close();
     steering?.close();
   };
-  shutdown.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
+  scope.add('data plane', () => (linger.isEnabled ? linger.postpone(close) : close()));
   // Lanes are not restarted, so their failure lasts as long as the data plane.
   let failure: string | null = null;
   health.watch(() => (failure === null ? null : DATA_PLANE_DEGRADED.create('lanes', failure)));
@@ -197,7 +197,7 @@ function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
  * forward are still handled in userspace.
  */
 async function startKernelForwarding(
-  { config, hasPassword, shutdown, env }: DataPlaneContext,
+  { config, hasPassword, scope, env }: DataPlaneContext,
   { localPeer, host: network, onFatalError }: DataPlaneFeatureDeps,
   dataPlane: SleeveTransport,
 ): Promise<KernelForwarding> {
@@ -223,7 +223,7 @@ async function startKernelForwarding(
   dataPlane.onDeviceEvent = (event) =>
     handleDeviceEvent(event, { attachTap, onEnd: onFatalError, log });
   if (transport === null) return kernel;
-  shutdown.add('kernel forwarding', () => transport.close());
+  scope.add('kernel forwarding', () => transport.close());
   dataPlane.mirrorMacsToKernel(transport.macMapFd);
   network.repairKernelPort = () => transport.repair();
   network.onKernelPortLost = () => {

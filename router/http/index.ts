@@ -5,7 +5,7 @@
 import type { Env } from '../../lib/core/env.js';
 import type { Route } from '../../lib/core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
+import type { Scope } from '../../lib/core/scope.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { lookUpClientUid } from './client-uid.js';
 import { ApiRejectionCounters } from './rejection-counters.js';
@@ -14,7 +14,7 @@ import type { ApiServer } from './server.js';
 export interface RouterHttpApiContext {
   readonly config: RouterConfig;
   readonly env: Env;
-  readonly shutdown: ShutdownCoordinator;
+  readonly scope: Scope;
 }
 
 export interface RouterHttpApi {
@@ -28,11 +28,7 @@ export interface RouterHttpApi {
   start(routes: readonly Route[]): Promise<void>;
 }
 
-export function createRouterHttpApi({
-  config,
-  env,
-  shutdown,
-}: RouterHttpApiContext): RouterHttpApi {
+export function createRouterHttpApi({ config, env, scope }: RouterHttpApiContext): RouterHttpApi {
   const { log } = env;
   const rejectionCounters = new ApiRejectionCounters();
   let server: ApiServer | null = null;
@@ -49,7 +45,7 @@ export function createRouterHttpApi({
         log,
       });
       await server.start((option, open) => openOptionalListener(option, open, env));
-      shutdown.add('control API', () => server?.close());
+      scope.add('control API', () => server?.close());
       log.info('control API is listening', { addresses: server.addresses.join(' ') });
     },
   };

@@ -11,9 +11,9 @@ import type { Env } from '../../lib/core/env.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
+import type { PeersState } from '../state/peers-state.js';
 import { toLocallyAdministeredPeerName } from './derive-peer-name.js';
 import { describePeerNameOwner } from './peer-name-conflict.js';
-import type { PeersState } from './state.js';
 
 /**
  * The reason why the router must restart with another identity.

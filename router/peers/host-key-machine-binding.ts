@@ -5,7 +5,7 @@
  */
 import type { StoredState } from '../../lib/core/stored-state.js';
 import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.js';
-import type { PeersState } from './state.js';
+import type { PeersState } from '../state/peers-state.js';
 
 export const MACHINE_POLL_INTERVAL_MS = 30_000;
 /** How long a host must be connected before its key stops counting as new. */

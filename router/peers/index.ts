@@ -61,7 +61,7 @@ export function createPeerManagementFeature(
 ): PeerManagementFeature {
   const { config, env, store, version } = context;
   const { localPeer, hostDeps } = deps;
-  const members = context.members.open(localPeer);
+  const members = context.membershipStore.open(localPeer);
   const connectionService = new PeerConnectionService(context, deps);
   const { mesh, runner, hostnameResolver } = connectionService;
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
@@ -93,7 +93,7 @@ export function createPeerManagementFeature(
       members,
       registerChannel: (channel) => mesh.registerChannel(channel),
       isNameWithheld: (...request) => hostNaming?.isNameWithheld(...request) ?? false,
-      saveMembers: () => context.members.saveSync(),
+      saveMembers: () => context.membershipStore.saveSync(),
       isReachable: (peer) => mesh.canReach(peer),
       hasAnnouncedDeparture: (peer) => mesh.hasAnnouncedDeparture(peer),
       canGossipWith: (peer) => mesh.canGossipWith(peer),

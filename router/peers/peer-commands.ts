@@ -5,8 +5,11 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { JoinService } from '../../features/membership/index.js';
-import { type PeerRemovalResult, removePeer } from '../../features/membership/index.js';
+import {
+  type JoinService,
+  type PeerRemovalResult,
+  removePeer,
+} from '../../features/membership/index.js';
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
 import type {
   JoinTokenReply,
@@ -23,8 +26,8 @@ import type { StoredState } from '../../lib/core/stored-state.js';
 import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
+import type { PeersState } from '../state/peers-state.js';
 import type { PeerHostnameResolver } from './peer-hostname-resolver.js';
-import type { PeersState } from './state.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;

@@ -5,8 +5,7 @@
  */
 
 import type { MembershipStore } from '../../features/membership/index.js';
-import type { HostFeature, HostNetwork } from '../../host/index.js';
-import { isWorkloadInterface } from '../../host/index.js';
+import { type HostFeature, type HostNetwork, isWorkloadInterface } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
@@ -14,7 +13,7 @@ import { cidrContains, formatCidr, parseEndpointIp } from '../../lib/core/ip.js'
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { parseTargetPort } from '../../lib/core/peer-target-address.js';
 import { randomIntBelow } from '../../lib/core/random.js';
-import type { ShutdownCoordinator } from '../../lib/core/shutdown-coordinator.js';
+import type { Scope } from '../../lib/core/scope.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { listAdvertisedAddresses } from '../../mesh/io/advertised-addresses.js';
@@ -30,6 +29,7 @@ import {
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
+import type { PeersState } from '../state/peers-state.js';
 import type { Linger } from '../upgrade/lingering-router.js';
 import type { IdentityChange } from './change-identity.js';
 import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-initial-peers.js';
@@ -39,7 +39,6 @@ import { NatPmpPortMapper } from './nat-pmp-port-mapper.js';
 import { HostNetworkChangeWatcher } from './network-change-watcher.js';
 import { PeerHostnameResolver } from './peer-hostname-resolver.js';
 import { isPoweringOff } from './power-off.js';
-import type { PeersState } from './state.js';
 import { currentHostName, readMachineFingerprint } from './system-ids.js';
 import { VmCloneDetector } from './vm-clone-detector.js';
 import { waitForInitialConnections } from './wait-for-initial-connections.js';
@@ -70,12 +69,12 @@ export interface PeerManagementContext {
   readonly version: string;
   readonly env: Env;
   readonly store: StoredState<PeersState>;
-  readonly members: MembershipStore;
+  readonly membershipStore: MembershipStore;
   /**
    * Collects the cleanup functions to run on shutdown. Each component registers its own function
    * when it starts.
    */
-  readonly shutdown: ShutdownCoordinator;
+  readonly scope: Scope;
   readonly linger: Linger;
 }
 
@@ -115,7 +114,7 @@ export class PeerConnectionService {
     this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
     this.initialTargets = targets;
-    const members = context.members.members?.list() ?? [];
+    const members = context.membershipStore.members?.list() ?? [];
     this.#isNewMember = members.length === 1 && members[0]?.admittedBy !== deps.localPeer;
     this.hasStoredPeers =
       this.#isNewMember ||
@@ -137,7 +136,7 @@ export class PeerConnectionService {
       log: context.env.log,
       onResolved: (item) => this.runner.connect([item], false),
     });
-    context.shutdown.add('target resolver', () => this.hostnameResolver.stop());
+    context.scope.add('target resolver', () => this.hostnameResolver.stop());
   }
 
   /**
@@ -166,11 +165,11 @@ export class PeerConnectionService {
   }
 
   async start(): Promise<void> {
-    const { config, members, shutdown, env } = this.#context;
+    const { config, membershipStore: members, scope, env } = this.#context;
     const { port, bridge: bridgeName, dockerBridges, lanDiscovery } = config;
     const { runner } = this;
     await runner.start();
-    shutdown.add('mesh', () => this.#stop());
+    scope.add('mesh', () => this.#stop());
     if (!lanDiscovery) return;
     const { LanDiscovery } = await import('./lan-discovery.js');
     const { localPeer } = this.#deps;
@@ -180,11 +179,11 @@ export class PeerConnectionService {
     );
     runner.addCounters(() => discovery.counters);
     await openOptionalListener('discovery', () => discovery.start(), env);
-    shutdown.add('LAN discovery', () => discovery.stop());
+    scope.add('LAN discovery', () => discovery.stop());
   }
 
   async #stop(): Promise<void> {
-    const { linger, members } = this.#context;
+    const { linger, membershipStore: members } = this.#context;
     if (members.members?.isEphemeral === true && (await isPoweringOff())) this.runner.leave();
     if (!linger.isEnabled) return await this.runner.stop();
     // Freeze the data plane first, because stopping the mesh would remove its links and routes.
@@ -242,7 +241,7 @@ export class PeerConnectionService {
 
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
   watchNetworkChanges(): void {
-    const { shutdown, env } = this.#context;
+    const { scope, env } = this.#context;
     const watch = new HostNetworkChangeWatcher({
       onChange: (lost) => {
         // Check the host's routes before reconnecting, so that the new connections and probes use
@@ -256,7 +255,7 @@ export class PeerConnectionService {
     // route through the overlay, the router can still use the original route to reach its peers.
     this.#deps.host.routes.check();
     env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
-    shutdown.add('network watcher', () => watch.close());
+    scope.add('network watcher', () => watch.close());
   }
 
   /**
@@ -289,7 +288,7 @@ export class PeerConnectionService {
    * VM.
    */
   #watchForCloning(): void {
-    const { shutdown, env } = this.#context;
+    const { scope, env } = this.#context;
     const onCloned = (isFork: boolean): void => {
       if (isFork) this.#machineBinding?.handleVmFork();
       this.runner.handleCloned();
@@ -302,7 +301,7 @@ export class PeerConnectionService {
     const watch = new VmCloneDetector({ env, onCloned });
     watch.start();
     env.scheduler.every(500, 'VM clone detection', () => watch.poll());
-    shutdown.add('VM clone detector', () => watch.stop());
+    scope.add('VM clone detector', () => watch.stop());
   }
 
   /**
@@ -311,7 +310,7 @@ export class PeerConnectionService {
    */
   #startNatPmp(): void {
     const { config, env } = this.#context;
-    if (this.#context.members.members === null || !config.mapsPorts) return;
+    if (this.#context.membershipStore.members === null || !config.mapsPorts) return;
     const mapping = new NatPmpPortMapper(config.port, {
       isBehindNat: () => this.mesh.isBehindNat(),
       env,
@@ -350,7 +349,7 @@ export class PeerConnectionService {
 
   #bindToMachine(): MachineBinding | undefined {
     const { config, store } = this.#context;
-    const { members } = this.#context.members;
+    const { members } = this.#context.membershipStore;
     if (members === null) return undefined;
     const readFingerprint = () => readMachineFingerprint(config.hostRoot);
     return new MachineBinding(computeHostKeyId(members.hostKey.publicKey), {
@@ -362,7 +361,7 @@ export class PeerConnectionService {
   #makeMesh(): Mesh {
     const { config, env } = this.#context;
     const { random } = env;
-    const { members } = this.#context.members;
+    const { members } = this.#context.membershipStore;
     const { localPeer, hostDeps, dataPlane } = this.#deps;
     const { sleeve, lanes } = dataPlane;
     const fastdp = dataPlane.kernelForwarding.transport;
@@ -404,7 +403,7 @@ export class PeerConnectionService {
   }
 
   #makeRunner(): MeshRunner {
-    const { config, members, store, env } = this.#context;
+    const { config, membershipStore: members, store, env } = this.#context;
     const { host, onIdentityChange } = this.#deps;
     return new MeshRunner({
       mesh: this.mesh,

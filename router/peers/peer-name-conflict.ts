@@ -9,8 +9,8 @@ import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
+import type { PeersState } from '../state/peers-state.js';
 import { PEER_NAME_CHANGED } from './problems.js';
-import type { PeersState } from './state.js';
 
 /** How long `weave status` shows the warning about a changed peer name. */
 const SHOWN_MS = 24 * 3_600_000;

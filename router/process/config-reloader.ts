@@ -34,22 +34,23 @@ export interface ConfigReloaderDeps {
    */
   readonly startSuccessor: () => boolean;
   readonly applyLogOptions: (config: LoadedConfig['config']) => void;
-  readonly router: {
-    /**
-     * Updates the list of peers that the router connects to, after the configured peers have
-     * changed.
-     */
-    setPeers(peers: readonly string[]): Promise<void>;
-    /** Enables or disables flow sampling. */
-    sampleFlows(enabled: boolean): void;
-    /** Applies the configured password. Returns false if that needs a restart. */
-    reloadPassword(configured: Pick<LoadedConfig, 'password' | 'passwordFile'>): boolean;
-    /**
-     * Tells systemd that a configuration reload has started (`isFinished` is false) or has
-     * finished.
-     */
-    notifyReloading(isFinished: boolean): void;
-  };
+}
+
+interface ReloadedRouter {
+  /**
+   * Updates the list of peers that the router connects to, after the configured peers have
+   * changed.
+   */
+  setPeers(peers: readonly string[]): Promise<void>;
+  /** Enables or disables flow sampling. */
+  sampleFlows(enabled: boolean): void;
+  /** Applies the configured password. Returns false if that needs a restart. */
+  reloadPassword(configured: Pick<LoadedConfig, 'password' | 'passwordFile'>): boolean;
+  /**
+   * Tells systemd that a configuration reload has started (`isFinished` is false) or has
+   * finished.
+   */
+  notifyReloading(isFinished: boolean): void;
 }
 
 export class ConfigReloader {
@@ -62,8 +63,7 @@ export class ConfigReloader {
   #optionsAwaitingRestart: readonly string[] = [];
   /** The reasons why the last reload failed. */
   #errors: readonly string[] = [];
-  #lastReload: Promise<void>;
-  #unblockReloads: () => void = () => {};
+  #lastReload = Promise.resolve();
 
   /** Creates the reloader. `started` is the configuration with which the router was started. */
   constructor(started: LoadedConfig, deps: ConfigReloaderDeps) {
@@ -71,28 +71,17 @@ export class ConfigReloader {
     this.#deps = deps;
     this.#overrides = started.overrideWarnings;
     deps.health.watch(() => this.#findProblems());
-    this.#lastReload = new Promise((resolve) => {
-      this.#unblockReloads = resolve;
-    });
-  }
-
-  /**
-   * Enables configuration reloads. Call this once the router is ready. Any reload that was
-   * requested earlier is delayed until then.
-   */
-  enableReloads(): void {
-    this.#unblockReloads();
   }
 
   /**
    * Reloads the configuration, after waiting for any earlier reloads to finish. Errors are logged,
    * so the returned promise never rejects.
    */
-  reload(): Promise<void> {
-    const { health, router } = this.#deps;
+  reload(router: ReloadedRouter): Promise<void> {
+    const { health } = this.#deps;
     this.#lastReload = this.#lastReload.then(async () => {
       router.notifyReloading(false);
-      this.#errors = await this.#reload().catch((error: unknown) => [errorText(error)]);
+      this.#errors = await this.#reload(router).catch((error: unknown) => [errorText(error)]);
       // Log the outcome now, because the user is looking for it.
       health.list();
       router.notifyReloading(true);
@@ -101,8 +90,8 @@ export class ConfigReloader {
   }
 
   /** Returns the errors in the configuration. */
-  async #reload(): Promise<readonly string[]> {
-    const { readConfig, log, startSuccessor, applyLogOptions, router } = this.#deps;
+  async #reload(router: ReloadedRouter): Promise<readonly string[]> {
+    const { readConfig, log, startSuccessor, applyLogOptions } = this.#deps;
     const request = readConfig();
     if (request.kind !== 'run')
       return request.kind === 'exit' ? request.stderr.trimEnd().split('\n') : [];

@@ -4,19 +4,19 @@ import type { Logger } from '../../lib/core/log.js';
 
 /**
  * Installs the handlers for signals and uncaught errors.
- * @param shutDown Shuts the router down with the given exit code.
+ * @param shutDown Shuts the router down because of a fault, or on request if that is null.
  * @param beforeShutdown Called on SIGTERM or SIGINT. The shutdown waits for its promise.
  */
 export function handleSignals(
   log: Logger,
-  shutDown: (code: number, why?: string) => void,
+  shutDown: (fault: string | null) => void,
   beforeShutdown: () => Promise<void>,
 ): void {
   for (const signal of ['SIGTERM', 'SIGINT'] as const) {
     process.on(signal, async () => {
       await beforeShutdown();
       log.info('stopping', { signal });
-      shutDown(0);
+      shutDown(null);
     });
   }
   const describeState = (): void => {
@@ -40,7 +40,7 @@ export function handleSignals(
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;
     log.error('internal error', { code: errorCode(error), error: errorText(error), stack });
-    shutDown(1, `internal error: ${errorText(error)}`);
+    shutDown(`internal error: ${errorText(error)}`);
   };
   process.on('uncaughtException', onUncaughtError);
   process.on('unhandledRejection', onUncaughtError);

@@ -19,7 +19,7 @@ import { replaceFile } from '../../lib/core/io/replace-file.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.js';
-import { peersStateSchema, sanitizePeersState } from '../peers/state.js';
+import { peersStateSchema, sanitizePeersState } from './peers-state.js';
 
 const stateSchema = z.object({
   ...peersStateSchema.shape,
@@ -34,13 +34,13 @@ const stateSchema = z.object({
 
 export type RouterState = Readonly<z.infer<typeof stateSchema>>;
 
-const EMPTY: RouterState = stateSchema.parse({});
+export const EMPTY_STATE: RouterState = stateSchema.parse({});
 
 export class StateStore implements StoredState<RouterState> {
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
   readonly #saver: DebouncedSaver;
-  #state: RouterState = EMPTY;
+  #state: RouterState = EMPTY_STATE;
 
   /** Creates the store. The file path is `dbPrefix` followed by `state.json`. */
   constructor(
@@ -76,7 +76,7 @@ export class StateStore implements StoredState<RouterState> {
    * @throws {WeaveError} `state-newer` if a newer version wrote the file.
    */
   load(): RouterState {
-    this.#state = this.#sanitize(this.#file.load() ?? EMPTY);
+    this.#state = this.#sanitize(this.#file.load() ?? EMPTY_STATE);
     return this.#state;
   }
 
@@ -105,7 +105,7 @@ export class StateStore implements StoredState<RouterState> {
    * read-only commands such as `--print-peer-name`.
    */
   readFromDisk(): RouterState {
-    return this.#sanitize(this.#file.peek() ?? EMPTY);
+    return this.#sanitize(this.#file.peek() ?? EMPTY_STATE);
   }
 
   /** Updates the state and schedules a write. A failed write is retried until it succeeds. */

@@ -62,8 +62,7 @@ const addressesOf = (given: readonly string[], localPort: number): readonly Neig
     return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
   });
 
-export interface RouterTakeOverDeps {
-  readonly env: Env;
+export interface TakeOverChecks {
   /**
    * Tests the new settings by starting a temporary router in a private network namespace. Returns
    * null on success, or a message that explains the failure.
@@ -91,18 +90,18 @@ interface Neighbour {
 
 export class RouterTakeOver {
   readonly #options: RouterTakeOverOptions;
-  readonly #deps: RouterTakeOverDeps;
+  readonly #env: Env;
   readonly #lock: StateLock;
   /** The API client for the running router, or null if the control socket is disabled. */
   readonly #runningRouter: RouterClient | null;
 
-  constructor(options: RouterTakeOverOptions, deps: RouterTakeOverDeps) {
+  constructor(options: RouterTakeOverOptions, env: Env) {
     const { socketPath: path } = options;
     this.#runningRouter =
       path === null ? null : new RouterClient(createHttpTransport([{ kind: 'unix', path }]));
     this.#options = options;
-    this.#deps = deps;
-    this.#lock = new StateLock(options, deps.env);
+    this.#env = env;
+    this.#lock = new StateLock(options, env);
   }
 
   /**
@@ -146,24 +145,24 @@ export class RouterTakeOver {
    *   running router does not agree to exit, or `state-in-use` or `state-unwritable` if the lock
    *   cannot be acquired.
    */
-  async finish({ linger = false } = {}): Promise<LingeringRouter | null> {
-    await this.#replaceRunningRouter(linger);
+  async finish(checks: TakeOverChecks, { linger = false } = {}): Promise<LingeringRouter | null> {
+    await this.#replaceRunningRouter(checks, linger);
     const { socketPath } = this.#options;
     return linger && socketPath !== null ? await LingeringRouter.find(socketPath) : null;
   }
 
-  async #replaceRunningRouter(linger: boolean): Promise<void> {
-    const { log } = this.#deps.env;
+  async #replaceRunningRouter(checks: TakeOverChecks, linger: boolean): Promise<void> {
+    const { log } = this.#env;
     const running = this.#runningRouter;
     if (this.#lock.tryAcquire() || running === null) return;
-    const fault = await this.#deps.dryRun();
+    const fault = await checks.dryRun();
     if (fault !== null) {
       throw new WeaveError(
         'trial-failed',
         `take-over aborted, and the current router keeps running: ${fault}`,
       );
     }
-    await this.#awaitAcceptance(running);
+    await this.#awaitAcceptance(checks, running);
     if (this.#lock.tryAcquire()) return;
     log.info('taking over from the running router');
     if (!(await requestHandOver(running, linger)))
@@ -184,9 +183,9 @@ export class RouterTakeOver {
    * retries until they do, or until the running router exits.
    * @throws {WeaveError} With code `trial-failed` if the time limit is reached first.
    */
-  async #awaitAcceptance(running: RouterClient): Promise<void> {
-    const { newPeers, probePeer } = this.#deps;
-    const { clock, log } = this.#deps.env;
+  async #awaitAcceptance(checks: TakeOverChecks, running: RouterClient): Promise<void> {
+    const { newPeers, probePeer } = checks;
+    const { clock, log } = this.#env;
     const given = addressesOf(newPeers(), this.#options.port);
     const accepted = new Set<string>();
     let last: string | null = null;
@@ -256,7 +255,7 @@ interface TakeOverBlocker {
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  probe: RouterTakeOverDeps['probePeer'],
+  probe: TakeOverChecks['probePeer'],
 ): Promise<TakeOverBlocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: TakeOverBlocker | null = null;

@@ -20,7 +20,7 @@ import { readLocalFile } from '../../../router/options/read-local-file.js';
 import { parseStartupAction } from '../../../router/options/router-config.js';
 import { createLogger } from '../../../router/process/create-logger.js';
 import { Router } from '../../../router/router.js';
-import { RouterInstance } from '../../../router/router-instance.js';
+import { type RouterInstance, startInstance } from '../../../router/router-instance.js';
 import { installSkippingClock } from '../fakes/skipping-clock.js';
 
 export interface CallFault {
@@ -125,20 +125,25 @@ async function startRouter(): Promise<RouterInstance> {
     { clock: systemClock, write: (text) => void process.stderr.write(text) },
   );
   const instances: RouterInstance[] = [];
-  const { start } = RouterInstance.prototype;
-  RouterInstance.prototype.start = function (this: RouterInstance) {
-    instances.push(this);
-    return start.call(this);
-  };
-  await new Router(action.loaded, {
-    ...{ log, version, random: systemRandom, processEnv: process.env },
-    health: new HealthTracker({ clock: systemClock, log }),
-    kubernetes: null,
-    installation: null,
-    onExit: () => process.exit(1),
-    onHandOver: () => process.exit(1),
-    describeOptions: () => ({ options: {}, hasSuccessor: false }),
-  }).start();
+  const health = new HealthTracker({ clock: systemClock, log });
+  const router = new Router(
+    action.loaded,
+    {
+      env: { clock: systemClock, random: systemRandom, log, health },
+      version,
+      processEnv: process.env,
+      kubernetes: null,
+      features: [],
+      describeOptions: () => ({ options: {}, hasSuccessor: false }),
+    },
+    async (...args) => {
+      const instance = await startInstance(...args);
+      instances.push(instance);
+      return instance;
+    },
+  );
+  for (const event of ['exit', 'handOver'] as const) router.on(event, () => process.exit(1));
+  await router.start();
   return instances.at(-1) as RouterInstance;
 }
 
@@ -153,8 +158,8 @@ async function serve(request: CallsRequest): Promise<CallsReply> {
   return { sites: [...(sites ?? [])], failures };
 }
 
-const { host } = await startRouter();
-for (const [name, member] of Object.entries(host?.hostDeps ?? {})) {
+const { context } = await startRouter();
+for (const [name, member] of Object.entries(context.hostDeps)) {
   if (!(member instanceof Object) || NOT_HOST_CALLS.includes(name)) continue;
   for (const method of listProperties(member)) wrapMethod(member, name, method);
 }

@@ -5,8 +5,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Router } from '../../../router/router.js';
-import { RouterInstance } from '../../../router/router-instance.js';
-import { testEnv } from '../../support/env.js';
+import type { RouterInstance } from '../../../router/router-instance.js';
+import { fake, testContext } from '../../support/context.js';
 import { loadRouterConfig } from '../../support/load-router-config.js';
 
 test('reloaded peers and flow sampling survive a failed take-over', async (t) => {
@@ -14,25 +14,18 @@ test('reloaded peers and flow sampling survive a failed take-over', async (t) =>
   t.after(() => rmSync(folder, { recursive: true }));
   const ignore = (): void => {};
   const started: unknown[] = [];
-  t.mock.method(RouterInstance.prototype, 'start', async function (this: RouterInstance) {
-    const { peers, sampleFlows } = this.context.config;
-    started.push({ peers, sampleFlows });
-    return {
-      systemdNotifier: { notifyRestarting: ignore },
-      connectionService: { setPeers: ignore },
-      flowSampler: { start: ignore },
-    };
-  });
-  const router = new Router(loadRouterConfig([`--db-prefix=${folder}/`, 'old']), {
-    ...testEnv(),
-    version: '3',
-    processEnv: {},
-    kubernetes: null,
-    installation: null,
-    onExit: ignore,
-    onHandOver: ignore,
-    describeOptions: () => ({ options: {}, hasSuccessor: false }),
-  });
+  const router = new Router(
+    loadRouterConfig([`--db-prefix=${folder}/`, 'old']),
+    { ...testContext(), describeOptions: () => ({ options: {}, hasSuccessor: false }) },
+    async ({ config: { peers, sampleFlows } }) => {
+      started.push({ peers, sampleFlows });
+      return fake<RouterInstance>({
+        systemd: { notifyRestarting: ignore },
+        context: { peers: { setPeers: async () => {} } },
+        dataPlane: { flowSampler: { start: ignore } },
+      });
+    },
+  );
   await router.start();
   await router.setPeers(['new']);
   router.sampleFlows(true);

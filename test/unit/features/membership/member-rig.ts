@@ -19,8 +19,8 @@ import type {
   StoredMembershipState,
 } from '../../../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { peersStateSchema } from '../../../../router/peers/state.js';
 import { buildReport } from '../../../../router/report/build-report.js';
+import { peersStateSchema } from '../../../../router/state/peers-state.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { testEnv } from '../../../support/env.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { ShutdownCoordinator } from '../../../../lib/core/shutdown-coordinator.js';
+import { Scope } from '../../../../lib/core/scope.js';
 import { lookUpClientUid } from '../../../../router/http/client-uid.js';
 import { createRouterHttpApi } from '../../../../router/http/index.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
@@ -94,9 +94,9 @@ test('only --http-changes=any lets unprivileged users make API changes', async (
         port = Number(String(fields?.['addresses']).split(':').at(-1));
       },
     };
-    const shutdown = new ShutdownCoordinator(log);
-    t.after(() => shutdown.run());
-    const api = createRouterHttpApi({ config, env: testEnv({ log }), shutdown });
+    const scope = new Scope(log);
+    t.after(() => scope.stop());
+    const api = createRouterHttpApi({ config, env: testEnv({ log }), scope });
     await api.start(new FakeRouter().routes());
     return await request(NOBODY, '127.0.0.1', port, 'POST');
   };

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { ShutdownCoordinator } from '../../../../lib/core/shutdown-coordinator.js';
+import { Scope } from '../../../../lib/core/scope.js';
 import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
 import {
   PeerConnectionService,
   type PeerConnectionServiceDeps,
   type PeerManagementContext,
 } from '../../../../router/peers/peer-connection-service.js';
-import { peersStateSchema } from '../../../../router/peers/state.js';
+import { peersStateSchema } from '../../../../router/state/peers-state.js';
 import { testEnv } from '../../../support/env.js';
 import { loadRouterConfig } from '../../../support/load-router-config.js';
 
@@ -18,10 +18,10 @@ function setup(t: TestContext) {
   const env = testEnv();
   const state = peersStateSchema.parse({});
   const store = { state, update: (change: object) => Object.assign(state, change), flush() {} };
-  const shutdown = new ShutdownCoordinator(env.log);
-  t.after(() => shutdown.run());
+  const scope = new Scope(env.log);
+  t.after(() => scope.stop());
   const { config } = loadRouterConfig(['host2', 'host3']);
-  const context = { config, env, store, shutdown, members: { members: null } };
+  const context = { config, env, store, scope, membershipStore: { members: null } };
   const sleeve = { name: 'sleeve', setForwarding() {} };
   const deps = {
     localPeer: parsePeerName('::1'),

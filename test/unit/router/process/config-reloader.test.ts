@@ -7,10 +7,11 @@ import { silentLogger } from '../../../../lib/core/log.js';
 import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
 import { ConfigReloader } from '../../../../router/process/config-reloader.js';
 import { newHealth } from '../../../support/env.js';
+import { loadRouterConfig } from '../../../support/load-router-config.js';
 import { problemLines } from '../../../support/problems.js';
 
 const STARTED: LoadedConfig = {
-  config: { peers: [] } as unknown as LoadedConfig['config'],
+  config: loadRouterConfig([]).config,
   options: {},
   password: encodeUtf8('one'),
   passwordFile: '/p',
@@ -32,14 +33,13 @@ test('a configuration reload starts a new router process if a changed setting ne
     health: tracker,
     startSuccessor: () => ++replaced > 0,
     applyLogOptions: () => undefined,
-    router: {
-      setPeers: async () => undefined,
-      sampleFlows: () => undefined,
-      notifyReloading: () => undefined,
-      reloadPassword: ({ password }) => Buffer.from(password ?? []).toString() !== 'two',
-    },
   });
-  reload.enableReloads();
+  const router: Parameters<ConfigReloader['reload']>[0] = {
+    setPeers: async () => undefined,
+    sampleFlows: () => undefined,
+    notifyReloading: () => undefined,
+    reloadPassword: ({ password }) => Buffer.from(password ?? []).toString() !== 'two',
+  };
   for (const [changed, expected] of [
     [{ options: { 'log-level': 'debug' } }, 0],
     [{ options: { port: 7000 } }, 1],
@@ -49,7 +49,7 @@ test('a configuration reload starts a new router process if a changed setting ne
     [{ password: encodeUtf8('two') }, 2],
   ] as const) {
     next = { ...STARTED, ...changed };
-    await reload.reload();
+    await reload.reload(router);
     assert.equal(replaced, expected, JSON.stringify(changed));
   }
   assert.match(problemLines(tracker).join(), /^password was changed; restart the router/);

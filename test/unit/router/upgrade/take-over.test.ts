@@ -7,8 +7,13 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { StateLock } from '../../../../host/state-lock.js';
 import { systemClock } from '../../../../lib/core/clock.js';
+import type { Env } from '../../../../lib/core/env.js';
 import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
-import { RouterTakeOver } from '../../../../router/upgrade/take-over.js';
+import {
+  RouterTakeOver,
+  type RouterTakeOverOptions,
+  type TakeOverChecks,
+} from '../../../../router/upgrade/take-over.js';
 import { testEnv } from '../../../support/env.js';
 
 const deps = {
@@ -17,6 +22,11 @@ const deps = {
   newPeers: () => [],
   probePeer: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
 };
+
+function createTakeOver(options: RouterTakeOverOptions, checks: TakeOverChecks & { env: Env }) {
+  const takeOver = new RouterTakeOver(options, checks.env);
+  return Object.assign(takeOver, { finish: takeOver.finish.bind(takeOver, checks) });
+}
 
 interface RouterLocation {
   readonly dbPrefix: string;
@@ -68,10 +78,10 @@ async function running(
 
 test('a router acquires the exclusive state lock immediately when no other router is running', async (t) => {
   const where = tempLocation(t);
-  const first = new RouterTakeOver({ ...where, takeOver: true }, deps);
+  const first = createTakeOver({ ...where, takeOver: true }, deps);
   await first.begin();
   await first.finish();
-  const second = new RouterTakeOver({ ...where, takeOver: false }, deps);
+  const second = createTakeOver({ ...where, takeOver: false }, deps);
   await assert.rejects(second.begin(), { code: 'state-in-use' });
   first.releaseLock();
   await second.begin();
@@ -81,7 +91,7 @@ test('a router acquires the exclusive state lock immediately when no other route
 test('a new router requests a take-over from the running router only after it has finished loading', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
+  const next = createTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   assert.deepEqual(calls, []);
   await next.finish();
@@ -102,7 +112,7 @@ for (const [name, answers, isReplaced] of [
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
-    const next = new RouterTakeOver(
+    const next = createTakeOver(
       { ...where, takeOver: true },
       {
         ...deps,
@@ -128,7 +138,7 @@ test('a router take-over is aborted if none of the newly configured peers respon
   const calls = await running(t, where, 202, [INBOUND]);
   const dialled: string[] = [];
   let nowMs = 0;
-  const next = new RouterTakeOver(
+  const next = createTakeOver(
     { ...where, takeOver: true },
     {
       ...deps,
@@ -150,10 +160,7 @@ test('a router take-over is aborted if none of the newly configured peers respon
 test('a new router refuses to replace a running router that uses a different state directory', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 202);
-  const next = new RouterTakeOver(
-    { ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true },
-    deps,
-  );
+  const next = createTakeOver({ ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true }, deps);
   await assert.rejects(next.begin(), { code: 'state-elsewhere' });
   next.releaseLock();
 });
@@ -161,7 +168,7 @@ test('a new router refuses to replace a running router that uses a different sta
 test('a router take-over does not require dialling peers if the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
-  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
+  const next = createTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
@@ -171,7 +178,7 @@ test('a router take-over does not require dialling peers if the running router h
 test('a new router does not request a take-over if its dry run fails', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new RouterTakeOver(
+  const next = createTakeOver(
     { ...where, takeOver: true },
     { ...deps, dryRun: async () => 'no TAP device' },
   );
@@ -186,7 +193,7 @@ test('a new router does not request a take-over if its dry run fails', async (t)
 test('a new router gives up replacing a running router that does not support take-over', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 404);
-  const next = new RouterTakeOver({ ...where, takeOver: true }, deps);
+  const next = createTakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
@@ -194,6 +201,6 @@ test('a new router gives up replacing a running router that does not support tak
 test('the error for a state directory that cannot be created includes its path', async (t) => {
   const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
-  const next = new RouterTakeOver(options, deps);
+  const next = createTakeOver(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });

@@ -1,19 +1,11 @@
-/** Stops a program's components in reverse start order. */
+/** Stops what a program or a feature has started, in reverse order. */
 import { errorCode, errorText } from './errors.js';
 import type { Logger } from './log.js';
 
-interface StoppableComponent {
-  readonly name: string;
-  readonly stop: () => void | Promise<void>;
-}
-
-export class ShutdownCoordinator {
+export class Scope {
   readonly #log: Logger;
-  /**
-   * Components in start order. The size of the list is limited by the number of components in the
-   * program.
-   */
-  readonly #components: StoppableComponent[] = [];
+  /** The running components, in start order. */
+  readonly #components: { readonly name: string; readonly stop: () => unknown }[] = [];
   #stopping: Promise<void> | null = null;
 
   constructor(log: Logger) {
@@ -21,14 +13,19 @@ export class ShutdownCoordinator {
   }
 
   /** Registers a component. `name` identifies it in log messages, for example `data plane`. */
-  add(name: string, stop: () => void | Promise<void>): void {
+  add(name: string, stop: () => unknown): void {
     this.#components.push({ name, stop });
   }
 
-  /**
-   * Stops all components. If one fails to stop, the error is logged and the rest are still stopped.
-   */
-  run(): Promise<void> {
+  /** Returns a scope that stops with this one, but can also be stopped earlier. */
+  createChild(name: string): Scope {
+    const child = new Scope(this.#log);
+    this.add(name, () => child.stop());
+    return child;
+  }
+
+  /** Stops all components once. If one fails, the error is logged and the rest still stop. */
+  stop(): Promise<void> {
     this.#stopping ??= this.#stopAll();
     return this.#stopping;
   }

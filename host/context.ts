@@ -1,0 +1,41 @@
+/** The services that the host network and the mesh add to the router's context. */
+import type { BaseContext } from '../lib/api/router-context.js';
+import type { PeerName } from '../lib/core/peer-name.js';
+import type { MeshRunner } from '../mesh/io/mesh-runner.js';
+import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
+import type { NetworkMembership } from '../mesh/members/network-membership.js';
+import type { Mesh } from '../mesh/mesh.js';
+import type { HostNetwork } from './host-network.js';
+import type { HostDeps } from './linux/host-deps.js';
+
+export interface HostContext<Config = unknown, State = unknown> extends BaseContext<Config, State> {
+  /** This host's peer name, which is also the MAC address of a newly created bridge. */
+  readonly localPeer: PeerName;
+  readonly host: HostNetwork;
+  readonly hostDeps: HostDeps;
+}
+
+export interface MeshContext<Config = unknown, State = unknown> extends HostContext<Config, State> {
+  readonly mesh: Mesh;
+  readonly runner: MeshRunner;
+  readonly peers: PeerConnections;
+  /** The members of the network, or null if it has no password. */
+  readonly members: NetworkMembership | null;
+  /** The certificate authority that signs rules and routes, or null without a password. */
+  readonly authority: PolicyAuthority | null;
+  /** Returns whether the peers have had time to send their state since the router started. */
+  readonly isSynced: () => boolean;
+  /** Asks for frequent liveness probes of a host, so that its failure is noticed sooner. */
+  readonly watchHost: (peer: PeerName) => void;
+}
+
+/** The peers that this host dials. */
+interface PeerConnections {
+  /** Whether the state that was loaded at startup names other hosts of this network. */
+  readonly hasStoredPeers: boolean;
+  targetCount(): number;
+  readonly hostnameResolver: {
+    /** The configured peers whose hostnames have not been resolved yet. */
+    readonly texts: readonly string[];
+  };
+}

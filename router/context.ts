@@ -1,0 +1,26 @@
+/** The router's view of its context, with the services that only this directory uses. */
+import type { KubernetesNode } from '../features/kubernetes/index.js';
+import type { MembershipStore } from '../features/membership/index.js';
+import type { BaseContext } from '../lib/api/router-context.js';
+import type { RouterFeature } from '../lib/api/router-feature.js';
+import type { RouterConfig } from './options/router-config.js';
+import type { RouterState, StateStore } from './state/state-store.js';
+import type { Linger } from './upgrade/lingering-router.js';
+
+export interface RouterContext extends BaseContext<RouterConfig, RouterState> {
+  readonly config: RouterConfig;
+  /** The user's options as command-line arguments, without the password and the peers. */
+  readonly args: readonly string[];
+  /** Whether the network is encrypted. A worker doesn't know the password itself. */
+  readonly hasPassword: boolean;
+  readonly store: StateStore;
+  readonly membershipStore: MembershipStore;
+  /** The Kubernetes integration, or null if this host is not a cluster node. */
+  readonly kubernetes: KubernetesNode | null;
+  /** The features that have been registered so far. */
+  readonly features: readonly RouterFeature[];
+  /** Keeps the data plane running during a take-over, after everything else has stopped. */
+  readonly linger: Linger;
+  /** Ends the process. `fault` is null if the user has requested the stop. */
+  readonly exit: (fault: string | null) => void;
+}

@@ -1,0 +1,62 @@
+/** Builds the router's context, and other partial fakes, so that the compiler checks them. */
+
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { Scope } from '../../lib/core/scope.js';
+import type { RouterContext } from '../../router/context.js';
+import { EMPTY_STATE } from '../../router/state/state-store.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import { testEnv } from './env.js';
+import { loadRouterConfig } from './load-router-config.js';
+import { MemoryState } from './policy-authority.js';
+
+/** A `T` from which any member, at any depth, may be omitted. */
+export type Fake<T> = T | PartialFake<T>;
+
+type PartialFake<T> = T extends string | number | bigint | boolean | Uint8Array
+  ? T
+  : T extends (...args: infer Args) => infer Result
+    ? (...args: Args) => Fake<Result>
+    : T extends Promise<infer Value>
+      ? Promise<Fake<Value>>
+      : T extends ReadonlyMap<infer Key, infer Value>
+        ? Partial<ReadonlyMap<Key, Fake<Value>>>
+        : T extends readonly (infer Item)[]
+          ? readonly Fake<Item>[]
+          : T extends object
+            ? { readonly [Key in keyof T]?: Fake<T[Key]> }
+            : T;
+
+/** Lets the members that a test needs stand for a whole `T`. Unlike a cast, it notices renames. */
+export const fake = <T>(members: Fake<NoInfer<T>>): T => members as T;
+
+export type FullContext = RouterContext & Omit<FeatureContext, keyof RouterContext>;
+
+/**
+ * Returns a context with the default options, empty state in memory and the given services.
+ * `config` and `env` are merged with their defaults.
+ */
+export function testContext(given: Fake<FullContext> = {}): FullContext {
+  const overrides = fake<FullContext>(given);
+  const env = testEnv(overrides.env);
+  const features: FullContext['features'][number][] = [];
+  const defaults = fake<FullContext>({
+    version: '3',
+    processEnv: {},
+    localPeer: 1 as PeerName,
+    store: new MemoryState(EMPTY_STATE),
+    scope: new Scope(env.log),
+    features,
+    register: (feature) => void features.push(feature),
+    isReady: () => true,
+    isSynced: () => true,
+    kubernetes: null,
+    members: null,
+    authority: null,
+    ipam: null,
+    names: null,
+    vms: null,
+  });
+  return { ...defaults, ...overrides, env, config: { ...DEFAULT_CONFIG, ...overrides.config } };
+}
+
+const DEFAULT_CONFIG = loadRouterConfig([]).config;
