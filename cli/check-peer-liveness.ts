@@ -1,6 +1,6 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
 
-import { LIVENESS_ENDPOINT } from '../lib/api/peer-liveness-endpoint.js';
+import { LIVENESS_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { joinLabels } from '../lib/core/truncate-and-escape.js';
 import type { CommandContext } from './command-interface.js';

@@ -4,10 +4,11 @@ import { flag, value } from './argument-types.js';
 import {
   type Command,
   type CommandContext,
+  CommandUsageError,
   commandName,
+  EXIT_CODES,
   type HandlerArgs,
 } from './command-interface.js';
-import { CommandUsageError, EXIT_CODES } from './exit-codes-and-errors.js';
 import { removeOptionFromArgs } from './router-arguments.js';
 
 /** The options that may appear before or after any command. */

@@ -1,5 +1,4 @@
 /** Issues join tokens and formats the command that redeems them. */
-
 import {
   JOIN_TOKEN_ENDPOINT,
   type JoinTokenReply,
@@ -16,7 +15,6 @@ import {
   replaceTargetPort,
 } from '../lib/core/peer-target-address.js';
 import type { CommandContext } from './command-interface.js';
-import { shellQuote } from './shell-quote.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
   /** The `PEER` argument of `weave join`: members' addresses, separated by commas. */
@@ -130,3 +128,9 @@ export function formatJoinAddresses(
  */
 export const formatJoinCommand = (peer: string, context: CommandContext): string =>
   `${context.host.isPackaged ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;
+
+// Quotes the words of the shell commands that `weave` prints.
+
+/** Quotes a value so that a shell can safely evaluate it. */
+export const shellQuote = (text: string): string =>
+  /^[\w.:/@=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

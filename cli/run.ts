@@ -2,11 +2,18 @@
  * Runs a command line: lets yargs dispatch it, and converts failures to messages and exit codes.
  * Source: docs/weave-net-2/cli.md 1, 2.
  */
+
+import { hostname, networkInterfaces } from 'node:os';
 import { RouterClient } from '../lib/api/router-client.js';
 import type { RouterApiTransport } from '../lib/api/transport.js';
 import { escapeTerminalOutput } from '../lib/core/truncate-and-escape.js';
-import { assertLocalDockerHost } from './assert-local-docker-host.js';
-import type { CommandContext } from './command-interface.js';
+import {
+  CliCommandError,
+  type CommandContext,
+  CommandUsageError,
+  EXIT_CODES,
+  toCliCommandError,
+} from './command-interface.js';
 import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';
 import {
   COMMANDS,
@@ -15,14 +22,13 @@ import {
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
 } from './command-list.js';
-import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
 import {
-  CliCommandError,
-  CommandUsageError,
-  EXIT_CODES,
-  toCliCommandError,
-} from './exit-codes-and-errors.js';
-import { formatHelp, formatOverview } from './help.js';
+  COMPLETION_REQUEST,
+  completion,
+  formatHelp,
+  formatOverview,
+  listCompletions,
+} from './help.js';
 import type { HostActions } from './host-actions.js';
 import { SECRET } from './io/hide-secret-arguments.js';
 import { findOptionValue } from './router-arguments.js';
@@ -33,7 +39,7 @@ const ALL_COMMANDS = [...COMMANDS, completion];
 const HOSTNAME_COMMANDS = ['expose', 'dns-add', 'dns-remove', 'dns-args'];
 const CLEAR_SCREEN = '\u001b[H\u001b[2J';
 
-export interface CliDeps {
+interface CliDeps {
   /**
    * Creates a client transport for the router's API at the given endpoint. If `endpoint` is null,
    * the default endpoints are tried, with `httpAddress` in place of the default TCP address.
@@ -169,4 +175,23 @@ function createContext(
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? findOptionValue('http-addr', words) : null;
   return value === '' ? null : value;
+}
+
+// Refuses commands that are meant for another host. Weave Net 2 acted on the host that DOCKER_HOST
+// names, so an old script could otherwise stop or reset the wrong router.
+
+/** Throws a `CliCommandError` if the value of DOCKER_HOST names a host other than this one. */
+function assertLocalDockerHost(dockerHost = ''): void {
+  // Docker reads an address without a scheme as TCP.
+  const [, ipv6, host = ipv6] =
+    /^(?:(?:tcp|ssh):\/\/|(?!\w+:\/\/))(?:.*@)?(?:\[(.+)\]|([^:/]+))/.exec(dockerHost) ?? [];
+  if (host === undefined || /^127\.[\d.]+$/.test(host)) return;
+  const addresses = Object.values(networkInterfaces()).flatMap((list = []) =>
+    list.map(({ address }) => address),
+  );
+  if (['localhost', '0.0.0.0', hostname(), ...addresses].includes(host)) return;
+  throw new CliCommandError(
+    EXIT_CODES.badInput,
+    `DOCKER_HOST points to ${host}, but weave only controls the host that it runs on; run the command there, or run 'unset DOCKER_HOST' to act on this host`,
+  );
 }

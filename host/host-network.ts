@@ -6,11 +6,11 @@
  * Source: docs/weave-net-2/host-network.md.
  */
 
-import type { PacketVerdict, ProbePacket } from '../lib/api/firewall-probe-endpoints.js';
 import {
   ALLOW_RULES_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../lib/api/host-resource-names.js';
+import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';

@@ -1,6 +1,6 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import * as z from 'zod';
-import { FirewallProbeEndpoints, MAX_PROBE_PACKETS } from '../lib/api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints, MAX_PROBE_PACKETS } from '../lib/api/probe-endpoints.js';
 import { createPostRoute, type Route } from '../lib/core/http/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';
 

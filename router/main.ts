@@ -5,7 +5,7 @@
 import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
-import { DEFAULT_DB_PREFIX } from '../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.js';
 import { hasStoredMembership, readPendingJoin } from '../lib/api/join/io/pending-join.js';
 import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
 import { systemClock } from '../lib/core/clock.js';
@@ -21,8 +21,8 @@ import { disableCoreDumps } from '../lib/sys/core-dumps.js';
 import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
-import { describeOptions } from './options/describe-options.js';
-import { readLocalFile } from './options/read-local-file.js';
+import { readLocalFile } from './options/load-password.js';
+import { describeOptions } from './options/option-table.js';
 import {
   type LoadedConfig,
   parseStartupAction,
@@ -33,13 +33,10 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { ConfigReloader } from './process/config-reloader.js';
-import { createLogger } from './process/create-logger.js';
-import { describeStartFailure } from './process/describe-start-failure.js';
-import { ExitReasonRecorder } from './process/exit-reason-recorder.js';
-import { applyMemorySettings } from './process/memory-settings.js';
+import { createLogger, writeToStandardError } from './process/create-logger.js';
+import { describeStartFailure, ExitReasonRecorder } from './process/exit-reason-recorder.js';
 import { handleSignals } from './process/signals.js';
-import { writeToStandardError } from './process/standard-error.js';
-import { raiseControlThreadPriority } from './process/thread-priority.js';
+import { applyMemorySettings, raiseControlThreadPriority } from './process/tuning.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
 import { createInstallationFeature, isRunByService } from './upgrade/installation-feature.js';

@@ -16,10 +16,16 @@ import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
 import { buildHandshakeFeatures } from './peers/peer-connection-service.js';
 import { assertNoPeerNameConflict } from './peers/peer-name-conflict.js';
 import { readSystemIds } from './peers/system-ids.js';
-import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
-import { formatResetCommand } from './state/format-reset-command.js';
-import { checkLegacyDatabase } from './state/legacy/check-database-after-import.js';
-import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
+import {
+  findDamagedStateFiles,
+  formatResetCommand,
+  recordDeletedState,
+} from './state/check-state-files.js';
+import {
+  checkLegacyDatabase,
+  findLegacyDatabase,
+  importLegacyDatabase,
+} from './state/legacy/import-database.js';
 import type { RouterTakeOver, TakeOverChecks } from './upgrade/take-over.js';
 
 const RETRY_MS = 5_000;

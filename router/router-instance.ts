@@ -48,7 +48,7 @@ import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-h
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
 import { type StatusReportingFeature, startReporting } from './report/index.js';
-import { formatResetCommand } from './state/format-reset-command.js';
+import { formatResetCommand } from './state/check-state-files.js';
 import { RouterTakeOver } from './upgrade/take-over.js';
 
 /** The link between an instance and the `Router` that starts, stops and replaces it. */

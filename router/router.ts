@@ -2,7 +2,6 @@
  * Manages the router's lifecycle: start, stop, and restart with a new peer name or host
  * key. The components are assembled in router-instance.ts.
  */
-
 import { EventEmitter } from 'node:events';
 import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.js';
 import type { HostContext } from '../host/context.js';
@@ -11,6 +10,9 @@ import type { Env } from '../lib/core/env.js';
 import { errorText, WeaveError } from '../lib/core/errors.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
 import { Scope } from '../lib/core/scope.js';
+import { hasAesGcmInstructions } from '../lib/sys/crypto/cpu-features.js';
+import { loadAndTestAegisBackend } from '../lib/sys/crypto/load-aead.js';
+import { CHACHA, type Cipher } from '../mesh/peer/negotiate-cipher.js';
 import type { RouterContext } from './context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
@@ -19,9 +21,8 @@ import {
   replacePeerIdentity,
 } from './peers/change-identity.js';
 import { createPeerNameConflictError } from './peers/peer-name-conflict.js';
-import { rankSupportedCiphers } from './process/supported-ciphers.js';
 import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.js';
-import { formatResetCommand } from './state/format-reset-command.js';
+import { formatResetCommand } from './state/check-state-files.js';
 import { StateStore } from './state/state-store.js';
 import { Linger } from './upgrade/lingering-router.js';
 
@@ -259,4 +260,26 @@ export class Router extends EventEmitter<RouterEvents> {
       discardHostKey(dbPrefix);
     }
   }
+}
+
+// Determines which of the configured ciphers this host supports, and which it prefers.
+
+/**
+ * Returns the configured ciphers that this host can use, in order of preference. Only AEGIS-256 can
+ * be unavailable, because it needs a native library and AES instructions. Without AES instructions,
+ * ChaCha20-Poly1305 comes first.
+ * @throws {WeaveError} If none of the ciphers can be used.
+ */
+export function rankSupportedCiphers(
+  configuredCiphers: readonly Cipher[],
+  hasAegis = loadAndTestAegisBackend() !== null,
+  hasFastAes = hasAesGcmInstructions(),
+): readonly Cipher[] {
+  const usable = configuredCiphers.filter((cipher) => cipher !== 'aegis-256' || hasAegis);
+  if (!hasFastAes) usable.sort((a, b) => Number(b === CHACHA) - Number(a === CHACHA));
+  if (usable.length > 0) return usable;
+  throw new WeaveError(
+    'cipher-unusable',
+    'the aegis-256 cipher is unavailable: it needs a CPU with AES instructions and a native library that ships with the weave-net package and container image; add aes-256-gcm or chacha20-poly1305 to --cipher',
+  );
 }

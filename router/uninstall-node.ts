@@ -8,8 +8,7 @@ import { uninstallNode } from '../features/kubernetes/index.js';
 import { systemClock } from '../lib/core/clock.js';
 import { errorCode, errorText } from '../lib/core/errors.js';
 import { parseStartupAction } from './options/router-config.js';
-import { createLogger } from './process/create-logger.js';
-import { writeToStandardError } from './process/standard-error.js';
+import { createLogger, writeToStandardError } from './process/create-logger.js';
 
 const log = createLogger(
   { level: 'info', format: 'text' },

@@ -15,10 +15,10 @@ import {
 } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { shellQuote } from '../cli/shell-quote.js';
-import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
+import { shellQuote } from '../cli/request-join-invitation.js';
 import {
   buildReleaseManifest,
+  buildRepository,
   extractReleaseNotes,
   packHelmChart,
   RELEASE_PUBLIC_KEY_FILE,

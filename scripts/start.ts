@@ -14,22 +14,21 @@ import {
 } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
+import { waitAndDescribeOverlayAddress, waitForFirstPeerConnection } from '../cli/after-launch.js';
+import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
-import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
-import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
 import { inviteNextHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
-import { waitForFirstPeerConnection } from '../cli/wait-for-first-peer.js';
 import { installFromSource } from '../deploy/package/source-installation.js';
-import { DEFAULT_PASSWORD_PATH } from '../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
 import { hasStoredMembership } from '../lib/api/join/io/pending-join.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { formatProblem } from '../lib/core/problem.js';
-import { readLocalFile } from '../router/options/read-local-file.js';
+import { readLocalFile } from '../router/options/load-password.js';
 import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 

@@ -5,9 +5,9 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
+import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { reset, stop } from '../cli/commands/stop.js';
-import { CliCommandError, EXIT_CODES } from '../cli/exit-codes-and-errors.js';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
 import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
@@ -18,8 +18,9 @@ import {
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
-} from '../lib/api/default-addresses-and-paths.js';
-import { DOCKER_PLUGIN_SOCKET_PATHS, StateFileName } from '../lib/api/host-resource-names.js';
+  DOCKER_PLUGIN_SOCKET_PATHS,
+  StateFileName,
+} from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/container-types.js';
 import { errorCode } from '../lib/core/errors.js';

@@ -9,7 +9,7 @@ import {
   MAX_ADDRESSES_PER_REQUEST,
   MAX_ATTACH_TARGET_LENGTH,
   MAX_DNS_NAMES_PER_REQUEST,
-} from '../lib/api/limits.js';
+} from '../lib/api/transport.js';
 import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
 import { parseHostName } from '../lib/core/domain-name.js';
 import { errorText, RequestError } from '../lib/core/errors.js';

@@ -17,11 +17,13 @@ import { flag, optional, singleValue } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
   type ChangeOutcome,
+  CliCommandError,
   type CommandContext,
+  CommandUsageError,
   defineChangeCommand,
+  EXIT_CODES,
   joinLines,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 /**
  * How long to wait after a rule or route is changed, so that the other hosts can receive the change

@@ -3,8 +3,12 @@
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import { value } from '../argument-types.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { toCliCommandError } from '../exit-codes-and-errors.js';
+import {
+  type CommandContext,
+  defineCommand,
+  printResult,
+  toCliCommandError,
+} from '../command-interface.js';
 import { redactMessage } from '../redact-bugreport.js';
 import { runDoctor } from './doctor.js';
 import { REPORT_FIELD_BY_STATUS_VIEW } from './status.js';

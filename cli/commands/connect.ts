@@ -1,8 +1,7 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 
 import { flag, list } from '../argument-types.js';
-import { defineChangeCommand } from '../command-interface.js';
-import { CommandUsageError } from '../exit-codes-and-errors.js';
+import { CommandUsageError, defineChangeCommand } from '../command-interface.js';
 
 export const connect = defineChangeCommand({
   command: 'connect [PEER..]',

@@ -13,13 +13,15 @@ import { findAttachments } from '../../lib/health/find-endpoint.js';
 import { list, required, singleValue } from '../argument-types.js';
 import {
   type ArgsOf,
+  CliCommandError,
   type CommandContext,
+  CommandUsageError,
   defineChangeCommand,
   defineCommand,
+  EXIT_CODES,
   type HandlerArgs,
   printResult,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 

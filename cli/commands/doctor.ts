@@ -5,10 +5,14 @@ import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-
 import { compareSeverities, type Problem } from '../../lib/core/problem.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { optional } from '../argument-types.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import {
+  type CommandContext,
+  defineCommand,
+  EXIT_CODES,
+  printResult,
+} from '../command-interface.js';
 import { runDoctorChecks } from '../doctor/checks.js';
 import { createDoctorDataSources } from '../doctor/data-sources.js';
-import { EXIT_CODES } from '../exit-codes-and-errors.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 

@@ -3,10 +3,16 @@
 import type { TextChangeReply } from '../../lib/api/router-client.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { formatProblem } from '../../lib/core/problem.js';
+import { awaitAddressAllocation } from '../address-arguments.js';
 import { flag, list } from '../argument-types.js';
-import { awaitAddressAllocation } from '../await-address-allocation.js';
-import { defineChangeCommand, defineCommand, printResult } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES, toCliCommandError } from '../exit-codes-and-errors.js';
+import {
+  CliCommandError,
+  defineChangeCommand,
+  defineCommand,
+  EXIT_CODES,
+  printResult,
+  toCliCommandError,
+} from '../command-interface.js';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";

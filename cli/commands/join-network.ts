@@ -4,7 +4,7 @@
  * command can be repeated after a success or an interruption.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import {
   JOIN_ENDPOINT,
   type JoinStanding,
@@ -29,17 +29,17 @@ import {
 } from '../../lib/core/peer-target-address.js';
 import { problemsOf } from '../../lib/health/problem-list.js';
 import { HOST_UNREACHABLE } from '../../lib/health/problems.js';
-import type { CommandContext } from '../command-interface.js';
+import { waitForFirstPeerConnection } from '../after-launch.js';
 import {
   CliCommandError,
+  type CommandContext,
   EXIT_CODES,
   IssuerUnreachableError,
   toCliCommandError,
-} from '../exit-codes-and-errors.js';
+} from '../command-interface.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { formatPublicAddress } from '../request-join-invitation.js';
 import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
-import { waitForFirstPeerConnection } from '../wait-for-first-peer.js';
 import {
   checkHostRequirements,
   fetchRunningSettings,

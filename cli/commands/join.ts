@@ -5,7 +5,7 @@
  * visible to all local users. The protocol is in lib/api/join/exchange.ts.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import {
   MAX_ISSUER_ADDRESSES,
   MAX_JOIN_TOKEN_TTL_SECONDS,
@@ -16,10 +16,15 @@ import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
-import { type CommandContext, defineChangeCommand } from '../command-interface.js';
-import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import {
+  CliCommandError,
+  type CommandContext,
+  CommandUsageError,
+  defineChangeCommand,
+  EXIT_CODES,
+} from '../command-interface.js';
 import {
   isPairOfAdmins,
   type JoinInvitation,
@@ -31,7 +36,6 @@ import {
   removeOptionFromArgs,
   withTwoDashes,
 } from '../router-arguments.js';
-import { warnIfUnjoinable } from '../warn-if-firewall-blocks-joins.js';
 import { type JoinPlan, joinNetwork } from './join-network.js';
 import { listJoinTokens, revokeJoinToken } from './manage-join-tokens.js';
 import { findHost } from './members.js';

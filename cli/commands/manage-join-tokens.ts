@@ -9,12 +9,12 @@ import { toHex } from '../../lib/core/bytes.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { required } from '../argument-types.js';
 import {
+  CommandUsageError,
   defineChangeCommand,
   defineCommand,
   joinLines,
   printResult,
 } from '../command-interface.js';
-import { CommandUsageError } from '../exit-codes-and-errors.js';
 import { formatTokenTable } from '../format-join-tokens.js';
 
 /** Maximum number of hosts to name in one sentence. */

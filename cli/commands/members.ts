@@ -18,13 +18,15 @@ import { flag, list, required, value } from '../argument-types.js';
 import {
   type ArgsOf,
   type ChangeOutcome,
+  CliCommandError,
   type CommandContext,
+  CommandUsageError,
   defineChangeCommand,
   defineCommand,
+  EXIT_CODES,
   type HandlerArgs,
   joinLines,
 } from '../command-interface.js';
-import { CliCommandError, CommandUsageError, EXIT_CODES } from '../exit-codes-and-errors.js';
 import {
   formatChangePreview,
   formatChangeResult,

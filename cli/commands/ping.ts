@@ -6,7 +6,7 @@ import {
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingTarget,
-} from '../../lib/api/ping-endpoint.js';
+} from '../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/absent-hosts.js';
@@ -17,12 +17,20 @@ import {
 } from '../../lib/health/find-endpoint.js';
 import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
-import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
-import { type CommandContext, defineCommand } from '../command-interface.js';
-import { describeReplicas } from '../describe-replicas.js';
-import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
-import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
+import {
+  CliCommandError,
+  type CommandContext,
+  defineCommand,
+  EXIT_CODES,
+} from '../command-interface.js';
+import {
+  assertOnOverlay,
+  describeLink,
+  describeReplicas,
+  findMeshRoute,
+  getLinkDetails,
+} from '../mesh-path.js';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;

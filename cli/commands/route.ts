@@ -4,19 +4,17 @@
 
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import type {
-  AdvertisedRouteInfo,
-  LanRouteChangeRequest,
-  RouteGatewayInfo,
-} from '../../lib/api/allow-and-route-endpoints.js';
 import {
+  type AdvertisedRouteInfo,
   EXIT_ROUTE,
+  ExitNodeEndpoints,
   formatReturnRouteAdvice,
+  type LanRouteChangeRequest,
   LanRouteEndpoints,
+  NO_EXIT_NODE,
+  type RouteGatewayInfo,
 } from '../../lib/api/allow-and-route-endpoints.js';
-import { DEFAULT_DB_PREFIX } from '../../lib/api/default-addresses-and-paths.js';
-import { ExitNodeEndpoints, NO_EXIT_NODE } from '../../lib/api/exit-node-endpoints.js';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { DEFAULT_DB_PREFIX, StateFileName } from '../../lib/api/host-resource-names.js';
 import { readServiceUnit } from '../../lib/api/io/service-unit.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import { flag, required, value } from '../argument-types.js';

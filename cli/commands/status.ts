@@ -5,8 +5,12 @@ import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import { listConnections } from '../../lib/health/list-connections.js';
 import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
-import { type CommandContext, defineCommand } from '../command-interface.js';
-import { failIfRouterUnreachable, toCliCommandError } from '../exit-codes-and-errors.js';
+import {
+  type CommandContext,
+  defineCommand,
+  failIfRouterUnreachable,
+  toCliCommandError,
+} from '../command-interface.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
 

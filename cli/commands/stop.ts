@@ -1,13 +1,17 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/weave-net-2/cli.md 4 "stop, reset". */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
 import { errorText } from '../../lib/core/errors.js';
 import { isRevokedStatus } from '../../lib/health/connection-problems.js';
 import { getMembershipState } from '../../lib/health/host-health.js';
 import { flag } from '../argument-types.js';
-import { type CommandContext, defineChangeCommand } from '../command-interface.js';
-import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import {
+  CliCommandError,
+  type CommandContext,
+  defineChangeCommand,
+  EXIT_CODES,
+} from '../command-interface.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 

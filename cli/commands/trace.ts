@@ -1,7 +1,6 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
 import { AllowRuleEndpoints, LanRouteEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import { FirewallProbeEndpoints } from '../../lib/api/firewall-probe-endpoints.js';
 import {
   type Delivery,
   PolicyEndpoints,
@@ -9,12 +8,14 @@ import {
   type PortSpec,
   parsePort,
 } from '../../lib/api/network-policy-endpoints.js';
-import { PING_ENDPOINT } from '../../lib/api/ping-endpoint.js';
+import { FirewallProbeEndpoints, PING_ENDPOINT } from '../../lib/api/probe-endpoints.js';
 import { isFeatureDisabledError } from '../../lib/api/router-client.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import {
+  type WorkloadAttachmentInfo,
+  WorkloadEndpoints,
+} from '../../lib/api/workload-endpoints.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../../lib/core/ip.js';
 import { createSkippedCheck, type Problem } from '../../lib/core/problem.js';
 import {
@@ -31,17 +32,26 @@ import {
 import { appendHostProblem } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
-import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
-import { describeReplicas } from '../describe-replicas.js';
+import {
+  type CommandContext,
+  defineCommand,
+  EXIT_CODES,
+  printResult,
+} from '../command-interface.js';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
-import { EXIT_CODES } from '../exit-codes-and-errors.js';
-import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
+import {
+  assertOnOverlay,
+  buildPathHops,
+  describeLink,
+  describeRelays,
+  describeReplicas,
+  findMeshRoute,
+} from '../mesh-path.js';
 
 const DEFAULT_PORT = 443;
 

@@ -28,7 +28,7 @@ import { CONFIG_INVALID } from '../../lib/core/problems.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
-import { CliCommandError } from '../exit-codes-and-errors.js';
+import { CliCommandError } from '../command-interface.js';
 import { checkRuleTargets, describeRules } from './allow-rule-checks.js';
 import type { DoctorDataSources } from './data-sources.js';
 import {

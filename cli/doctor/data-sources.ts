@@ -5,10 +5,7 @@
  */
 
 import { AllowRuleEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import {
-  FirewallProbeEndpoints,
-  type ProbePacket,
-} from '../../lib/api/firewall-probe-endpoints.js';
+import { FirewallProbeEndpoints, type ProbePacket } from '../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { checkLiveness } from '../check-peer-liveness.js';

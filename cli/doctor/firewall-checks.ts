@@ -4,12 +4,8 @@
  * host/firewall/probe-firewall.ts.
  */
 
-import type {
-  FirewallDrop,
-  PacketVerdict,
-  ProbePacket,
-} from '../../lib/api/firewall-probe-endpoints.js';
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,

@@ -1,7 +1,9 @@
 /** Asks the router to probe this host's routes, for `weave doctor` and `weave route`. */
 
-import { ExitNodeEndpoints } from '../../lib/api/exit-node-endpoints.js';
-import { ROUTE_CHECK_ENDPOINT } from '../../lib/api/route-check-endpoint.js';
+import {
+  ExitNodeEndpoints,
+  ROUTE_CHECK_ENDPOINT,
+} from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { CommandContext } from '../command-interface.js';

@@ -3,11 +3,8 @@ import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
-import {
-  DEFAULT_CONFIG_PATH,
-  DEFAULT_LOG_PATH,
-} from '../../lib/api/default-addresses-and-paths.js';
-import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.js';
+import { CliCommandError, EXIT_CODES } from '../command-interface.js';
 import {
   redactCommandOutput,
   redactConfigFile,

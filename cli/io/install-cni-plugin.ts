@@ -7,15 +7,15 @@
 import { existsSync, mkdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import {
-  CNI_PLUGIN_NAMES,
-  CONFLIST_FILE,
-  LEGACY_CNI_CONFIG_FILE,
-} from '../../lib/api/cni-conflist.js';
-import {
   type ConflistSettings,
   findConflistProblems,
   updateConflist,
 } from '../../lib/api/cni-conflist-update.js';
+import {
+  CNI_PLUGIN_NAMES,
+  CONFLIST_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+} from '../../lib/api/host-resource-names.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { replaceFileSync } from '../../lib/core/io/replace-file.js';
 import type { CniInstallResult } from '../host-actions.js';

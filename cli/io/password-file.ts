@@ -4,7 +4,7 @@ import { dirname } from 'node:path';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { errorText } from '../../lib/core/errors.js';
 import { replaceFileSync } from '../../lib/core/io/replace-file.js';
-import { CliCommandError, EXIT_CODES } from '../exit-codes-and-errors.js';
+import { CliCommandError, EXIT_CODES } from '../command-interface.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
 
 /**

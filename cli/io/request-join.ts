@@ -10,7 +10,7 @@ import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
-import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../exit-codes-and-errors.js';
+import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../command-interface.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { savePassword } from './password-file.js';
 

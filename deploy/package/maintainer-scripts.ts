@@ -1,5 +1,5 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
 
 export const LINK_FILES_PATH = `${SOURCE_INSTALLATION_DIR}/link-files.sh`;

@@ -13,10 +13,9 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { generateCompletionScript } from '../../cli/completion.js';
+import { generateCompletionScript } from '../../cli/help.js';
 import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
-import { listDocumentPaths } from './document-paths.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import {
   renderCniPluginManPage,
@@ -144,4 +143,13 @@ export function writeSystemFiles(
   for (const path of [...texts, ...listDocumentPaths(root)]) {
     write(join(PACKAGE_DOC_DIR, relative(root, path)), readFileSync(path));
   }
+}
+
+// Lists the user documentation, which the packages install.
+
+function listDocumentPaths(root: string): string[] {
+  return readdirSync(join(root, 'docs'), { encoding: 'utf8', recursive: true })
+    .filter((name) => name.endsWith('.md') && !/^(weave-net-2|development)\//.test(name))
+    .sort()
+    .map((name) => join(root, 'docs', name));
 }

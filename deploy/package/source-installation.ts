@@ -5,13 +5,12 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { CliCommandError, EXIT_CODES } from '../../cli/exit-codes-and-errors.js';
+import { CliCommandError, EXIT_CODES } from '../../cli/command-interface.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { assemblePrograms } from './build-node-programs.js';
+import { assemblePrograms, fetchNode } from './build-node-programs.js';
 import { type Architecture, writeCodeCaches } from './executables.js';
-import { fetchNode } from './fetch-npm-package.js';
 import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.js';
 import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.js';
 

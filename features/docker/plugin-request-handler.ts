@@ -5,7 +5,7 @@
  */
 import type { RequestListener } from 'node:http';
 import * as z from 'zod';
-import { MAX_BODY_BYTES } from '../../lib/api/limits.js';
+import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import {
   createRequestListener,

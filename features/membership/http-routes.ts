@@ -2,13 +2,13 @@
 
 import * as z from 'zod';
 import { JOIN_ENDPOINT, MAX_ISSUER_ADDRESSES } from '../../lib/api/join/join-endpoints.js';
-import { MAX_PEERS_PER_REQUEST } from '../../lib/api/limits.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   RENAME_HOST_ENDPOINT,
   type RenameHostReply,
   type RenameHostRequest,
 } from '../../lib/api/membership-endpoints.js';
+import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
 import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';
 import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';

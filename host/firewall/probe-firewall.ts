@@ -4,15 +4,11 @@
  * normally discarded after the last chain.
  */
 
-import type {
-  FirewallDrop,
-  PacketVerdict,
-  ProbePacket,
-} from '../../lib/api/firewall-probe-endpoints.js';
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
+import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import {
   cidrContains,

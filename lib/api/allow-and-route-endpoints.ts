@@ -1,5 +1,6 @@
 /** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
+import type { Problem } from '../core/problem.js';
 import type { PolicyExplanationReply } from './network-policy-endpoints.js';
 
 export const AllowRuleEndpoints = {
@@ -227,3 +228,40 @@ export const formatDeniedTraffic = ({
   Packets,
 }: AllowRulesReport['Denied'][number]): string =>
   `${Text} (${Packets} ${Packets === 1 ? 'packet' : 'packets'})`;
+
+// Defines the `GET /routes/check` endpoint. For each route to a remote LAN, the endpoint checks the
+// kernel's routing decision and sends pings along the route.
+
+export const ROUTE_CHECK_ENDPOINT = defineGetEndpoint<RouteCheckReply>('/routes/check');
+
+interface RouteCheckReply {
+  readonly checks: readonly Problem[];
+}
+
+// Defines the API endpoints for `weave route use`, which selects an exit node for this host's
+// Internet traffic. They are implemented in features/gateway/exit-node/.
+
+/** The argument of `weave route use` that stops using an exit node. */
+export const NO_EXIT_NODE = 'none';
+
+interface ExitNodeRequest {
+  /** The exit node's nickname or peer name, or `NO_EXIT_NODE`. */
+  readonly host: string;
+}
+
+export interface ExitNodeReply {
+  /** False if this host had already made the same choice. */
+  readonly changed: boolean;
+  /** A sentence that says where Internet traffic now goes. */
+  readonly summary: string;
+}
+
+export const ExitNodeEndpoints = {
+  /** Chooses this host's exit node. */
+  use: definePostEndpoint<ExitNodeRequest, ExitNodeReply>('/exit-node'),
+  /**
+   * Checks that the kernel routes Internet traffic to the exit node, and that the exit node answers
+   * DNS queries.
+   */
+  check: defineGetEndpoint<RouteCheckReply>('/exit-node/check'),
+};

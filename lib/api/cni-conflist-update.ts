@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
-import { CONFLIST_FILE } from './cni-conflist.js';
+import { CONFLIST_FILE } from './host-resource-names.js';
 
 export interface ConflistSettings {
   /** Whether hairpin mode is enabled, which lets a pod reach itself through a Service. */

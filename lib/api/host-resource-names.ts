@@ -3,6 +3,37 @@
  * --force` uses them to clean up when no router is running.
  * Source: docs/weave-net-2/host-network.md 3.
  */
+
+// Default listen addresses and file paths of the router. This file has no imports, so that the CLI
+// starts quickly.
+// Source: docs/weave-net-2/http-api.md 1.
+
+export const DEFAULT_HTTP_ADDRESS = '127.0.0.1:6784';
+export const DEFAULT_STATUS_ADDRESS = '127.0.0.1:6782';
+/** Root-only Unix socket of the control API. The CLI tries it before TCP. */
+export const DEFAULT_SOCKET_PATH = '/run/weave/weave.sock';
+/**
+ * A file next to the control socket, which exists if the Kubernetes node has been set up for pods
+ * since it last booted.
+ */
+export const NODE_SET_UP_MARKER_FILE = 'configured';
+/** Listen address for network policy metrics, the same as in Weave Net 2. */
+export const DEFAULT_NPC_METRICS_ADDRESS = ':6781';
+
+/**
+ * Directory in which the CNI plugin queues DEL requests while the router is down. The router reads
+ * them from the `cni` subdirectory of its state directory.
+ */
+export const DEFAULT_CNI_SPOOL_DIR = '/var/lib/weave/cni';
+
+/** Root-only file in which `npm start` and `weave join` store the network password. */
+export const DEFAULT_PASSWORD_PATH = '/etc/weave/password';
+export const DEFAULT_CONFIG_PATH = '/etc/weave/weave.yaml';
+/** Path prefix of the router's state files. See `StateFileName` in host-resource-names.ts. */
+export const DEFAULT_DB_PREFIX = '/var/lib/weave/weave';
+/** The router's log file when `weave launch` starts it without systemd. */
+export const DEFAULT_LOG_PATH = '/var/log/weave.log';
+
 export const DEFAULT_BRIDGE_NAME = 'weave';
 /** Name prefix of the interfaces that belong to Weave Net, including Weave Net 2. */
 export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
@@ -143,3 +174,29 @@ export interface RouterExitRecord {
  * `--db-prefix` followed by the name.
  */
 export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;
+
+// Names of the CNI files installed on a host. The kubelet considers the network ready as soon as
+// the conflist exists, so the conflist is written last.
+// Source: CNI specification 1.0.0 section 1; docs/weave-net-2/kubernetes.md 2.
+
+export const CONFLIST_FILE = '10-weave.conflist';
+/**
+ * CNI config file written by Weave Net before 1.9. It would take precedence over the conflist,
+ * because container runtimes use the first file in name order.
+ */
+export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
+export const CNI_PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
+/**
+ * The file name prefix of the CNI plugin script and of the Node binary that runs it. The names in
+ * `CNI_PLUGIN_NAMES` are symlinks to the script. Weave Net 2 used the same prefix.
+ */
+export const CNI_PLUGIN_FILE_PREFIX = 'weave-plugin-';
+/** File name prefix of the bundled CNI reference plugins, such as portmap. */
+export const CNI_REFERENCE_PLUGIN_FILE_PREFIX = 'weave-reference-';
+
+/**
+ * Name of the directory that holds the C library that is bundled with the CNI plugin. The library
+ * is needed on hosts that have a different libc. The directory is normally next to the plugin
+ * binaries.
+ */
+export const BUNDLED_LIBC_DIRECTORY = 'weave-c';

@@ -5,10 +5,10 @@
 
 import type { JsonEndpoint } from '../core/http/json-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from './http-paths.js';
-import { API_WRITE_REQUEST_TIMEOUT_MS } from './limits.js';
 import { POLICIES_DISABLED_MESSAGE } from './network-policy-endpoints.js';
 import type { RouterStatusReport } from './status-report.js';
 import {
+  API_WRITE_REQUEST_TIMEOUT_MS,
   ApiErrorStatus,
   type ApiRequest,
   type ApiResponse,

@@ -1,7 +1,9 @@
 /**
- * The transport interface between clients and the router, and the errors that requests can throw.
+ * How clients reach the router: the transport interface, its errors, its limits and the addresses.
  */
-import { WeaveError } from '../core/errors.js';
+import { RequestError, WeaveError } from '../core/errors.js';
+import { parseIpOrNull } from '../core/ip.js';
+import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './host-resource-names.js';
 
 export type KeyValuePairs = readonly (readonly [string, string])[];
 
@@ -112,4 +114,117 @@ export class ApiResponseError extends WeaveError {
     super('router-refused', message);
     this.status = status;
   }
+}
+
+// Size limits and timeouts shared by the router's API and its clients.
+
+/** Maximum size of a request body. */
+export const MAX_BODY_BYTES = 256 * 1024;
+/** Maximum number of addresses in one `attach`, `detach`, `expose` or `hide` request. */
+export const MAX_ADDRESSES_PER_REQUEST = 64;
+/** Maximum number of DNS names in one `attach` request. */
+export const MAX_DNS_NAMES_PER_REQUEST = 64;
+/** Maximum number of peers in one `connect` or `forget` request. */
+export const MAX_PEERS_PER_REQUEST = 1000;
+/** Maximum length of a workload reference (a namespace, path, PID or container). */
+export const MAX_ATTACH_TARGET_LENGTH = 4096;
+/**
+ * Maximum number of API requests on one listening socket that may be blocked waiting for an IP
+ * address. The value is below the socket's connection limit (lib/core/io/http-listener.ts), so that
+ * connections remain available for status requests.
+ */
+export const MAX_WAITING_API_REQUESTS = 192;
+
+/** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
+export const MAX_API_RESPONSE_BYTES = 512 * 1024 * 1024;
+export const API_CONNECT_TIMEOUT_MS = 3_000;
+/** Timeout for requests that the router serves from memory. */
+export const API_RESPONSE_TIMEOUT_MS = 10_000;
+/** Timeout for requests that resolve names, query peers or reconfigure host interfaces. */
+export const API_WRITE_REQUEST_TIMEOUT_MS = 60_000;
+/** Timeout for CNI requests. Container runtimes give up on a plugin after two to four minutes. */
+export const CNI_TIMEOUT_MS = 100_000;
+/**
+ * How long a CNI ADD for a Kubernetes pod waits for the router to become available. Together with
+ * CNI_TIMEOUT_MS, this is less than the four minutes that the kubelet allows for a pod sandbox.
+ */
+export const CNI_ROUTER_WAIT_MS = 120_000;
+/**
+ * How long a CNI ADD waits for a router that is not running, once the node has been set up. This
+ * covers a take-over or a restart after a crash.
+ */
+export const CNI_ROUTER_RESTART_WAIT_MS = 3_000;
+
+/**
+ * How long the response to `GET /metrics` is cached. Building it takes tens of milliseconds, and
+ * any client that can reach the node may request it, including a pod.
+ */
+export const METRICS_CACHE_TTL_MS = 1000;
+
+// Determines the address at which clients contact the router.
+// Source: docs/weave-net-2/cli.md 7 (WEAVE_HTTP_ADDR).
+
+export type ApiAddress =
+  | { readonly kind: 'unix'; readonly path: string }
+  | {
+      readonly kind: 'tcp';
+      readonly host: string;
+      readonly port: number;
+      /**
+       * Whether this is the default address rather than one that the user specified. Clients only
+       * use the default address if its listening socket belongs to root or the current user.
+       */
+      readonly isDefault?: true;
+    };
+
+/** Parses `host`, `:port`, `host:port` or the absolute path of a Unix socket. */
+export function parseApiAddress(text: string): ApiAddress {
+  if (text.startsWith('/')) return { kind: 'unix', path: text };
+  // The last group of an IPv6 address without brackets is not a port.
+  const match = parseIpOrNull(text) === null ? /^(.*):(\d+)$/.exec(text) : null;
+  const [, host = text, port = ''] = match ?? [];
+  if (Number(port) > 65_535)
+    throw new RequestError('port-invalid', `${text}: the port must be at most 65535`);
+  const [defaultHost = '', defaultPort = ''] = DEFAULT_HTTP_ADDRESS.split(':');
+  const name = host.replace(/^\[(.*)\]$/, '$1');
+  return {
+    kind: 'tcp',
+    host: name === '' || name === '0.0.0.0' ? defaultHost : name,
+    port: Number(port === '' ? defaultPort : port),
+  };
+}
+
+/**
+ * Returns the endpoints to try, in order. If the user specified an endpoint, the defaults are not
+ * tried, because a different router may be listening there.
+ * @param socketOption The value of `--socket`, which may also be `host:port`.
+ * @param httpAddress The value of `weave launch --http-addr`. It replaces the default TCP address.
+ *   A router that is already running is still found at its socket.
+ */
+export function listCandidateApiAddresses(
+  socketOption: string | null,
+  env: Readonly<Record<string, string | undefined>>,
+  httpAddress: string | null = null,
+): ApiAddress[] {
+  if (socketOption !== null) return [parseApiAddress(socketOption)];
+  const named = [env['WEAVE_SOCKET'], env['WEAVE_HTTP_ADDR']].filter(
+    (text): text is string => text !== undefined && text !== '',
+  );
+  if (httpAddress !== null) {
+    return [...(named.length > 0 ? named : [DEFAULT_SOCKET_PATH]), httpAddress].map(
+      parseApiAddress,
+    );
+  }
+  if (named.length > 0) return named.map(parseApiAddress);
+  const guess = parseApiAddress(DEFAULT_HTTP_ADDRESS);
+  return [
+    parseApiAddress(DEFAULT_SOCKET_PATH),
+    guess.kind === 'tcp' ? { ...guess, isDefault: true } : guess,
+  ];
+}
+
+export function formatApiAddress(endpoint: ApiAddress): string {
+  if (endpoint.kind === 'unix') return endpoint.path;
+  const { host, port } = endpoint;
+  return `${host.includes(':') ? `[${host}]` : host}:${port}`;
 }

@@ -7,7 +7,7 @@ import type { Route } from '../../lib/core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
 import type { Scope } from '../../lib/core/scope.js';
 import type { RouterConfig } from '../options/router-config.js';
-import { lookUpClientUid } from './client-uid.js';
+import { lookUpClientUid } from './access-control.js';
 import { ApiRejectionCounters } from './rejection-counters.js';
 import type { ApiServer } from './server.js';
 

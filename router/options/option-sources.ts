@@ -141,3 +141,107 @@ const splitPeers = (value: string): string[] =>
     .split(',')
     .map((text) => text.trim())
     .filter((text) => text !== '');
+
+// Checks the environment variables of Weave Net 2 that correspond to no router option. Each one is
+// refused, unless its value asks for what the router does anyway. `weave launch` and the Kubernetes
+// launcher pass their environment to the router, so this check covers them too.
+
+interface LegacyVariable {
+  /** Returns whether a router of the given version already does what the value asks for. */
+  readonly isSatisfied?: (value: string, version: string) => boolean;
+  readonly advice: string;
+}
+
+/**
+ * The variables that can be refused. Two others are satisfied by any value: CHECKPOINT_DISABLE,
+ * because the router never checks for updates, and INIT_CONTAINER, because a node is always set up.
+ */
+export const LEGACY_VARIABLES: Readonly<Record<string, LegacyVariable>> = {
+  AWSVPC: { advice: 'managing AWS VPC routes is not supported; unset the variable' },
+  IPTABLES_BACKEND: {
+    isSatisfied: (value) => value === 'nft',
+    advice: 'the router always uses nftables; unset the variable',
+  },
+  WEAVE_CONTAINER_NAME: { advice: 'the router does not run in a container; unset the variable' },
+  WEAVE_DEBUG: {
+    advice: 'there is no shell script to trace; unset the variable, and use --log-level=debug',
+  },
+  WEAVE_DOCKER_ARGS: {
+    advice:
+      "the router does not run in a container; unset the variable, and set resource limits with 'systemctl edit weave'",
+  },
+  WEAVE_NO_BRIDGED_FASTDP: { advice: 'a Linux bridge is always used; unset the variable' },
+  WEAVE_VERSION: {
+    isSatisfied: (value, version) => value.replace(/^v/, '') === version,
+    advice:
+      'only the installed version can run; unset the variable, or install the version that it names',
+  },
+};
+
+/** Returns an error for each variable that cannot be honoured. Empty variables count as unset. */
+export function checkLegacyVariables(
+  env: Readonly<Record<string, string | undefined>>,
+  version: string,
+): ConfigError[] {
+  return Object.entries(LEGACY_VARIABLES).flatMap(([name, { isSatisfied, advice }]) => {
+    const value = env[name] ?? '';
+    return value === '' || isSatisfied?.(value, version) ? [] : [new ConfigError(name, advice)];
+  });
+}
+
+// Merges the options of `weave launch` into the text of the configuration file, which the CLI then
+// saves for the next start. Existing comments and other settings are preserved.
+
+/**
+ * The YAML comment appended to each setting that `weave launch` saves. `weave reset` removes the
+ * lines that have this comment.
+ */
+const LAUNCH_COMMENT = ' set by weave launch';
+
+interface SettingsToSave {
+  readonly settings: readonly OptionValueWithSource[];
+  /** The peers to save. If the list is empty, the peers in the file are kept. */
+  readonly peers: readonly string[];
+}
+
+/**
+ * Returns the configuration file's contents with the given settings merged in.
+ * @param yamlText The current contents, which must be valid. It is empty if there is no file.
+ */
+export function mergeSettingsIntoYaml(
+  yamlText: string,
+  { settings, peers }: SettingsToSave,
+): string {
+  const yaml = loadYaml();
+  const parsed = parseConfigDocument(yamlText);
+  // A file without settings parses to null, so create a mapping and keep the comments.
+  const document = yaml.isMap(parsed.contents) ? parsed : parseConfigDocument('{}');
+  // `weave reset` removes whole lines, so each setting needs its own.
+  if (yaml.isMap(document.contents)) document.contents.flow = false;
+  if (document !== parsed) {
+    const { commentBefore, contents, comment } = parsed;
+    const comments = [commentBefore, contents?.commentBefore, contents?.comment, comment];
+    document.commentBefore = comments.filter(Boolean).join('\n') || null;
+  }
+  let isSame = true;
+  const set = (name: string, value: string | boolean | string[]): void => {
+    if (readConfigValue(document, name) === String(value)) return;
+    isSame = false;
+    const node = document.createNode(value, { flow: true });
+    node.comment = LAUNCH_COMMENT;
+    document.set(name, node);
+  };
+  for (const { option, value } of settings) {
+    const isTransient = option === 'resume' || option in COMMAND_LINE_ONLY_OPTIONS;
+    if (!isTransient) set(option, plain(value));
+  }
+  // The configuration file does not allow a `password` key. An empty `password-file` disables
+  // encryption, as `--password=` does.
+  if (settings.some(({ option, value }) => option === 'password' && value === ''))
+    set('password-file', '');
+  if (peers.length > 0) set('peers', [...peers]);
+  return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
+}
+
+const plain = (value: string): string | boolean =>
+  value === 'true' || value === 'false' ? value === 'true' : value;

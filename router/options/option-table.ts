@@ -4,6 +4,7 @@
  * Source: docs/weave-net-2/cli.md 6, 7.
  */
 
+import { inspect } from 'node:util';
 import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
 import { dockerOptions } from '../../features/docker/options.js';
 import { networkPolicyOptions } from '../../features/kubernetes/network-policy/options.js';
@@ -16,12 +17,14 @@ import {
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
-} from '../../lib/api/default-addresses-and-paths.js';
+} from '../../lib/api/host-resource-names.js';
 import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
+import { ConfigError } from '../../lib/core/errors.js';
 import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
 import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
+import type { ListenAddress } from '../../lib/core/listen-address.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { countLanePorts, DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -44,6 +47,8 @@ import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
 import { workloadOptions } from '../../workloads/options.js';
+import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
+import type { LoadedConfig } from './router-config.js';
 
 const trustedSubnets = commaSeparatedListSchema(
   'networks like 10.1.0.0/16 or 2001:db8::/64',
@@ -326,7 +331,7 @@ export type OptionName = keyof typeof optionSpecs;
 export type RouterOptionValues = ParsedOptions<typeof optionSpecs>;
 
 /** A Weave Net 2 option that is no longer supported. The router refuses to start with it. */
-export interface UnsupportedOption {
+interface UnsupportedOption {
   readonly switch: boolean;
   readonly message: string;
 }
@@ -360,3 +365,79 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
   ...refuse(PROXY, ['H', 'tlscacert', 'tlscert', 'tlskey']),
   ...refuse(SWARM, ['plugin-v2', 'plugin-v2-multicast'], true),
 ]);
+
+// Describes the options in a form in which `weave launch` can compare two configurations.
+
+const IN_FULL = { depth: null, maxArrayLength: null, maxStringLength: null };
+
+/** Leaves out the options that only affect one start, and the source of the password. */
+const isLasting = (name: string): boolean =>
+  name === 'kubernetes' ||
+  !(name in COMMAND_LINE_ONLY_OPTIONS || name === 'resume' || name === 'password-file');
+
+export const describeOptions = (options: LoadedConfig['options']): Record<string, string> =>
+  Object.fromEntries(
+    Object.entries(options)
+      .filter(([name]) => isLasting(name))
+      .map(([name, value]) => [name, inspect(value, IN_FULL)]),
+  );
+
+// Detects options that would make two of the router's listeners use the same port or socket.
+
+const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
+
+/**
+ * Maps each option that opens a listening socket to the address that it would listen on. The
+ * address is null if that listener is disabled.
+ */
+const listenersOf = (
+  values: RouterOptionValues,
+  host: string | null,
+): { [name in OptionName]?: ListenAddress | null } => ({
+  port: { kind: 'tcp', host, port: values.port },
+  'dns-listen-address': values['no-dns'] ? null : { kind: 'tcp', ...values['dns-listen-address'] },
+  'http-addr': values['http-addr'],
+  'status-addr': values['status-addr'],
+  'metrics-addr': values['metrics-addr'],
+  'npc-metrics-addr': values['expect-npc'] ? values['npc-metrics-addr'] : null,
+  socket: unix(values.socket),
+  'plugin-mesh-socket': values.plugin ? unix(values['plugin-mesh-socket']) : null,
+  'plugin-socket': values.plugin ? unix(values['plugin-socket']) : null,
+});
+
+/**
+ * Checks whether two listen addresses conflict. Returns null if they don't. Otherwise returns the
+ * port or socket path that both use, formatted for an error message.
+ */
+function findSharedAddress(a: ListenAddress | null, b: ListenAddress | null): string | null {
+  if (a?.kind === 'unix' && b?.kind === 'unix') return a.path === b.path ? a.path : null;
+  if (a?.kind !== 'tcp' || b?.kind !== 'tcp' || a.port !== b.port || a.port === 0) return null;
+  const isEverywhere = [a, b].some(({ host }) => [null, '0.0.0.0', '::'].includes(host));
+  return isEverywhere || a.host === b.host ? `port ${a.port}` : null;
+}
+
+export function findListenerConflicts(values: RouterOptionValues): ConfigError[] {
+  const hosts = values.host.length > 0 ? values.host : [null];
+  const byHost = hosts.map((host) => findConflicts(Object.entries(listenersOf(values, host))));
+  return byHost.find((errors) => errors.length > 0) ?? [];
+}
+
+function findConflicts(all: readonly [string, ListenAddress | null][]): ConfigError[] {
+  return all.flatMap(([option, address], index) =>
+    all.slice(index + 1).flatMap(([other, otherAddress]) => {
+      const what = findSharedAddress(address, otherAddress);
+      const text = `${what} is also used by --${other}; change one of the two options`;
+      return what === null ? [] : new ConfigError(`--${option}`, text);
+    }),
+  );
+}
+
+/**
+ * Returns the maximum number of lanes that the port settings allow. Each lane needs its own UDP
+ * port, which is derived from `--port`. The derived port must not be the DNS server's port and must
+ * not exceed 65535.
+ */
+export function countAvailableLanes(values: RouterOptionValues): number {
+  const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
+  return countLanePorts(values.port, taken);
+}

@@ -12,15 +12,19 @@ import {
   mergeManifestSettings,
 } from '../../features/kubernetes/options.js';
 import { buildHostConfig } from '../../host/options.js';
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js';
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../lib/core/errors.js';
 import { formatHelpTable } from '../../lib/core/help-table.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
-import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
-import { formatOptionHelp, type OptionSpec } from '../../lib/core/option-spec.js';
+import {
+  formatOptionHelp,
+  type OptionSpec,
+  type OptionValuesAndPeers,
+  type OptionValueWithSource,
+} from '../../lib/core/option-spec.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import {
@@ -30,30 +34,31 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
-import { checkLegacyVariables } from './legacy-env-variables.js';
-import { countAvailableLanes, findListenerConflicts } from './listener-conflicts.js';
 import {
   type FileReader,
+  isWeakPassword,
   type PasswordSource,
   readPassword,
   SYSTEMD_CREDENTIAL_NAME,
 } from './load-password.js';
 import {
+  checkLegacyVariables,
+  mergeSettingsIntoYaml,
   parseCommandLineSettings,
   parseConfigFileSettings,
   readEnvironmentSettings,
   suggestSimilarOption,
 } from './option-sources.js';
 import {
+  countAvailableLanes,
   dashesOf,
+  findListenerConflicts,
   type OptionName,
   optionGroups,
   optionSpecs,
   type RouterOptionValues,
   unsupportedOptions,
 } from './option-table.js';
-import { isWeakPassword } from './password-strength.js';
-import { mergeSettingsIntoYaml } from './save-settings.js';
 
 export type RouterConfig = ReturnType<typeof buildConfig>;
 

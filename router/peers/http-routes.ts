@@ -10,15 +10,16 @@ import {
   REVOKE_JOIN_TOKEN_ENDPOINT,
 } from '../../lib/api/join/join-endpoints.js';
 import { TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
-import { MAX_PEERS_PER_REQUEST } from '../../lib/api/limits.js';
-import { LIVENESS_ENDPOINT, type LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
 import {
+  LIVENESS_ENDPOINT,
+  type LivenessReply,
   MAX_PING_BYTES,
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingQuery,
   type PingTarget,
-} from '../../lib/api/ping-endpoint.js';
+} from '../../lib/api/probe-endpoints.js';
+import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { HttpRequest } from '../../lib/core/http/io/http-routes.js';
 import {

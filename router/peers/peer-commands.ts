@@ -17,7 +17,7 @@ import type {
   ListedJoinToken,
   RevokeJoinTokenReply,
 } from '../../lib/api/join/join-endpoints.js';
-import type { PingReply, PingTarget } from '../../lib/api/ping-endpoint.js';
+import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
 import { errorText } from '../../lib/core/errors.js';
 import { parseEndpointIp } from '../../lib/core/ip.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';

@@ -10,7 +10,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { LivenessReply } from '../../lib/api/peer-liveness-endpoint.js';
+import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';

@@ -1,7 +1,7 @@
 /** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
 
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { PingReply, PingTarget } from '../../lib/api/ping-endpoint.js';
+import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
 import { DecodeError, RequestError } from '../../lib/core/errors.js';
 import { isIpv6, parseIp } from '../../lib/core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';

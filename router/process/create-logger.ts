@@ -5,6 +5,8 @@
  * to prevent log injection.
  * Source: docs/weave-net-2/cli.md 6 "Log line".
  */
+
+import { fstatSync, writeSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import type { Clock } from '../../lib/core/clock.js';
 import type { LogFields, Logger, LogThreshold } from '../../lib/core/log.js';
@@ -15,7 +17,7 @@ export interface LogOptions {
   readonly format: 'text' | 'json';
 }
 
-export interface LogDeps {
+interface LogDeps {
   readonly clock: Clock;
   /** Writes one complete line, including its newline. */
   readonly write: (line: string, level: LogThreshold) => void;
@@ -99,4 +101,46 @@ function jsonEmitter({ clock, write }: LogDeps): Emit {
     current = level;
     logger[level === 'warning' ? 'warn' : level](plain, text);
   };
+}
+
+// Writes the daemon's log to standard error, with priority prefixes for the systemd journal.
+
+/** Syslog priority of each log level. Source: syslog(3). */
+const PRIORITIES: Readonly<Record<LogThreshold, number>> = {
+  error: 3,
+  warning: 4,
+  info: 6,
+  debug: 7,
+};
+
+const isJournal = isJournalStream(process.env['JOURNAL_STREAM'] ?? '');
+
+/**
+ * Writes one or more complete lines. The write is synchronous so that fatal errors appear before
+ * the process exits. For the journal, each line is prefixed with its priority; see sd-daemon(3).
+ */
+export function writeToStandardError(text: string, level: LogThreshold): void {
+  try {
+    const start = isJournal ? `<${PRIORITIES[level]}>` : '';
+    writeSync(process.stderr.fd, text.replaceAll(/^(?=.)/gm, start));
+  } catch {
+    // A closed pipe or a full disk must not crash the daemon.
+  }
+}
+
+/**
+ * Returns whether standard error is connected to the systemd journal. It is not enough that
+ * JOURNAL_STREAM is set, because a child process inherits the variable even if its output is
+ * redirected.
+ * @param stream The value of JOURNAL_STREAM, which is the device and inode number of the journal
+ *   socket. See systemd.exec(5).
+ */
+function isJournalStream(stream: string): boolean {
+  if (stream === '') return false;
+  try {
+    const { dev, ino } = fstatSync(process.stderr.fd, { bigint: true });
+    return stream === `${dev}:${ino}`;
+  } catch {
+    return false;
+  }
 }

@@ -4,9 +4,9 @@
  */
 
 import type { NetworkPolicyFeature } from '../../features/kubernetes/network-policy/index.js';
-import { METRICS_CACHE_TTL_MS } from '../../lib/api/limits.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
 import { cacheResult } from '../../lib/core/cache-result.js';
 import type { Env } from '../../lib/core/env.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';

@@ -1,6 +1,7 @@
 /** Renders the reference of the `weave` commands from the output of `--help`. */
+
+import { EXIT_CODES } from '../../cli/command-interface.js';
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import { EXIT_CODES } from '../../cli/exit-codes-and-errors.js';
 import { type CommandHelp, formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
 import { codeList, page, table } from './markdown.js';
 

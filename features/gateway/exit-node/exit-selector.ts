@@ -1,5 +1,5 @@
 /** Decides whether the chosen exit node may be used. This file performs no I/O. */
-import { NO_EXIT_NODE } from '../../../lib/api/exit-node-endpoints.js';
+import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.js';
 
 /**

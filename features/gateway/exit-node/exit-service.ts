@@ -5,7 +5,7 @@
 
 import { existsSync, rmSync } from 'node:fs';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/exit-node-endpoints.js';
+import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import type { ExitNodeReport } from '../../../lib/api/status-report.js';
 import type { Env } from '../../../lib/core/env.js';

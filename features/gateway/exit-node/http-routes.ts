@@ -1,6 +1,6 @@
 /** The HTTP routes that choose and check this host's exit node. */
 import * as z from 'zod';
-import { ExitNodeEndpoints } from '../../../lib/api/exit-node-endpoints.js';
+import { ExitNodeEndpoints } from '../../../lib/api/allow-and-route-endpoints.js';
 import {
   createGetRoute,
   createPostRoute,

@@ -1,7 +1,9 @@
 /** The HTTP API endpoints that `weave route` calls. */
 import * as z from 'zod';
-import { LanRouteEndpoints } from '../../../lib/api/allow-and-route-endpoints.js';
-import { ROUTE_CHECK_ENDPOINT } from '../../../lib/api/route-check-endpoint.js';
+import {
+  LanRouteEndpoints,
+  ROUTE_CHECK_ENDPOINT,
+} from '../../../lib/api/allow-and-route-endpoints.js';
 import {
   createGetRoute,
   createPostRoute,

@@ -1,7 +1,7 @@
 /**
  * Defines the command-line options for Kubernetes network policies, and builds their configuration.
  */
-import { DEFAULT_NPC_METRICS_ADDRESS } from '../../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_NPC_METRICS_ADDRESS } from '../../../lib/api/host-resource-names.js';
 import {
   flagOption,
   listenAddressSchema,

@@ -22,8 +22,8 @@ import {
 } from '../../../host/firewall/port-security-set-elements.js';
 import type { HostNetwork } from '../../../host/host-network.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { METRICS_CACHE_TTL_MS } from '../../../lib/api/limits.js';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
+import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.js';
 import { cacheResult } from '../../../lib/core/cache-result.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';

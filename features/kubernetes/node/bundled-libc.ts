@@ -8,7 +8,7 @@
 import { existsSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { BUNDLED_LIBC_DIRECTORY } from '../../../lib/api/cni-conflist.js';
+import { BUNDLED_LIBC_DIRECTORY } from '../../../lib/api/host-resource-names.js';
 import { installBinary } from './install-binary.js';
 
 /**

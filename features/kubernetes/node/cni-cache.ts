@@ -6,7 +6,7 @@
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as z from 'zod';
-import { CNI_PLUGIN_NAMES } from '../../../lib/api/cni-conflist.js';
+import { CNI_PLUGIN_NAMES } from '../../../lib/api/host-resource-names.js';
 import { readTextIfExists } from '../../../lib/core/io/tolerant-read.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
 

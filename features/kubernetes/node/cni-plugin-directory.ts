@@ -16,7 +16,7 @@ import {
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
-} from '../../../lib/api/cni-conflist.js';
+} from '../../../lib/api/host-resource-names.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
 import { installNodeWithBundledLibc } from './bundled-libc.js';

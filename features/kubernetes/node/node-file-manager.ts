@@ -8,15 +8,14 @@ import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
 import { createCniConfigRemover } from '../../../host/removable-resources.js';
-import { CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE } from '../../../lib/api/cni-conflist.js';
 import { findConflistProblems, updateConflist } from '../../../lib/api/cni-conflist-update.js';
 import {
-  DEFAULT_SOCKET_PATH,
-  NODE_SET_UP_MARKER_FILE,
-} from '../../../lib/api/default-addresses-and-paths.js';
-import {
+  CONFLIST_FILE,
   DEFAULT_BRIDGE_NAME,
+  DEFAULT_SOCKET_PATH,
+  LEGACY_CNI_CONFIG_FILE,
   LEGACY_DATABASE_FILES,
+  NODE_SET_UP_MARKER_FILE,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';

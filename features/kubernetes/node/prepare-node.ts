@@ -8,7 +8,7 @@
 import { readlinkSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StateLock } from '../../../host/state-lock.js';
-import { DEFAULT_SOCKET_PATH } from '../../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_SOCKET_PATH } from '../../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { RouterClient } from '../../../lib/api/router-client.js';
 import { errorText } from '../../../lib/core/errors.js';

@@ -4,7 +4,7 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/limits.js';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
 import { WeaveError } from '../../../lib/core/errors.js';
 import { PODS_BLOCKED } from '../problems.js';

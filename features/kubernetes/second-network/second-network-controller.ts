@@ -13,7 +13,7 @@
 
 import { join } from 'node:path';
 import { formatPodId } from '../../../lib/api/cni-endpoint.js';
-import { CNI_TIMEOUT_MS } from '../../../lib/api/limits.js';
+import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';

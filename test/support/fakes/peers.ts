@@ -14,7 +14,7 @@ import type {
   ChangeMembersReply,
   ChangeMembersRequest,
 } from '../../../lib/api/membership-endpoints.js';
-import type { PingReply, PingTarget } from '../../../lib/api/ping-endpoint.js';
+import type { PingReply, PingTarget } from '../../../lib/api/probe-endpoints.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { parseTargetAddress } from '../../../lib/core/peer-target-address.js';
 import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';

@@ -10,7 +10,7 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { IssuerUnreachableError } from '../../../cli/exit-codes-and-errors.js';
+import { IssuerUnreachableError } from '../../../cli/command-interface.js';
 import { askToJoin } from '../../../cli/io/request-join.js';
 import {
   JoinExchange,

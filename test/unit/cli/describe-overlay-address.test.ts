@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.js';
+import { waitAndDescribeOverlayAddress } from '../../../cli/after-launch.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 
 const named = (number: number) => ({

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { CliCommandError } from '../../../cli/command-interface.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
-import { CliCommandError } from '../../../cli/exit-codes-and-errors.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import {

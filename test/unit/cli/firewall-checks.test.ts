@@ -8,7 +8,7 @@ import {
   diagnoseFirewallDrops,
   type FirewallProbeInputs,
 } from '../../../cli/doctor/firewall-checks.js';
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/firewall-probe-endpoints.js';
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 

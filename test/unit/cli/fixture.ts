@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { CliCommandError, EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
+import { CliCommandError, EXIT_CODES } from '../../../cli/command-interface.js';
 import type {
   AcceptedJoin,
   HostActions,

@@ -8,7 +8,7 @@ import {
   CliCommandError,
   EXIT_CODES,
   IssuerUnreachableError,
-} from '../../../cli/exit-codes-and-errors.js';
+} from '../../../cli/command-interface.js';
 import { savePassword } from '../../../cli/io/password-file.js';
 import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/repeated-join.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';

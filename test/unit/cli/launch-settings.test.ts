@@ -6,9 +6,9 @@ import { test } from 'node:test';
 import {
   checkPathsAccessibleToService,
   stripLaunchSettings,
-} from '../../../cli/launch-settings.js';
+} from '../../../cli/io/launch-daemon.js';
 import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
-import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.js';
+import { mergeSettingsIntoYaml } from '../../../router/options/option-sources.js';
 import { projectRoot } from '../../support/vectors.js';
 
 const setting = (option: string, value: string) => ({ option, value, field: `--${option}` });

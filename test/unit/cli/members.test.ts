@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { EXIT_CODES } from '../../../cli/exit-codes-and-errors.js';
+import { EXIT_CODES } from '../../../cli/command-interface.js';
 import type { MembersChangeResult } from '../../../lib/api/membership-endpoints.js';
 import {
   addRule,

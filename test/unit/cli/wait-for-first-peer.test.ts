@@ -1,8 +1,8 @@
 /** Tests waiting for the first peer connection after launch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { waitForFirstPeerConnection } from '../../../cli/after-launch.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
-import { waitForFirstPeerConnection } from '../../../cli/wait-for-first-peer.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 

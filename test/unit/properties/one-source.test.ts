@@ -7,13 +7,12 @@ import assert from 'node:assert/strict';
 import { resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parseLaunchRequest } from '../../../cli/commands/launch.js';
-import { findDbPrefix } from '../../../cli/io/configured-db-prefix.js';
-import { usesHostConfigFile } from '../../../cli/io/launch-daemon.js';
-import { stripLaunchSettings } from '../../../cli/launch-settings.js';
+import { findDbPrefix } from '../../../cli/io/clean-up-host.js';
+import { stripLaunchSettings, usesHostConfigFile } from '../../../cli/io/launch-daemon.js';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_PASSWORD_PATH,
-} from '../../../lib/api/default-addresses-and-paths.js';
+} from '../../../lib/api/host-resource-names.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../../../lib/api/join/join-endpoints.js';
 import type { OptionSpec } from '../../../lib/core/option-spec.js';
 import type { Problem } from '../../../lib/core/problem.js';

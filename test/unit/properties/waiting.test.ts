@@ -446,8 +446,8 @@ const WAITS: Readonly<Record<string, Wait>> = {
 const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it has a deadline, which is fixed when the wait begins': [
     'cli/commands/launch.ts waitForReload',
-    'cli/describe-overlay-address.ts waitAndDescribeOverlayAddress',
-    'cli/wait-for-first-peer.ts waitForFirstPeerConnection',
+    'cli/after-launch.ts waitAndDescribeOverlayAddress',
+    'cli/after-launch.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
     'features/kubernetes/node/membership-controller.ts waitForNodes',

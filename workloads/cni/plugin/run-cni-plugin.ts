@@ -22,7 +22,7 @@ import {
   parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
 } from '../../../lib/api/cni-endpoint.js';
-import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../lib/api/limits.js';
+import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../lib/api/transport.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 const RETRY_INTERVAL_MS = 500;

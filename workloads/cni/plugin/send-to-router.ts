@@ -10,9 +10,9 @@ import {
   type CniReply,
   type CniRequest,
 } from '../../../lib/api/cni-endpoint.js';
-import { CNI_TIMEOUT_MS } from '../../../lib/api/limits.js';
 import {
   type ApiResponse,
+  CNI_TIMEOUT_MS,
   type RouterApiTransport,
   RouterUnreachableError,
 } from '../../../lib/api/transport.js';

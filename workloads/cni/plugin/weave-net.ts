@@ -14,7 +14,7 @@ import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_SOCKET_PATH,
   NODE_SET_UP_MARKER_FILE,
-} from '../../../lib/api/default-addresses-and-paths.js';
+} from '../../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
 import { sendCniRequestToRouter } from './send-to-router.js';

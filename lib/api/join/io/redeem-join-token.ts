@@ -25,7 +25,7 @@ import {
   replaceTargetPort,
 } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/http-transport.js';
 import {
   JoinExchange,
   type JoiningIdentity,

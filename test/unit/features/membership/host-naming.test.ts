@@ -22,7 +22,7 @@ function start(t: TestContext, { env, members, deps, online }: MemberRig) {
     isInitialSyncDone: () => true,
   };
   startMembership(
-    { env, store: deps.store, members: deps.membersStore } as unknown as MembershipContext,
+    { env, store: deps.store, membershipStore: deps.membersStore } as unknown as MembershipContext,
     {
       members,
       hostNaming: naming,

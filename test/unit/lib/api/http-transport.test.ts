@@ -10,8 +10,8 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { ApiPath, fillPathPlaceholders } from '../../../../lib/api/http-paths.js';
 import { createHttpTransport } from '../../../../lib/api/io/http-transport.js';
-import { API_CONNECT_TIMEOUT_MS } from '../../../../lib/api/limits.js';
 import { RouterClient } from '../../../../lib/api/router-client.js';
+import { API_CONNECT_TIMEOUT_MS } from '../../../../lib/api/transport.js';
 import { WorkloadEndpoints } from '../../../../lib/api/workload-endpoints.js';
 import { requireRealRoot, requireTool } from '../../../support/requirements.js';
 

@@ -5,12 +5,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
-import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/default-addresses-and-paths.js';
+import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/host-resource-names.js';
 import { decodeUtf8 } from '../../../../lib/core/bytes.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
 import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
+import { LEGACY_VARIABLES } from '../../../../router/options/option-sources.js';
 import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.js';
 import {
   type LoadedConfig,

@@ -5,7 +5,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { CniError, type CniReply, type CniRequest } from '../../../../../lib/api/cni-endpoint.js';
-import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../../../lib/api/limits.js';
+import {
+  CNI_ROUTER_RESTART_WAIT_MS,
+  CNI_ROUTER_WAIT_MS,
+} from '../../../../../lib/api/transport.js';
 import {
   type CniPluginDeps,
   runCniPlugin,
