@@ -1,4 +1,4 @@
-/** Checks that the tables in docs/concepts/security.md cover every message and record type. */
+/** Checks that docs/concepts/security-details.md covers every message and record type. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -14,7 +14,7 @@ function readRows(path: string, heading: string): string[][] {
   return lines.filter((line) => line.startsWith('| ')).map((line) => line.slice(2).split(' | '));
 }
 
-const rows = readRows('docs/concepts/security.md', 'Messages and records');
+const rows = readRows('docs/concepts/security-details.md', 'Messages and records');
 const findRow = (pattern: string) => rows.find(([name = '']) => new RegExp(pattern).test(name));
 
 test('the threat model lists every control message and gossip channel', () => {
