@@ -57,10 +57,8 @@ export async function watchCluster(
 export async function listPodNamesBySandboxId(
   procPath: string,
 ): Promise<ReadonlyMap<string, string>> {
-  const { findContainerRuntime } = await import('./runtime/find-runtime.js');
-  const { CriClient } = await import('./runtime/cri-client.js');
-  const runtime = findContainerRuntime(procPath);
-  const sandboxes = runtime === null ? [] : await new CriClient(runtime.socketPath).sandboxes();
+  const { findContainerRuntime } = await import('./runtime/cri-client.js');
+  const sandboxes = (await findContainerRuntime(procPath)?.cri.sandboxes()) ?? [];
   return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
 }
 

@@ -6,6 +6,7 @@
  * @safety
  * @tools busybox iptables kubernetes openssl
  */
+
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -16,17 +17,18 @@ import {
   KubernetesClient,
 } from '../../features/kubernetes/client/client.js';
 import { createEvent } from '../../features/kubernetes/client/events.js';
+import { podsPath } from '../../features/kubernetes/client/object-fields.js';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
 } from '../../features/kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../features/kubernetes/node/cluster-api.js';
-import { podsPath, RolloutApi } from '../../features/kubernetes/node/rollout-api.js';
+import { RolloutApi } from '../../features/kubernetes/node/rollout-api.js';
 import {
   buildEndpointSlices,
+  EndpointSliceWriter,
   type ServiceEndpointSlice,
-} from '../../features/kubernetes/second-network/annotated-service-cache.js';
-import { EndpointSliceWriter } from '../../features/kubernetes/second-network/endpoint-slice-writer.js';
+} from '../../features/kubernetes/second-network/endpoint-slices.js';
 import { LocalPodCache } from '../../features/kubernetes/second-network/local-pod-cache.js';
 import { PodApi } from '../../features/kubernetes/second-network/pod-api.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';

@@ -3,10 +3,10 @@
  * endpoints, so they need no RBAC rule.
  * Source: The Kubernetes API, "Discovery API".
  */
-import * as z from 'zod';
-import { KubernetesApiError, type KubernetesClient } from './client.js';
 
-type Client = Pick<KubernetesClient, 'requestJson'>;
+import * as z from 'zod';
+import type { JsonClient } from './client.js';
+import { getObject } from './client.js';
 
 const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
 const resourcesSchema = z.object({
@@ -23,28 +23,17 @@ export interface ServedResource {
  * Returns the versions of an API group in the form `GROUP/VERSION`, with the preferred version
  * first. The list is empty if the group is not installed.
  */
-export async function listApiVersions(client: Client, group: string): Promise<string[]> {
-  const found = await discover(client, `/apis/${group}`);
-  return found === null
-    ? []
-    : groupSchema.parse(found).versions.map((version) => version.groupVersion);
+export async function listApiVersions(client: JsonClient, group: string): Promise<string[]> {
+  const path = `/apis/${group}`;
+  const found = await getObject(client, groupSchema, path, `get ${path}`);
+  return found?.versions.map((version) => version.groupVersion) ?? [];
 }
 
 /**
  * Returns the resource types under a path such as `/apis/apps/v1`, without their subresources. The
  * list is empty if that API version is not installed.
  */
-export async function listResources(client: Client, path: string): Promise<ServedResource[]> {
-  const found = await discover(client, path);
-  const resources = found === null ? [] : resourcesSchema.parse(found).resources;
-  return resources.filter(({ name }) => !name.includes('/'));
-}
-
-async function discover(client: Client, path: string): Promise<unknown> {
-  try {
-    return await client.requestJson({ method: 'GET', path, permission: `get ${path}` });
-  } catch (error) {
-    if (error instanceof KubernetesApiError && error.status === 404) return null;
-    throw error;
-  }
+export async function listResources(client: JsonClient, path: string): Promise<ServedResource[]> {
+  const found = await getObject(client, resourcesSchema, path, `get ${path}`);
+  return found?.resources.filter(({ name }) => !name.includes('/')) ?? [];
 }

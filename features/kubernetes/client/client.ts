@@ -4,21 +4,23 @@
  * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
  */
 
+import { existsSync, readFileSync } from 'node:fs';
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import { isIP, type Socket } from 'node:net';
 import * as z from 'zod';
-import { errorCode, WeaveError } from '../../../lib/core/errors.js';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
+import { formatEndpoint, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
 import {
   IPPROTO_TCP,
   setIntSocketOption,
   TCP_USER_TIMEOUT,
 } from '../../../lib/sys/socket-options.js';
-import {
-  type ApiServerConnectionConfig,
-  loadApiServerConnectionConfig,
-} from './connection-config.js';
+import type { Environment } from '../options.js';
+
+/** The directory in which the kubelet mounts the service account's `token` and `ca.crt` files. */
+const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount';
 
 /** Maximum size of a list page or a watch event. etcd stores at most 1.5 MB per object. */
 export const MAX_KUBERNETES_RESPONSE_BYTES = 64 * 1024 * 1024;
@@ -54,6 +56,33 @@ export class KubernetesApiError extends WeaveError {
   }
 }
 
+/** Returns whether an error is a response from the API server with one of these HTTP statuses. */
+export const hasStatus = (error: unknown, ...statuses: number[]): boolean =>
+  error instanceof KubernetesApiError && statuses.includes(error.status);
+
+/** Returns a `catch` handler that turns these HTTP statuses into null. */
+export const ignoreStatus =
+  (...statuses: number[]) =>
+  (error: unknown): null => {
+    if (hasStatus(error, ...statuses)) return null;
+    throw error;
+  };
+
+export type JsonClient = Pick<KubernetesClient, 'requestJson'>;
+
+/** Reads and validates an object. Returns null if it does not exist. */
+export async function getObject<T>(
+  client: JsonClient,
+  schema: z.ZodType<T>,
+  path: string,
+  permission: string,
+): Promise<T | null> {
+  const found = await client
+    .requestJson({ method: 'GET', path, permission })
+    .catch(ignoreStatus(404));
+  return found === null ? null : schema.parse(found);
+}
+
 /** A failure to connect. The request has put no load on the API server. */
 export class ApiUnreachableError extends Error {}
 
@@ -75,7 +104,9 @@ export interface KubernetesApiRequest {
 }
 
 export class KubernetesClient {
-  readonly #connectionConfig: ApiServerConnectionConfig;
+  readonly #server: URL;
+  /** The directory with `token` and `ca.crt`, or null. Both rotate, so each request reads them. */
+  readonly #credentials: string | null;
   /** The arguments with which `kubectl delete pod` selects this pod. */
   readonly #ownPod: string;
   #isTokenRejected = false;
@@ -83,10 +114,12 @@ export class KubernetesClient {
 
   /**
    * Creates a client from environment variables.
-   * @throws {WeaveError} `api-access`; see `loadApiServerConnectionConfig`.
+   * @throws {WeaveError} `api-access` if the API server's address is not set.
    */
-  constructor(env: Readonly<Record<string, string | undefined>>) {
-    this.#connectionConfig = loadApiServerConnectionConfig(env);
+  constructor(env: Environment) {
+    const { url, credentials } = findApiServer(env);
+    this.#server = new URL(url);
+    this.#credentials = credentials;
     const { POD_NAMESPACE: namespace = 'kube-system', POD_NAME: name = 'POD' } = env;
     this.#ownPod = `-n ${namespace} ${name}`;
   }
@@ -102,7 +135,7 @@ export class KubernetesClient {
 
   /** The API server's URL, for display. */
   get server(): string {
-    return this.#connectionConfig.server.origin;
+    return this.#server.origin;
   }
 
   /**
@@ -137,8 +170,8 @@ export class KubernetesClient {
   }
 
   #send(call: KubernetesApiRequest): Promise<IncomingMessage> {
-    const { server, token } = this.#connectionConfig;
-    const bearer = token();
+    const server = this.#server;
+    const bearer = this.#credentials && readCredential(`${this.#credentials}/token`).trim();
     const request = server.protocol === 'https:' ? httpsRequest : httpRequest;
     const base = server.pathname.replace(/\/$/, '');
     const query = call.query === undefined ? '' : `?${call.query}`;
@@ -191,13 +224,14 @@ export class KubernetesClient {
    * certificate changes. Connections that were opened by the previous agent are not closed.
    */
   #currentAgent(): PlainAgent | TlsAgent {
-    const { server } = this.#connectionConfig;
-    const ca = server.protocol === 'https:' ? this.#connectionConfig.ca() : undefined;
+    const isTls = this.#server.protocol === 'https:';
+    const caPath = this.#credentials && `${this.#credentials}/ca.crt`;
+    // Without a CA certificate, Node's default trust store applies.
+    const ca = isTls && caPath && existsSync(caPath) ? readCredential(caPath) : undefined;
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
-    const agent =
-      server.protocol === 'https:'
-        ? new TlsAgent({ keepAlive: true, ...(ca === undefined ? {} : { ca }) })
-        : new PlainAgent({ keepAlive: true });
+    const agent = isTls
+      ? new TlsAgent({ keepAlive: true, ...(ca === undefined ? {} : { ca }) })
+      : new PlainAgent({ keepAlive: true });
     this.#agent = { ca, agent };
     return agent;
   }
@@ -239,4 +273,32 @@ async function readBody(response: IncomingMessage): Promise<string> {
     chunks.push(chunk as Buffer);
   }
   return Buffer.concat(chunks).toString('utf8');
+}
+
+/**
+ * Finds the API server's address and the directory with the pod's credentials. Tests can override
+ * them with KUBE_API and KUBE_CREDENTIALS.
+ * Source: Kubernetes, "Accessing the API from a pod".
+ */
+function findApiServer(env: Environment) {
+  const { KUBE_API, KUBE_CREDENTIALS, KUBERNETES_SERVICE_HOST: host = '' } = env;
+  if (KUBE_API) return { url: KUBE_API, credentials: KUBE_CREDENTIALS || null };
+  if (host === '') {
+    throw new WeaveError(
+      'api-access',
+      'cannot find the Kubernetes API server: KUBERNETES_SERVICE_HOST is not set (is this process running in a pod?)',
+    );
+  }
+  const port = env['KUBERNETES_SERVICE_PORT'] ?? '443';
+  const ip = parseIpOrNull(host);
+  const hostPort = ip === null ? `${host}:${port}` : formatEndpoint({ ip, port: Number(port) });
+  return { url: `https://${hostPort}`, credentials: SERVICE_ACCOUNT_DIRECTORY };
+}
+
+function readCredential(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    throw new WeaveError('api-access', `cannot read ${path}: ${errorText(error)}`);
+  }
 }

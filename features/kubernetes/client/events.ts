@@ -1,5 +1,7 @@
 /** Creates Kubernetes events, which `kubectl describe` shows with the affected object. */
-import type { KubernetesClient } from './client.js';
+
+import type { JsonClient } from './client.js';
+import { formatNow } from './object-fields.js';
 
 const COMPONENT = 'weave-net';
 
@@ -29,11 +31,11 @@ export interface KubernetesEvent {
  *   with this name exists.
  */
 export async function createEvent(
-  client: Pick<KubernetesClient, 'requestJson'>,
+  client: JsonClient,
   { name, object, type, reason, message, nodeName }: KubernetesEvent,
 ): Promise<void> {
   const namespace = object.namespace || 'default';
-  const time = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+  const time = formatNow();
   const naming = name === undefined ? { generateName: `${object.name}.` } : { name };
   await client.requestJson({
     method: 'POST',

@@ -5,6 +5,15 @@ import { type Cidr, parseCidr } from '../../../lib/core/ip.js';
 import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
 
 /**
+ * The key of the Node annotation in which each node publishes the IP address of its bridge. This is
+ * the source address of traffic from the node itself to pods on other nodes.
+ *
+ * The ValidatingAdmissionPolicy `weave-net` prevents a Weave Net pod from changing this annotation
+ * on another node.
+ */
+export const BRIDGE_ADDRESS_ANNOTATION = 'weave-net/bridge-address';
+
+/**
  * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the
  * mirror pod, which is the object that represents the static pod in the API server.
  */
@@ -43,3 +52,9 @@ export const parseCidrs = (texts: readonly string[]): Cidr[] =>
     .map((text) => (text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`))
     .filter(createValidatorFromParser(parseCidr))
     .map(parseCidr);
+
+/** Returns the current time in the format of Kubernetes timestamps. */
+export const formatNow = (): string => new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+
+export const podsPath = (namespace: string): string =>
+  `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods`;

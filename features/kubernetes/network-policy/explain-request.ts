@@ -9,8 +9,8 @@ import {
 } from '../../../lib/api/network-policy-endpoints.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Ip } from '../../../lib/core/ip.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
 import type { KubernetesClient } from '../client/client.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/object-fields.js';
 import { podAt } from './compiler/explain-connection.js';
 import { applyMeshPortBlock, type Connection, doubtNodeLocalDns } from './explain-node-effects.js';
 import { explainTranslation } from './explain-translation.js';

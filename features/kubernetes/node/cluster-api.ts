@@ -7,8 +7,9 @@
 import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
-import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
+import type { KubernetesClient } from '../client/client.js';
+import { getObject, ignoreStatus } from '../client/client.js';
+import { BRIDGE_ADDRESS_ANNOTATION, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, peerNameSchema } from './cluster-record.js';
@@ -79,7 +80,7 @@ export class ClusterApi {
    * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
    */
   async markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
-    const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+    const now = formatNow();
     const condition = {
       type: 'NetworkUnavailable',
       status: 'False',
@@ -108,10 +109,8 @@ export class ClusterApi {
    */
   async nodeUid(name: string): Promise<string | null> {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
-    const found = await orNull(404, () =>
-      this.#client.requestJson({ method: 'GET', path, permission: 'get nodes' }),
-    );
-    return found === null ? null : uidSchema.parse(found).metadata.uid;
+    const node = await getObject(this.#client, uidSchema, path, 'get nodes');
+    return node?.metadata.uid ?? null;
   }
 
   /**
@@ -120,11 +119,8 @@ export class ClusterApi {
    */
   async clusterId(): Promise<string | null> {
     const path = `/api/v1/namespaces/${NAMESPACE}`;
-    const permission = 'get namespaces';
-    const found = await orNull(404, () =>
-      this.#client.requestJson({ method: 'GET', path, permission }),
-    );
-    return found === null ? null : uidSchema.parse(found).metadata.uid;
+    const namespace = await getObject(this.#client, uidSchema, path, 'get namespaces');
+    return namespace?.metadata.uid ?? null;
   }
 
   /**
@@ -133,12 +129,8 @@ export class ClusterApi {
    */
   async serviceRanges(): Promise<readonly string[]> {
     const path = '/apis/networking.k8s.io/v1/servicecidrs';
-    const permission = 'list servicecidrs';
-    const found = await orNull(404, () =>
-      this.#client.requestJson({ method: 'GET', path, permission }),
-    );
-    const items = found === null ? [] : serviceRangesSchema.parse(found).items;
-    return items.flatMap(({ spec }) => spec.cidrs);
+    const list = await getObject(this.#client, serviceRangesSchema, path, 'list servicecidrs');
+    return list?.items.flatMap(({ spec }) => spec.cidrs) ?? [];
   }
 
   /** Returns the addresses that the API servers advertise in the `kubernetes` Service. */
@@ -184,14 +176,12 @@ export class ClusterApi {
 
   /** Reads the ConfigMap's annotations without changing which version `writeRecord` replaces. */
   async peekRecord(): Promise<Annotations> {
-    const value = await this.#getConfigMap();
-    return (value === null ? null : configMapSchema.parse(value).metadata.annotations) ?? {};
+    return (await this.#getConfigMap())?.metadata.annotations ?? {};
   }
 
-  #getConfigMap(): Promise<unknown | null> {
+  #getConfigMap(): Promise<ConfigMap | null> {
     const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
-    const path = CONFIG_MAP_PATH;
-    return orNull(404, () => this.#client.requestJson({ method: 'GET', path, permission }));
+    return getObject(this.#client, configMapSchema, CONFIG_MAP_PATH, permission);
   }
 
   /**
@@ -199,11 +189,6 @@ export class ClusterApi {
    * null if the ConfigMap has changed since it was last read.
    */
   async writeRecord(annotations: Annotations): Promise<StoredClusterRecord | null> {
-    const value = await this.#write(annotations);
-    return value === null ? null : this.#cacheConfigMap(value);
-  }
-
-  async #write(annotations: Annotations): Promise<unknown | null> {
     const old = this.#configMap ?? (await this.#createConfigMap());
     if (old === null) return null;
     const value = { ...old, metadata: { ...old.metadata, annotations } };
@@ -216,7 +201,8 @@ export class ClusterApi {
     } as const;
     // Treat a 404 as a write conflict too, because it means that the ConfigMap was deleted after it
     // was read.
-    return await orNull(409, () => orNull(404, () => this.#client.requestJson(call)));
+    const stored = await this.#client.requestJson(call).catch(ignoreStatus(404, 409));
+    return stored === null ? null : this.#cacheConfigMap(configMapSchema.parse(stored));
   }
 
   /**
@@ -242,13 +228,15 @@ export class ClusterApi {
   /** Reads the network password from its Secret. Returns null if the Secret does not exist. */
   async readPassword({ namespace, name, key }: PasswordSecret): Promise<StoredPassword | null> {
     const permission = `get secrets/${name} in ${namespace}`;
-    const path = secretPath(namespace, name);
-    const value = await orNull(404, () =>
-      this.#client.requestJson({ method: 'GET', path, permission }),
+    const secret = await getObject(
+      this.#client,
+      secretSchema,
+      secretPath(namespace, name),
+      permission,
     );
-    if (value === null) return null;
-    this.#secret = secretSchema.parse(value);
-    const { data, metadata } = this.#secret;
+    if (secret === null) return null;
+    this.#secret = secret;
+    const { data, metadata } = secret;
     const encoded = data?.[key];
     return {
       password: encoded === undefined ? null : fromBase64(encoded),
@@ -277,12 +265,12 @@ export class ClusterApi {
       permission: `update secrets/${name} in ${namespace}`,
       body: { type: JSON_TYPE, value },
     } as const;
-    return (await orNull(409, () => this.#client.requestJson(call))) !== null;
+    return (await this.#client.requestJson(call).catch(ignoreStatus(409))) !== null;
   }
 
-  #cacheConfigMap(value: unknown): StoredClusterRecord {
-    this.#configMap = configMapSchema.parse(value);
-    const { resourceVersion, uid, annotations } = this.#configMap.metadata;
+  #cacheConfigMap(configMap: ConfigMap): StoredClusterRecord {
+    this.#configMap = configMap;
+    const { resourceVersion, uid, annotations } = configMap.metadata;
     return { resourceVersion, uid, annotations: annotations ?? {} };
   }
 }
@@ -290,13 +278,4 @@ export class ClusterApi {
 /** Parses the rotation annotation. Returns null if it is absent or malformed. */
 function parseRotationNote(text: string | undefined): RotationNote | null {
   return rotationNoteSchema.safeParse(parseJsonOrNull(text ?? '')).data ?? null;
-}
-
-async function orNull<T>(status: number, call: () => Promise<T>): Promise<T | null> {
-  try {
-    return await call();
-  } catch (error) {
-    if (error instanceof KubernetesApiError && error.status === status) return null;
-    throw error;
-  }
 }

@@ -8,8 +8,7 @@
 import { statSync } from 'node:fs';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
-import { CriClient } from '../runtime/cri-client.js';
-import { findContainerRuntime, resolveInRoot } from '../runtime/find-runtime.js';
+import { findContainerRuntime, resolveInRoot } from '../runtime/cri-client.js';
 
 /** The paths of the CNI directories in this container. */
 export interface CniDirectories {
@@ -44,8 +43,8 @@ export async function findCniDirectories(
   try {
     const runtime = findContainerRuntime(procPath);
     if (runtime === null) return mounted;
-    const { root, socketPath } = runtime;
-    const json = await withRetries(() => new CriClient(socketPath).cniSettings(), sleep);
+    const { root, cri } = runtime;
+    const json = await withRetries(() => cri.cniSettings(), sleep);
     const settings = CNI_SETTINGS.exec(json);
     if (settings === null) return mounted;
     const plugins = JSON.parse(settings[1] ?? '') as readonly string[];

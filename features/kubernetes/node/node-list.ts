@@ -17,8 +17,7 @@ import {
 } from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import { selectEndpoints } from '../../../mesh/pair/host-endpoints.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address-annotation.js';
-import { conditionsSchema } from '../client/object-fields.js';
+import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema } from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import type { NodeUids } from './cluster-record.js';
 

@@ -24,8 +24,7 @@ import type { Logger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { CNI_NOT_IN_USE } from '../problems.js';
-import { CriClient } from '../runtime/cri-client.js';
-import { findContainerRuntime } from '../runtime/find-runtime.js';
+import { findContainerRuntime } from '../runtime/cri-client.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import { readCachedAttachments } from './cni-cache.js';
 import type { NodeState } from './node-list.js';
@@ -204,7 +203,7 @@ export async function recreateDetachedPods(
   const suspects = cached.filter(({ containerId }) => !connected.has(containerId));
   const runtime = suspects.length === 0 ? null : findContainerRuntime(procPath);
   if (runtime === null) return null;
-  const cri = new CriClient(runtime.socketPath);
+  const { cri } = runtime;
   for (const { id, namespace, name } of await cri.sandboxes()) {
     const suspect = suspects.find(({ containerId }) => containerId === id);
     const netns = suspect && (await cri.sandboxNetns(id));

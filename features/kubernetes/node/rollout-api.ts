@@ -2,9 +2,10 @@
  * Wraps the Kubernetes API requests that a running Weave Net pod makes during a rolling update, so
  * that its replacement pod can be scheduled (see rollout-coordinator.ts).
  */
+
 import * as z from 'zod';
-import type { KubernetesClient } from '../client/client.js';
-import { conditionsSchema } from '../client/object-fields.js';
+import type { JsonClient } from '../client/client.js';
+import { conditionsSchema, podsPath } from '../client/object-fields.js';
 import { NODES_PATH, POD_LABEL } from './cluster-api.js';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
 
@@ -75,15 +76,12 @@ export function parseRolloutPod(object: unknown) {
 }
 export type RolloutPod = ReturnType<typeof parseRolloutPod>;
 
-export const podsPath = (namespace: string): string =>
-  `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods`;
-
 export class RolloutApi {
-  readonly #client: Pick<KubernetesClient, 'requestJson'>;
+  readonly #client: JsonClient;
   readonly #namespace: string;
 
   /** @param namespace The namespace of the Weave Net pods. */
-  constructor(client: Pick<KubernetesClient, 'requestJson'>, namespace: string) {
+  constructor(client: JsonClient, namespace: string) {
     this.#client = client;
     this.#namespace = namespace;
   }

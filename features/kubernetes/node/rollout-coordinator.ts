@@ -15,17 +15,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { podsPath } from '../client/object-fields.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { UPDATE_BLOCKED } from '../problems.js';
 import { POD_LABEL } from './cluster-api.js';
 import { findShortages } from './node-capacity.js';
-import {
-  parseRolloutPod,
-  podsPath,
-  type RolloutApi,
-  type RolloutPod,
-  UNSCHEDULED,
-} from './rollout-api.js';
+import { parseRolloutPod, type RolloutApi, type RolloutPod, UNSCHEDULED } from './rollout-api.js';
 
 /** How long a terminating pod waits for the control plane to create its successor. */
 const SUCCESSOR_WAIT_MS = 2_000;

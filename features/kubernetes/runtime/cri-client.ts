@@ -1,9 +1,12 @@
 /**
- * A minimal gRPC client for the Container Runtime Interface (CRI).
+ * Finds the node's container runtime, and queries its Container Runtime Interface (CRI).
  * Source: gRPC over HTTP/2; the `info` fields as containerd and CRI-O populate them.
  */
+
+import { existsSync, readFileSync, readlinkSync } from 'node:fs';
 import { connect } from 'node:http2';
 import { createConnection } from 'node:net';
+import { basename, join } from 'node:path';
 import { unescape as percentDecode } from 'node:querystring';
 import {
   create,
@@ -17,13 +20,39 @@ import {
 import * as z from 'zod';
 import { ByteReader, ByteWriter } from '../../../lib/core/bytes.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { readLinkOrNull } from '../../../lib/core/io/tolerant-read.js';
 import { RuntimeService } from './generated/cri_pb.js';
-import type { Sandbox } from './sandbox.js';
 
 const TIMEOUT_MS = 10_000;
 /** Maximum response size. It is ample for the few hundred pods that a node can run. */
 const MAX_RESPONSE_BYTES = 16 * 1024 * 1024;
 const SANDBOX_READY = 0;
+/** The size of the gRPC message prefix: a compression flag (1 byte) and a length (4 bytes). */
+const PREFIX_BYTES = 5;
+
+const MAX_LINKS = 40;
+/**
+ * The containerd namespace in which Kubernetes containers run. Containers in other containerd
+ * namespaces, such as Docker's, don't use CNI.
+ */
+const NAMESPACE = 'k8s.io';
+const CRIO_SOCKET = '/run/crio/crio.sock';
+
+/** A pod sandbox, which is the container runtime's object for a pod and its namespaces. */
+export interface Sandbox {
+  /** The sandbox ID, which changes when the runtime recreates the pod. */
+  readonly id: string;
+  /**
+   * The pod's UID according to the kubelet. For a static pod, it differs from the UID in the API
+   * server.
+   */
+  readonly uid: string;
+  readonly namespace: string;
+  readonly name: string;
+  readonly annotations: ReadonlyMap<string, string>;
+  /** The host path of the pod's network namespace, or null if the pod uses the host network. */
+  readonly netns: string | null;
+}
 
 const sandboxInfoSchema = z.object({
   runtimeSpec: z.object({
@@ -148,5 +177,52 @@ export class CriClient {
 const requestFailed = (reason: string): WeaveError =>
   new WeaveError('runtime-failed', `container runtime request failed: ${reason}`);
 
-/** The size of the gRPC message prefix: a compression flag (1 byte) and a length (4 bytes). */
-const PREFIX_BYTES = 5;
+interface ContainerRuntime {
+  /** The path of the runtime's root directory, as seen from this container. */
+  readonly root: string;
+  readonly cri: CriClient;
+}
+
+/**
+ * Locates the socket of the node's container runtime. For containerd, the socket path is read from
+ * the command line of the `containerd-shim` process that is an ancestor of this process. For CRI-O,
+ * the default socket path is checked. Returns null if neither runtime is found.
+ * @param procPath The mount point of the host's /proc.
+ */
+export function findContainerRuntime(procPath: string): ContainerRuntime | null {
+  for (let pid = readlinkSync(join(procPath, 'self')); Number(pid) > 1; pid = parentPid(pid)) {
+    const argv = readFileSync(join(procPath, pid, 'cmdline'), 'utf8').split('\0');
+    if (!basename(argv[0] ?? '').startsWith('containerd-shim')) continue;
+    const after = (option: string): string => argv[argv.indexOf(option) + 1] ?? '';
+    if (after('-namespace') !== NAMESPACE) return null;
+    const root = join(procPath, pid, 'root');
+    return { root, cri: new CriClient(resolveInRoot(root, after('-address'))) };
+  }
+  const root = join(procPath, '1/root');
+  const socketPath = join(root, CRIO_SOCKET);
+  return existsSync(socketPath) ? { root, cri: new CriClient(socketPath) } : null;
+
+  function parentPid(pid: string): string {
+    const stat = readFileSync(join(procPath, pid, 'stat'), 'utf8');
+    return stat.slice(stat.lastIndexOf(')')).split(' ')[2] ?? '';
+  }
+}
+
+/**
+ * Resolves the symlinks in `path`, treating the directory `root` as the file system root. This is
+ * needed for paths on the host. Normal resolution would follow an absolute symlink, such as
+ * /var/run, into this container's file system.
+ */
+export function resolveInRoot(root: string, path: string): string {
+  let at = '/';
+  let rest = path.split('/');
+  for (let links = 0; rest.length > 0; ) {
+    const [name = '', ...next] = rest;
+    const target = name === '..' ? null : readLinkOrNull(join(root, at, name));
+    if (target === null) [at, rest] = [join(at, name), next];
+    else if (++links > MAX_LINKS)
+      throw new WeaveError('too-many-links', `too many levels of symbolic links in ${path}`);
+    else [at, rest] = [target.startsWith('/') ? '/' : at, [...target.split('/'), ...next]];
+  }
+  return join(root, at);
+}

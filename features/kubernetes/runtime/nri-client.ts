@@ -7,8 +7,8 @@ import { connect, type Socket } from 'node:net';
 import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
+import type { Sandbox } from './cri-client.js';
 import { type NriAction, NriSession } from './nri-session.js';
-import type { Sandbox } from './sandbox.js';
 
 const RETRY_BACKOFF = { firstMs: 200, maxMs: 10_000 };
 

@@ -12,6 +12,7 @@
  */
 import { create, fromBinary, type MessageInitShape, toBinary } from '@bufbuild/protobuf';
 import { errorText } from '../../../lib/core/errors.js';
+import type { Sandbox } from './cri-client.js';
 import {
   ConfigureRequestSchema,
   ConfigureResponseSchema,
@@ -23,7 +24,6 @@ import {
   SynchronizeResponseSchema,
 } from './generated/nri_pb.js';
 import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.js';
-import type { Sandbox } from './sandbox.js';
 import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.js';
 
 /**

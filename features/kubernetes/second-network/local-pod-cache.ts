@@ -30,6 +30,7 @@ const podSchema = z.object({
     })
     .nullish(),
 });
+type PodObject = z.infer<typeof podSchema>;
 
 export interface LocalPod {
   readonly namespace: string;
@@ -56,59 +57,65 @@ export interface LocalPod {
   readonly condition: PodCondition | null;
 }
 
-export class LocalPodCache implements ReflectorSink {
+/** Keeps the parsed objects of a watch. The size is limited by the reflector's MAX_OBJECTS. */
+export abstract class ObjectCache<Raw extends { metadata: { uid: string } }, Parsed>
+  implements ReflectorSink
+{
   readonly #onChange: () => void;
-  /** The pods on this node, keyed by UID. */
-  #pods = new Map<string, LocalPod>();
-  #isComplete = false;
+  readonly #byUid = new Map<string, Parsed>();
+  /** Whether the initial list has been received. */
+  isComplete = false;
+  protected abstract readonly schema: z.ZodType<Raw>;
 
   constructor(onChange: () => void) {
     this.#onChange = onChange;
   }
 
-  get all(): readonly LocalPod[] {
-    return [...this.#pods.values()];
+  /** Converts a valid object. Returns null if it does not belong in the cache. */
+  protected abstract parse(object: Raw): Parsed | null;
+
+  get all(): readonly Parsed[] {
+    return [...this.#byUid.values()];
   }
 
-  /** Whether the initial list of pods has been received. */
-  get isComplete(): boolean {
-    return this.#isComplete;
-  }
-
-  find(runtimeUid: string): LocalPod | undefined {
-    return this.all.find((pod) => pod.runtimeUid === runtimeUid);
-  }
-
-  trim(object: unknown): unknown {
-    return podSchema.safeParse(object).data ?? object;
+  trim(object: unknown): Raw | null {
+    return this.schema.safeParse(object).data ?? null;
   }
 
   replaceAll(objects: readonly unknown[]): void {
-    this.#pods = new Map();
+    this.#byUid.clear();
     for (const object of objects) this.#upsert(object);
-    this.#isComplete = true;
+    this.isComplete = true;
     this.#onChange();
   }
 
   set(object: unknown): void {
-    this.#upsert(object);
-    this.#onChange();
+    if (this.#upsert(object)) this.#onChange();
   }
 
   remove(object: unknown): void {
-    const { data } = podSchema.safeParse(object);
-    if (data !== undefined) this.#pods.delete(data.metadata.uid);
-    this.#onChange();
+    if (this.#byUid.delete(this.trim(object)?.metadata.uid ?? '')) this.#onChange();
   }
 
-  #upsert(object: unknown): void {
-    const { data } = podSchema.safeParse(object);
-    if (data === undefined) return;
-    const { metadata, spec, status } = data;
+  /** Stores an object. Returns whether the cache may have changed. */
+  #upsert(object: unknown): boolean {
+    const raw = this.trim(object);
+    if (raw === null) return false;
+    const parsed = this.parse(raw);
+    if (parsed === null) return this.#byUid.delete(raw.metadata.uid);
+    this.#byUid.set(raw.metadata.uid, parsed);
+    return true;
+  }
+}
+
+export class LocalPodCache extends ObjectCache<PodObject, LocalPod> {
+  protected readonly schema = podSchema;
+
+  protected parse({ metadata, spec, status }: PodObject): LocalPod {
     const { namespace, name, uid, annotations } = metadata;
     const phase = status?.phase ?? '';
     const conditions = status?.conditions ?? [];
-    this.#pods.set(uid, {
+    return {
       namespace,
       name,
       uid,
@@ -121,6 +128,10 @@ export class LocalPodCache implements ReflectorSink {
       isReady: conditions.some(({ type, status }) => type === 'Ready' && status === 'True'),
       labels: new Map(Object.entries(metadata.labels ?? {})),
       condition: conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION) ?? null,
-    });
+    };
+  }
+
+  find(runtimeUid: string): LocalPod | undefined {
+    return this.all.find((pod) => pod.runtimeUid === runtimeUid);
   }
 }

@@ -2,7 +2,9 @@
 
 import { errorText } from '../../../lib/core/errors.js';
 import type { KubernetesClient } from '../client/client.js';
+import { hasStatus } from '../client/client.js';
 import { createEvent } from '../client/events.js';
+import { formatNow, podsPath } from '../client/object-fields.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
 import type { LocalPod } from './local-pod-cache.js';
 
@@ -29,7 +31,7 @@ export class PodApi {
    * @throws {KubernetesApiError} If the API server rejects the request for another reason.
    */
   async setCondition({ namespace, name, uid }: LocalPod, condition: PodCondition): Promise<void> {
-    const lastTransitionTime = now();
+    const lastTransitionTime = formatNow();
     const conditions = [{ ...condition, lastTransitionTime }];
     const call = this.#client.requestJson({
       method: 'PATCH',
@@ -41,10 +43,9 @@ export class PodApi {
       },
     });
     await call.catch((error: unknown) => {
-      const { status } = error as { readonly status?: number };
       // The API server treats the UID of a replaced pod as an attempt to change that field.
-      const isReplaced = status === INVALID && errorText(error).includes('metadata.uid');
-      if (status !== NOT_FOUND && status !== CONFLICT && !isReplaced) throw error;
+      const isReplaced = hasStatus(error, INVALID) && errorText(error).includes('metadata.uid');
+      if (!hasStatus(error, NOT_FOUND, CONFLICT) && !isReplaced) throw error;
     });
   }
 
@@ -59,7 +60,22 @@ export class PodApi {
   }
 }
 
-const podsPath = (namespace: string): string =>
-  `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods`;
-
-const now = (): string => new Date().toISOString().replace(/\.\d+Z$/, 'Z');
+/**
+ * Runs `work` on every item, with at most `limit` calls in progress at a time.
+ * @throws The first error, after all items have been processed.
+ */
+export async function runWithConcurrencyLimit<T>(
+  items: readonly T[],
+  limit: number,
+  work: (item: T) => Promise<void>,
+): Promise<void> {
+  const queue = [...items];
+  const errors: unknown[] = [];
+  const run = async (): Promise<void> => {
+    for (let item = queue.shift(); item !== undefined; item = queue.shift()) {
+      await work(item).catch((error: unknown) => errors.push(error));
+    }
+  };
+  await Promise.all(Array.from({ length: limit }, run));
+  if (errors.length > 0) throw errors[0];
+}

@@ -7,7 +7,7 @@ import { parseAddressRecord } from '../../../dns/record-data.js';
 import { parseHostName } from '../../../lib/core/domain-name.js';
 import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
 import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
-import { runWithConcurrencyLimit } from './concurrency-limit.js';
+import { runWithConcurrencyLimit } from './pod-api.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 
 /**

@@ -5,6 +5,7 @@
  * does no I/O.
  */
 
+import { parseCniAttachmentId } from '../../../lib/api/cni-endpoint.js';
 import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import { errorText } from '../../../lib/core/errors.js';
 import {
@@ -22,6 +23,7 @@ const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 30_000 };
  * update again.
  */
 const WATCH_LAG_MS = 10_000;
+const LEAK_GRACE_PERIOD_MS = 60_000;
 const LOST = "the pod's interface on the second network no longer exists";
 
 /**
@@ -159,5 +161,40 @@ function validateRequest({
     return [null, 'a pod on the host network cannot have its own interface'];
   } catch (error) {
     return [null, errorText(error)];
+  }
+}
+
+/**
+ * Finds pod addresses that have leaked because no CNI DEL arrived. An address counts as leaked if
+ * it has no interface and the container runtime does not list its pod. There is a grace period,
+ * because the runtime does not list a pod that is still starting.
+ */
+export class LeakedAttachmentTracker {
+  /**
+   * Maps the ID of each possibly leaked CNI attachment to the time at which its pod was first found
+   * to be missing. Holds at most one entry for each local pod address.
+   */
+  #lostSinceMs = new Map<string, number>();
+
+  /**
+   * Returns the IDs of the CNI attachments whose addresses should be released. An attachment
+   * qualifies once it has had neither an interface nor a running pod for LEAK_GRACE_PERIOD_MS.
+   * @param lost The IDs of the attachments that have no interface.
+   * @param running The IDs of the running pod sandboxes.
+   */
+  findLeaked(
+    lost: readonly string[],
+    running: ReadonlySet<string>,
+    nowMs: number,
+  ): readonly string[] {
+    const gone = lost.filter(
+      (ident) => !running.has(parseCniAttachmentId(ident)?.containerId ?? ''),
+    );
+    this.#lostSinceMs = new Map(
+      gone.map((ident) => [ident, this.#lostSinceMs.get(ident) ?? nowMs]),
+    );
+    return gone.filter(
+      (ident) => nowMs - (this.#lostSinceMs.get(ident) ?? nowMs) >= LEAK_GRACE_PERIOD_MS,
+    );
   }
 }

@@ -23,20 +23,19 @@ import type { DnsNameOperations } from '../../../workloads/names/dns-name-operat
 import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
-import { CriClient } from '../runtime/cri-client.js';
-import { findContainerRuntime } from '../runtime/find-runtime.js';
+import { type CriClient, findContainerRuntime, type Sandbox } from '../runtime/cri-client.js';
 import { NriClient, type NriListener } from '../runtime/nri-client.js';
-import type { Sandbox } from '../runtime/sandbox.js';
-import { AnnotatedServiceCache, buildEndpointSlices } from './annotated-service-cache.js';
-import { runWithConcurrencyLimit } from './concurrency-limit.js';
-import { EndpointSliceWriter } from './endpoint-slice-writer.js';
-import { LeakedAttachmentTracker } from './leaked-attachment-tracker.js';
+import {
+  AnnotatedServiceCache,
+  buildEndpointSlices,
+  EndpointSliceWriter,
+} from './endpoint-slices.js';
 import { type LocalPod, LocalPodCache } from './local-pod-cache.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
-import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
+import { MAX_CONCURRENT_API_REQUESTS, PodApi, runWithConcurrencyLimit } from './pod-api.js';
 import { type PodCniOperations, PodConnector } from './pod-connector.js';
 import { PodDnsRegistrar } from './pod-dns-registrar.js';
-import { type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
+import { LeakedAttachmentTracker, type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
 
 const RECONCILE_INTERVAL_MS = 500;
 /**
@@ -294,7 +293,7 @@ export class SecondNetworkController implements NriListener {
   #findRuntime(): CriClient {
     const runtime = findContainerRuntime(this.#options.procPath);
     if (runtime === null) throw new Error("this node's container runtime was not found");
-    return new CriClient(runtime.socketPath);
+    return runtime.cri;
   }
 
   async #writeConditions(tasks: PodReconcilePlan['statusUpdates']): Promise<void> {

@@ -10,7 +10,7 @@ import {
   type PodInterface,
   parsePodInterfaces,
 } from '../../../features/kubernetes/client/second-network-annotation.js';
-import type { Sandbox } from '../../../features/kubernetes/runtime/sandbox.js';
+import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.js';
 import { e2e } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';

@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../features/kubernetes/client/bridge-address-annotation.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../features/kubernetes/client/object-fields.js';
 import { e2e } from '../../support/e2e.js';
 import { PolicyRouters } from '../../support/policies/kernel/routers.js';
 import { holdFor, waitFor } from '../../support/wait.js';

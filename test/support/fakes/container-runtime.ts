@@ -13,13 +13,13 @@ import {
   type MessageInitShape,
   toBinary,
 } from '@bufbuild/protobuf';
+import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.js';
 import * as cri from '../../../features/kubernetes/runtime/generated/cri_pb.js';
 import * as nri from '../../../features/kubernetes/runtime/generated/nri_pb.js';
 import {
   RequestSchema,
   ResponseSchema,
 } from '../../../features/kubernetes/runtime/generated/ttrpc_pb.js';
-import type { Sandbox } from '../../../features/kubernetes/runtime/sandbox.js';
 import {
   encodeTtrpc,
   TtrpcMessageType,

@@ -8,8 +8,11 @@ import * as z from 'zod';
 import { getAddressBitLength, type Ip, parseIpOrNull } from '../../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { toSafeWord } from '../../../../lib/core/untrusted-text.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../client/bridge-address-annotation.js';
-import { getPodRuntimeUid, STATIC_POD_UID_ANNOTATION } from '../../client/object-fields.js';
+import {
+  BRIDGE_ADDRESS_ANNOTATION,
+  getPodRuntimeUid,
+  STATIC_POD_UID_ANNOTATION,
+} from '../../client/object-fields.js';
 import {
   NETWORK_NAME,
   POD_NETWORK_ANNOTATION,

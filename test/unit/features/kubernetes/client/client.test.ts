@@ -4,6 +4,7 @@
  *
  * @tools openssl
  */
+
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -18,6 +19,7 @@ import {
 import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
 import { systemClock } from '../../../../../lib/core/clock.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
+import { fake } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
 import { problemLines } from '../../../../support/problems.js';
@@ -161,10 +163,10 @@ test('a watch is closed after an event that cannot be parsed', async (t) => {
   const response = new PassThrough();
   response.write('not JSON\n');
   let lists = 0;
-  const client = {
+  const client = fake<KubernetesClient>({
     requestJson: async () => ({ metadata: { resourceVersion: `${++lists}` } }),
     openStream: async () => (lists === 1 ? response : new PassThrough().end()),
-  } as unknown as KubernetesClient;
+  });
   const sink = { replaceAll: () => {}, set: () => {}, remove: () => {} };
   const env = testEnv();
   const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);

@@ -6,8 +6,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/bridge-address-annotation.js';
 import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/object-fields.js';
 import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import {
   parseNode,

@@ -6,7 +6,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync, truncateSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { installBinary } from '../../../../../features/kubernetes/node/install-binary.js';
+import { installBinary } from '../../../../../features/kubernetes/node/cni-plugin-directory.js';
 
 const MIB = 1024 * 1024;
 
@@ -38,7 +38,10 @@ test('copying and comparing a large binary takes little memory', (t) => {
   const { source, target } = createPaths(t);
   writeFileSync(source, '');
   truncateSync(source, 48 * MIB);
-  const url = new URL('../../../../../features/kubernetes/node/install-binary.js', import.meta.url);
+  const url = new URL(
+    '../../../../../features/kubernetes/node/cni-plugin-directory.js',
+    import.meta.url,
+  );
   const script = `const { installBinary } = await import('${url}');
     const before = process.resourceUsage().maxRSS;
     for (const _ of [1, 2]) await installBinary('${source}', '${target}');

@@ -2,6 +2,7 @@
  * Tests how nodes agree on the pod range, with a fake API server and a fake kube-proxy. It needs a
  * network namespace of its own, because kube-proxy's port is fixed and the host's routes count.
  */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -12,14 +13,15 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
 import { parseCidrs } from '../../../../../features/kubernetes/client/object-fields.js';
-import {
-  choosePodRange,
-  parseKubeProxyRanges,
-  readKubeProxyRanges,
-} from '../../../../../features/kubernetes/node/choose-pod-range.js';
 import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
 import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
-import { findRangeMismatch, PodRange } from '../../../../../features/kubernetes/node/pod-range.js';
+import {
+  choosePodRange,
+  findRangeMismatch,
+  PodRange,
+  parseKubeProxyRanges,
+  readKubeProxyRanges,
+} from '../../../../../features/kubernetes/node/pod-range.js';
 import { formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
 import type { Problem } from '../../../../../lib/core/problem.js';
 import type { IpamConfig } from '../../../../../workloads/addresses/options.js';

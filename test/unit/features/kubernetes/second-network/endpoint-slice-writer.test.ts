@@ -1,12 +1,16 @@
 /** Tests writing a node's EndpointSlices when one namespace rejects the write. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   KubernetesApiError,
   type KubernetesApiRequest,
 } from '../../../../../features/kubernetes/client/client.js';
-import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/second-network/annotated-service-cache.js';
-import { EndpointSliceWriter } from '../../../../../features/kubernetes/second-network/endpoint-slice-writer.js';
+import {
+  EndpointSliceWriter,
+  type ServiceEndpointSlice,
+} from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
+import { fake } from '../../../../support/context.js';
 
 const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 
@@ -21,7 +25,7 @@ test('a rejected EndpointSlice in one namespace does not block other namespaces'
   };
   const writer = new EndpointSliceWriter(client, 'node-a');
   const slices = ['full', 'x'].map((namespace) => ({ metadata: { namespace, name: 's' } }));
-  const write = (): Promise<void> => writer.write(slices as unknown as ServiceEndpointSlice[]);
+  const write = (): Promise<void> => writer.write(fake(slices));
   await assert.rejects(write(), /exceeded quota/);
   assert.deepEqual(calls.splice(0).slice(1), [
     'PATCH /full/endpointslices/s',

@@ -1,15 +1,19 @@
 /**
  * Tests DNS names for pods on the secondary network, both in cluster DNS and for external hosts.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   AnnotatedServiceCache,
   buildEndpointSlices,
-} from '../../../../../features/kubernetes/second-network/annotated-service-cache.js';
-import type { PodDnsRegistrar as Names } from '../../../../../features/kubernetes/second-network/pod-dns-registrar.js';
-import { PodDnsRegistrar } from '../../../../../features/kubernetes/second-network/pod-dns-registrar.js';
+} from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
+import {
+  type PodDnsRegistrar as Names,
+  PodDnsRegistrar,
+} from '../../../../../features/kubernetes/second-network/pod-dns-registrar.js';
 import type { LocalPodWithInterfaces } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
+import { fake } from '../../../../support/context.js';
 
 const NODE = { name: 'node-1', uid: 'n1' };
 
@@ -88,7 +92,7 @@ test('registers pods in DNS by name and namespace, and removes stale entries', a
   const table = new Map([['pod:uid-old old.x.weave.local.', '198.18.0.9']]);
   const names: ConstructorParameters<typeof Names>[0] = {
     domain: 'weave.local.',
-    list: () => [...table.keys()].map((key) => ({ containerId: key.split(' ')[0] }) as never),
+    list: () => [...table.keys()].map((key) => fake({ containerId: key.split(' ')[0] ?? '' })),
     add: async (id, { data }, name) => table.set(`${id} ${name}`, data).size > 0,
     remove: async ({ containerId }) => {
       for (const key of table.keys()) if (key.startsWith(`${containerId} `)) table.delete(key);

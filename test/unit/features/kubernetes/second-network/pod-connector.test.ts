@@ -2,16 +2,17 @@
  * Tests the CNI requests made for the secondary network, and releasing the addresses of deleted
  * pods.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Sandbox } from '../../../../../features/kubernetes/runtime/sandbox.js';
+import type { Sandbox } from '../../../../../features/kubernetes/runtime/cri-client.js';
 import { assertNoClusterOverlap } from '../../../../../features/kubernetes/second-network/cluster-overlap-check.js';
-import { LeakedAttachmentTracker } from '../../../../../features/kubernetes/second-network/leaked-attachment-tracker.js';
 import { parseNetworkAnnotation } from '../../../../../features/kubernetes/second-network/parse-annotation.js';
 import {
   type PodCniOperations,
   PodConnector,
 } from '../../../../../features/kubernetes/second-network/pod-connector.js';
+import { LeakedAttachmentTracker } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
 import {
   type CniReply,
   type CniRequest,

@@ -7,9 +7,11 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.js';
-import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
-import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/second-network/annotated-service-cache.js';
+import {
+  type KubernetesApiRequest,
+  KubernetesClient,
+} from '../../../../../features/kubernetes/client/client.js';
+import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
 import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
 import { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
 import type { CniReply, CniRequest } from '../../../../../lib/api/cni-endpoint.js';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes/client/bridge-address-annotation.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes/client/object-fields.js';
 import { NETWORK_NAME } from '../../../../../../features/kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';

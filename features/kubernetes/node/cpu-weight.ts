@@ -10,7 +10,6 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
-import { listCpuWeightFiles } from './cpu-weight-files.js';
 
 const SHARES = 1024;
 const TIMEOUT_MS = 10_000;
@@ -33,3 +32,37 @@ export async function raisePodCpuWeight(procPath: string, log: Logger): Promise<
     log.info("failed to raise this pod's CPU weight", { error: errorText(error) });
   }
 }
+
+interface CpuWeightFile {
+  /** The file's path on the host. */
+  readonly path: string;
+  readonly value: number;
+}
+
+/**
+ * Returns the cgroup files to write in order to set this container's CPU weight, with the value for
+ * each file. The list covers both the container's cgroup and the pod's cgroup, because the pod's
+ * weight determines its share relative to other pods. The list is empty if this process is not in a
+ * Kubernetes pod.
+ * Source: cgroups(7); kernel documentation of cgroup v1 "cpu" and of cgroup v2.
+ * @param procCgroup The contents of `/proc/self/cgroup`, as seen from the host.
+ * @param shares The CPU shares, where 1024 corresponds to one CPU.
+ */
+export function listCpuWeightFiles(procCgroup: string, shares: number): readonly CpuWeightFile[] {
+  const lines = procCgroup.split('\n').map((line) => /^\d+:([^:]*):(\/.*)$/.exec(line));
+  const v1Line = lines.find((line) => line?.[1]?.split(',').includes('cpu'));
+  const path = (v1Line ?? lines.find((line) => line?.[1] === ''))?.[2] ?? '';
+  if (!path.includes('kubepods')) return [];
+  const pod = path.slice(0, path.lastIndexOf('/'));
+  return [path, pod].map((group) =>
+    v1Line === undefined
+      ? { path: `/sys/fs/cgroup${group}/cpu.weight`, value: sharesToWeight(shares) }
+      : { path: `/sys/fs/cgroup/cpu${group}/cpu.shares`, value: shares },
+  );
+}
+
+/**
+ * Converts cgroup v1 shares (2 to 262,144) to a cgroup v2 weight (1 to 10,000), as the kubelet
+ * does.
+ */
+const sharesToWeight = (shares: number): number => Math.floor(1 + ((shares - 2) * 9999) / 262_142);

@@ -4,15 +4,25 @@
  * then resolves to all of the pods, and POD.SERVICE.NAMESPACE.svc to a single pod.
  * Source: kubernetes/dns docs/specification.md; discovery.k8s.io/v1.
  */
+
 import { createHash } from 'node:crypto';
 import * as z from 'zod';
-import type { ReflectorSink } from '../client/reflector.js';
+import type { JsonClient } from '../client/client.js';
+import { ignoreStatus } from '../client/client.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
+import { ObjectCache } from './local-pod-cache.js';
+import { MAX_CONCURRENT_API_REQUESTS, runWithConcurrencyLimit } from './pod-api.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 
 /** The API server's limit on the number of endpoints in one EndpointSlice. */
 const MAX_ENDPOINTS = 1000;
 const MANAGER = 'weave-net';
+const GROUP = '/apis/discovery.k8s.io/v1';
+const UNKNOWN_CONTENT = '';
+
+const listSchema = z.object({
+  items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
+});
 
 const serviceSchema = z.object({
   metadata: z.object({
@@ -23,8 +33,9 @@ const serviceSchema = z.object({
   }),
   spec: z.object({ publishNotReadyAddresses: z.boolean().nullish() }).nullish(),
 });
+type ServiceObject = z.infer<typeof serviceSchema>;
 
-export interface AnnotatedService {
+interface AnnotatedService {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
@@ -35,68 +46,21 @@ export interface AnnotatedService {
 }
 
 /** A cache of the Kubernetes Services that have the `weave.works/network` annotation. */
-export class AnnotatedServiceCache implements ReflectorSink {
-  readonly #onChange: () => void;
-  /** The annotated Services, keyed by UID. The size is limited by the reflector's MAX_OBJECTS. */
-  #services = new Map<string, AnnotatedService>();
-  #isComplete = false;
+export class AnnotatedServiceCache extends ObjectCache<ServiceObject, AnnotatedService> {
+  protected readonly schema = serviceSchema;
 
-  constructor(onChange: () => void) {
-    this.#onChange = onChange;
+  protected parse({ metadata, spec }: ServiceObject): AnnotatedService | null {
+    const { namespace, name, uid, annotations } = metadata;
+    const text = annotations?.[POD_NETWORK_ANNOTATION]?.trim();
+    if (!text || /^(false|no|off)$/i.test(text)) return null;
+    const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
+    const selectorLabels = selectors.map((selector): [string, string] => {
+      const [key = '', ...value] = selector.split('=');
+      return [key, value.join('=')];
+    });
+    const publishesNotReadyAddresses = spec?.publishNotReadyAddresses ?? false;
+    return { namespace, name, uid, selectorLabels, publishesNotReadyAddresses };
   }
-
-  get all(): readonly AnnotatedService[] {
-    return [...this.#services.values()];
-  }
-
-  /** Whether the initial list of Services has been received. */
-  get isComplete(): boolean {
-    return this.#isComplete;
-  }
-
-  trim(object: unknown): unknown {
-    return serviceSchema.safeParse(object).data ?? null;
-  }
-
-  replaceAll(objects: readonly unknown[]): void {
-    this.#isComplete = true;
-    this.#services = new Map(
-      objects.flatMap(parseService).map((service) => [service.uid, service]),
-    );
-    this.#onChange();
-  }
-
-  set(object: unknown): void {
-    const [service] = parseService(object);
-    if (service === undefined) this.remove(object);
-    else {
-      this.#services.set(service.uid, service);
-      this.#onChange();
-    }
-  }
-
-  remove(object: unknown): void {
-    const uid = serviceSchema.safeParse(object).data?.metadata.uid ?? '';
-    if (this.#services.delete(uid)) this.#onChange();
-  }
-}
-
-/**
- * Parses a Kubernetes Service object, and returns it as a one-element array. Returns an empty array
- * if the Service does not enable Weave Net through the `weave.works/network` annotation.
- */
-function parseService(object: unknown): AnnotatedService[] {
-  const { data } = serviceSchema.safeParse(object);
-  const text = data?.metadata.annotations?.[POD_NETWORK_ANNOTATION]?.trim();
-  if (data === undefined || !text || /^(false|no|off)$/i.test(text)) return [];
-  const { namespace, name, uid } = data.metadata;
-  const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
-  const selectorLabels = selectors.map((selector): [string, string] => {
-    const [key = '', ...value] = selector.split('=');
-    return [key, value.join('=')];
-  });
-  const publishesNotReadyAddresses = data.spec?.publishNotReadyAddresses ?? false;
-  return [{ namespace, name, uid, selectorLabels, publishesNotReadyAddresses }];
 }
 
 const shortHash = (text: string): string =>
@@ -106,7 +70,7 @@ const shortHash = (text: string): string =>
  * Returns the `key=value` label that marks a node's EndpointSlices. The node name is hashed because
  * it may be too long for a label value.
  */
-export const formatEndpointSliceNodeLabel = (node: string): string =>
+const formatEndpointSliceNodeLabel = (node: string): string =>
   `${POD_NETWORK_ANNOTATION}-node=${shortHash(node)}`;
 
 /**
@@ -182,3 +146,77 @@ function buildSlice(
 }
 
 export type ServiceEndpointSlice = ReturnType<typeof buildSlice>;
+
+const slicePath = ({ namespace, name }: { readonly namespace: string; readonly name: string }) =>
+  `${GROUP}/namespaces/${encodeURIComponent(namespace)}/endpointslices/${encodeURIComponent(name)}`;
+
+/**
+ * Writes and deletes this node's EndpointSlices. A call that fails with an API error can safely be
+ * retried.
+ */
+export class EndpointSliceWriter {
+  readonly #client: JsonClient;
+  readonly #nodeName: string;
+  /**
+   * The JSON last written for each slice, keyed by API path. Null until the existing slices have
+   * been listed.
+   */
+  #writtenSlices: Map<string, string> | null = null;
+
+  constructor(client: JsonClient, nodeName: string) {
+    this.#client = client;
+    this.#nodeName = nodeName;
+  }
+
+  /**
+   * Creates or updates the given EndpointSlices, and deletes all other slices that this node has
+   * created. If one request fails, for example because of a namespace quota, the remaining slices
+   * are still processed.
+   */
+  async write(slices: readonly ServiceEndpointSlice[]): Promise<void> {
+    const written = await this.#listOwnSlices();
+    const wanted = new Map(slices.map((slice) => [slicePath(slice.metadata), slice]));
+    const paths = [...new Set([...wanted.keys(), ...written.keys()])];
+    await runWithConcurrencyLimit(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
+      const value = wanted.get(path);
+      if (value !== undefined && written.get(path) === JSON.stringify(value)) return;
+      // A request that fails may still have taken effect.
+      written.set(path, UNKNOWN_CONTENT);
+      if (value === undefined) {
+        await this.#delete(path);
+        written.delete(path);
+      } else {
+        await this.#apply(path, value);
+        written.set(path, JSON.stringify(value));
+      }
+    });
+  }
+
+  async #apply(path: string, value: ServiceEndpointSlice): Promise<void> {
+    await this.#client.requestJson({
+      method: 'PATCH',
+      path,
+      permission: 'patch endpointslices',
+      query: new URLSearchParams({ fieldManager: 'weave-net', force: 'true' }),
+      body: { type: 'application/apply-patch+yaml', value },
+    });
+  }
+
+  async #delete(path: string): Promise<void> {
+    const call = { method: 'DELETE', path, permission: 'delete endpointslices' } as const;
+    await this.#client.requestJson(call).catch(ignoreStatus(404));
+  }
+
+  async #listOwnSlices(): Promise<Map<string, string>> {
+    if (this.#writtenSlices !== null) return this.#writtenSlices;
+    const found = await this.#client.requestJson({
+      method: 'GET',
+      path: `${GROUP}/endpointslices`,
+      permission: 'list endpointslices',
+      query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
+    });
+    const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
+    this.#writtenSlices = new Map(paths.map((path) => [path, UNKNOWN_CONTENT]));
+    return this.#writtenSlices;
+  }
+}
