@@ -1,7 +1,9 @@
 /** The services that the host network and the mesh add to the router's context. */
+
 import type { BaseContext } from '../lib/api/router-context.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { MeshRunner } from '../mesh/io/mesh-runner.js';
+import type { NameLookup } from '../mesh/io/resolve-target.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import type { NetworkMembership } from '../mesh/members/network-membership.js';
 import type { Mesh } from '../mesh/mesh.js';
@@ -37,5 +39,6 @@ interface PeerConnections {
   readonly hostnameResolver: {
     /** The configured peers whose hostnames have not been resolved yet. */
     readonly texts: readonly string[];
+    setPreferredLookup(lookUp: NameLookup | null): void;
   };
 }

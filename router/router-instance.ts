@@ -9,14 +9,12 @@ import { resolve } from 'node:path';
 import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
 import { createDockerFeature, preloadDockerModules } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
-import { startExitNodeFeature } from '../features/gateway/exit-node/index.js';
-import { startLanGateway } from '../features/gateway/lan/index.js';
+import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
 import { createNetworkPolicyFeature } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { createMulticastFeature } from '../features/multicast/index.js';
 import {
-  type AllowRulesFeature,
   assertNoSavedRules,
   createRuleEnforcement,
   startAllowRulesFeature,
@@ -161,22 +159,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   );
   const rttExchange = subscribeToPeerRtts(meshContext.mesh, env);
 
-  let blocksPing: AllowRulesFeature['blocksPing'] = () => false;
-  const lanGateway = add(
-    'LAN gateway',
-    startLanGateway(config, {
-      ...meshContext,
-      blocksPing: (address) => blocksPing(address),
-    }),
-  );
-  const exitNode = add(
-    'exit node',
-    await startExitNodeFeature(config, {
-      ...meshContext,
-      enableForwarding: () => lanGateway.check(),
-      setPeerLookup: (lookUp) => peers.hostnameResolver.setPreferredLookup(lookUp),
-    }),
-  );
+  const gateway = await startGateway(meshContext);
 
   const sections = [cniStoreSection, dockerStateSection];
   const workloads = add(
@@ -201,21 +184,21 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     hasLostNames: (id: string, port: string) =>
       workloads.hasUnknownNames(id) || (docker?.hasLostLease(port, id) ?? false),
   };
-  const { isGatewayFor, listOffers, listRoutedNetworks } = lanGateway;
+  const { directory } = gateway.lans;
   const rules = add(
     'allow rules',
     startAllowRulesFeature({
       ...meshContext,
-      isGatewayFor,
-      listOffers,
-      listRoutedNetworks,
+      isGatewayFor: (peer, address) => directory.isGatewayFor(peer, address),
+      listOffers: () => directory.listOffers(),
+      listRoutedNetworks: () => gateway.lans.plan.routedNetworks,
       allocationRange: config.ipam?.universe ?? null,
       identities,
       enforcement,
       hasRemoteNames: context.isSynced,
     }),
   );
-  blocksPing = rules.blocksPing;
+  context.register({ routes: createGatewayRoutes(gateway, rules) });
 
   if (peering.hostNaming !== null) peering.hostNaming.dns = context.names;
   const membership = add(
@@ -336,8 +319,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     await dataPlane.sleeve.close();
     await policies?.stop();
     await enforcement.stop();
-    await lanGateway.stopChecks();
-    await exitNode.stop();
+    await gateway.scope.stop();
     await host.tearDown();
     await context.ipam?.stop();
     lifecycle.phase = 'reset';

@@ -7,7 +7,7 @@
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import { dashboardStateSchema } from '../../features/dashboard/state.js';
-import { lanGatewayStateSchema } from '../../features/gateway/lan/state.js';
+import { gatewayStateSchema } from '../../features/gateway/state.js';
 import { allowRulesStateSchema } from '../../features/rules/state.js';
 import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
@@ -25,7 +25,7 @@ const stateSchema = z.object({
   ...peersStateSchema.shape,
   ...hostStateSchema.shape,
   ...allowRulesStateSchema.shape,
-  ...lanGatewayStateSchema.shape,
+  ...gatewayStateSchema.shape,
   ...storedIpamRangeSchema.shape,
   ...dashboardStateSchema.shape,
   /** The SHA-256 of the Weave Net 2 database that this state is based on. */

@@ -18,7 +18,7 @@ export const TIMERS = {
   idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
   // An expired host presents its token this often.
   rejoin: [15, 'docs/guides/membership.md', 'It tries every 15 seconds'],
-  lanSurvey: [30, 'features/gateway/lan/lan-survey.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
+  lanSurvey: [30, 'features/gateway/lan/offer-prober.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;
 

@@ -13,7 +13,7 @@ import { LocalDnsZone } from '../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../dns/name-registry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
-import { decodeRouteRecord } from '../../features/gateway/lan/route-record.js';
+import { decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

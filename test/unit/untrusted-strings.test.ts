@@ -11,7 +11,7 @@ import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js'
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/proxied-containers.js';
 import { decodeNetworkRecord } from '../../features/docker/networks/network-entry.js';
-import { decodeRouteRecord } from '../../features/gateway/lan/route-record.js';
+import { decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-ports-record.js';
 import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
@@ -110,7 +110,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
   ],
   ruleFault: ['features/rules/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
   routes: [
-    'features/gateway/lan/route-record.ts',
+    'features/gateway/route-record.ts',
     (s) => {
       const saved = { network: LAN, rank: 1, site: 'home', sameLan: [MAC] };
       const offer = {

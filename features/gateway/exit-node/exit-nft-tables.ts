@@ -3,15 +3,22 @@
  * would bypass the exit node, redirect DNS queries, and masquerade workloads behind this host's
  * overlay address.
  */
-
 import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
+import { PRIVATE_NETWORKS } from '../../../host/firewall/host-ruleset.js';
 import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import type { NftTableName } from '../../../host/linux/host-deps.js';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
-import { type Cidr, type Endpoint, type Family, type Ip, ipFamily } from '../../../lib/core/ip.js';
+import {
+  type Cidr,
+  type Endpoint,
+  type Family,
+  type Ip,
+  ipFamily,
+  parseCidr,
+} from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import {
   matchDestinationPort,
@@ -22,14 +29,39 @@ import {
   matchProtocol,
   matchSourcePortAbove,
 } from '../../../lib/sys/netlink/nftables-batch.js';
-import {
-  EXIT_NODE_BYPASS_NETWORKS,
-  type ExitPlan,
-  INBOUND_MARK,
-  PEER_LOOKUP_MARK,
-} from './exit-plan.js';
 
-export interface ExitRulesInput extends ExitPlan {
+/**
+ * The private, link-local, multicast and broadcast networks. Traffic to them bypasses the exit
+ * node, except for DNS queries. The list is hard-coded, so that a hostile DHCP server cannot exempt
+ * more traffic by pushing a route or a netmask (CVE-2024-3661).
+ */
+export const EXIT_NODE_BYPASS_NETWORKS: readonly Cidr[] = [
+  ...PRIVATE_NETWORKS,
+  ...['169.254.0.0/16', '224.0.0.0/4', '255.255.255.255/32', 'fc00::/7', 'fe80::/10', 'ff00::/8'],
+].map(parseCidr);
+
+/**
+ * The mark bit that identifies inbound connections. A packet that has this bit in its fwmark skips
+ * the exit node's routing tables. A connection that has this bit in its conntrack mark was opened
+ * by an inbound SYN.
+ */
+export const INBOUND_MARK = 0x800;
+/** The fwmark of the router's DNS queries for its peers, which may use the uplink. */
+export const PEER_LOOKUP_MARK = INBOUND_MARK | 0x100;
+
+/** The traffic that uses the exit node. Both the routes and the nftables rules follow from it. */
+export interface ExitPlan {
+  /** The exit node's overlay address, or null to block Internet traffic. */
+  readonly via: Ip | null;
+  readonly families: readonly Family[];
+  /** The overlay bridge. The interface index is 0 if the bridge is missing or down. */
+  readonly bridge: { readonly name: string; readonly index: number; readonly mac: string };
+  /** The subnets of the overlay bridge and of Docker's bridges. */
+  readonly internalNetworks: readonly Cidr[];
+  /** The subnets of all interfaces other than the overlay bridge and Docker's bridges. */
+  readonly attachedNetworks: readonly Cidr[];
+  /** The networks that this host reaches through LAN gateways. */
+  readonly routedNetworks: readonly Cidr[];
   readonly meshPort: number;
   /** The peers that the router dials on a port other than the default. */
   readonly peerEndpoints: readonly Endpoint[];
@@ -52,15 +84,15 @@ const TCP = 6;
 const UDP = 17;
 const TCP_OR_UDP = `meta l4proto { ${TCP}, ${UDP} }`;
 
-export const buildExitTables = (input: ExitRulesInput): NftTableSpec[] =>
-  input.families.map((family) => ({
+export const buildExitTables = (plan: ExitPlan): NftTableSpec[] =>
+  plan.families.map((family) => ({
     family: KEYWORDS[family],
     name: EXIT_NFT_TABLE,
     sets: {},
     chains: {
-      ...leakFilterChains(family, input),
-      ...inboundChain(family, input),
-      ...(family === 4 && natChains(input)),
+      ...leakFilterChains(family, plan),
+      ...inboundChain(family, plan),
+      ...(family === 4 && natChains(plan)),
     },
   }));
 
@@ -68,8 +100,8 @@ export const buildExitTables = (input: ExitRulesInput): NftTableSpec[] =>
  * Returns the rules that stand in for the `leaks` chain while nftables is flushed. They drop DNS
  * queries and all Internet traffic, except the replies of this host's TCP servers, such as SSH.
  */
-export const buildExitGuardRules = (input: ExitRulesInput): FlushGuardRule[] =>
-  input.families.flatMap((family) => {
+export const buildExitGuardRules = (plan: ExitPlan): FlushGuardRule[] =>
+  plan.families.flatMap((family) => {
     const toInternet = EXIT_NODE_BYPASS_NETWORKS.filter(
       ({ address }) => ipFamily(address) === family,
     ).flatMap((network) => matchNetwork('destination', network, '!='));
@@ -80,7 +112,7 @@ export const buildExitGuardRules = (input: ExitRulesInput): FlushGuardRule[] =>
       [...toInternet, ...matchForwarded()],
       [...toInternet, ...matchProtocol(TCP, '!=')],
       [...toInternet, ...matchProtocol(TCP), ...matchInitialSyn()],
-      [...toInternet, ...matchProtocol(TCP), ...matchSourcePortAbove(input.firstEphemeralPort - 1)],
+      [...toInternet, ...matchProtocol(TCP), ...matchSourcePortAbove(plan.firstEphemeralPort - 1)],
     ];
     return leaks.map((match) => ({
       family: KEYWORDS[family],
@@ -104,17 +136,17 @@ const perNetwork = (
   );
 
 /** Matches the queries of uplink-dns-lookup.ts. Setting the mark requires privileges. */
-const matchPeerLookup = ({ routerUid }: ExitRulesInput): string =>
+const matchPeerLookup = ({ routerUid }: ExitPlan): string =>
   `udp dport 53 meta mark ${PEER_LOOKUP_MARK} meta skuid ${routerUid}`;
 
-function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
-  const { bridge, internalNetworks, routerUid, firstEphemeralPort } = input;
-  const highPorts = input.listeningPorts.filter((port) => port >= firstEphemeralPort);
+function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
+  const { bridge, internalNetworks, routerUid, firstEphemeralPort } = plan;
+  const highPorts = plan.listeningPorts.filter((port) => port >= firstEphemeralPort);
   const serverPorts = [`0-${firstEphemeralPort - 1}`, ...highPorts].join(', ');
-  const meshUdp = listMeshSourcePorts(input.meshPort).map(
+  const meshUdp = listMeshSourcePorts(plan.meshPort).map(
     ({ first, last }) => `udp sport ${first}-${last}`,
   );
-  const meshTcp = input.peerEndpoints
+  const meshTcp = plan.peerEndpoints
     .filter(({ ip }) => ipFamily(ip) === family)
     .map(({ ip, port }) => `${KEYWORDS[family]} daddr ${ip} tcp dport ${port}`);
   const mesh = [...meshUdp, `tcp dport ${DEFAULT_MESH_PORT}`, ...meshTcp];
@@ -126,7 +158,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
         ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
         `oifname { "lo", "${bridge.name}" } accept`,
-        `${matchPeerLookup(input)} accept`,
+        `${matchPeerLookup(plan)} accept`,
         `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
         ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
         // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
@@ -161,7 +193,7 @@ function leakFilterChains(family: Family, input: ExitRulesInput): NftChains {
  * that replies can leave through the host's own uplink instead of the exit node. The chain also
  * marks IPv6 packets addressed to this host, because firewalld's reverse path filter would drop
  * them if there were no route to their source. The kernel's strict filter would likewise drop IPv4
- * packets for published ports (see strict-uplinks.ts). These are marked only if their destination
+ * packets for published ports (see exit-routes.ts). These are marked only if their destination
  * bypasses the exit node anyway, so that the mark does not change their route.
  */
 function inboundChain(family: Family, { bridge, internalNetworks }: ExitPlan): NftChains {
@@ -186,8 +218,8 @@ function inboundChain(family: Family, { bridge, internalNetworks }: ExitPlan): N
   };
 }
 
-function natChains(input: ExitRulesInput): NftChains {
-  const { via, bridge, internalNetworks, attachedNetworks, routedNetworks, exitAddresses } = input;
+function natChains(plan: ExitPlan): NftChains {
+  const { via, bridge, internalNetworks, attachedNetworks, routedNetworks, exitAddresses } = plan;
   const isDns = `${TCP_OR_UDP} th dport 53`;
   const mark = `meta mark set meta mark | ${REDIRECTED_DNS_MARK}`;
   const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attachedNetworks];
@@ -203,7 +235,7 @@ function natChains(input: ExitRulesInput): NftChains {
     },
     'host-dns': {
       hook: 'type nat hook output priority -80; policy accept;',
-      rules: [`${matchPeerLookup(input)} return`, `${isDns} goto redirect-dns`],
+      rules: [`${matchPeerLookup(plan)} return`, `${isDns} goto redirect-dns`],
     },
     'workload-dns': {
       hook: 'type nat hook prerouting priority -80; policy accept;',

@@ -1,40 +1,191 @@
 /**
- * Maintains the two routing tables of a host that uses an exit node: one for DNS queries, and one
- * for all traffic. Each has these routes:
+ * Installs the routes and nftables rules that send this host's Internet traffic through an exit
+ * node, and restores them if another program changes them. There are two routing tables, one for
+ * DNS queries and one for all traffic. Each has these routes:
  *
  *   throw NETWORK                    destinations that keep their usual routes
  *   0.0.0.0/1, 128.0.0.0/1 via EXIT  present while the exit node is usable
  *   unreachable default              remains if the kernel deletes the routes through the bridge
- *
- * All functions throw a `SysError` if a netlink request fails.
  */
 
-import type { NetnsHandle } from '../../../host/linux/host-deps.js';
+import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
+import {
+  NFT_TABLE_RENDERER,
+  type NftTableSpec,
+  renderTablesScript,
+} from '../../../host/firewall/nft-table-spec.js';
+import type { HostDeps, NetnsHandle } from '../../../host/linux/host-deps.js';
+import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
   POLICY_ROUTING,
   type PolicyRoutingSpec,
+  removePolicyRouting,
   syncPolicyRouting,
 } from '../../../host/linux/policy-routing.js';
+import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
 import { withNetlink } from '../../../host/linux/with-netlink.js';
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
+  LAN_ROUTING_TABLE,
+  NFT_TABLE,
 } from '../../../lib/api/host-resource-names.js';
-import { type Cidr, type Family, type Ip, parseCidr } from '../../../lib/core/ip.js';
+import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
+import { readSockets, SocketState } from '../../../lib/core/io/socket-table.js';
+import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
+import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.js';
+import { fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { RouteChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
 import type { KernelRouteEntry, RoutingRule } from '../../../lib/sys/netlink/route-messages.js';
-import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan, INBOUND_MARK } from './exit-plan.js';
+import type { GatewayContext } from '../context.js';
+import { PUBLISHED_PORTS_FILTERED } from '../problems.js';
+import {
+  buildExitGuardRules,
+  buildExitTables,
+  EXIT_NODE_BYPASS_NETWORKS,
+  EXIT_TABLES,
+  type ExitPlan,
+  INBOUND_MARK,
+} from './exit-nft-tables.js';
 
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
+const PREROUTING = 0;
 
-/**
- * Brings the exit node's routing tables up to date, and then adds any missing `ip rule` entries.
- * @param protectMesh Installs the routing rules that keep traffic between routers on the underlay.
- *   It is called before any rule is added, so that such traffic is never sent to the exit node.
- */
-export function syncExitRoutes(netns: NetnsHandle, plan: ExitPlan, protectMesh: () => void): void {
-  const spec: PolicyRoutingSpec = {
+export class ExitNodeRouteInstaller {
+  /** The interfaces that have a default route. Empty unless an exit node has been chosen. */
+  uplinks: readonly string[] = [];
+  readonly #context: GatewayContext;
+  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  #desiredTables: readonly NftTableSpec[] = [];
+  #listeningPorts: readonly number[] | null = null;
+  #routeChangeMonitor: RouteChangeMonitor | null = null;
+  /**
+   * The inputs of the last `install` call as JSON, used to skip redundant updates. The string is
+   * empty if that call failed or nothing is installed.
+   */
+  #installedPlanKey = '';
+
+  constructor(context: GatewayContext) {
+    this.#context = context;
+    this.#tables = context.host.nftTables.manage({
+      tables: EXIT_TABLES,
+      debounceMs: 0,
+      rules: { compile: () => this.#desiredTables, ...NFT_TABLE_RENDERER },
+    });
+  }
+
+  hasTables(): boolean {
+    const { nft, netns } = this.#context.hostDeps;
+    return nft.fingerprint(netns.host, EXIT_TABLES) !== '';
+  }
+
+  /**
+   * Sends Internet traffic to `via`, or blocks it if `via` is null. The call is cheap if nothing
+   * has changed. The routes are installed even if the kernel rejects the rules, and vice versa.
+   * @param exitAddresses The IPv4 addresses that the exit node has published as its own.
+   */
+  async install(via: Ip | null, exitAddresses: readonly Ip[]): Promise<void> {
+    const { ip, netns } = this.#context.hostDeps;
+    const { routes, nftTables } = this.#context.host;
+    const { peerEndpoints } = routes;
+    this.#routeChangeMonitor ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
+    const inputs = JSON.stringify([via, exitAddresses, peerEndpoints]);
+    if (
+      !this.#routeChangeMonitor.pollHasChanged() &&
+      inputs === this.#installedPlanKey &&
+      this.#tables.isSettled
+    )
+      return;
+    this.#installedPlanKey = '';
+    const plan = this.#readPlan(via, exitAddresses);
+    this.#setTables(buildExitTables(plan));
+    nftTables.flushGuard.setRules(this, buildExitGuardRules(plan));
+    try {
+      // `check` keeps the traffic between routers on the underlay. It runs before any routing rule
+      // is added, so that this traffic is never sent to the exit node.
+      withNetlink(netns.host, (netlink) =>
+        syncPolicyRouting(netlink, planRouting(plan), () => routes.check()),
+      );
+    } finally {
+      await this.#tables.settle();
+    }
+    const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
+    this.uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
+    this.#installedPlanKey = inputs;
+  }
+
+  /** Returns an nftables script that blocks Internet traffic on a host that is still booting. */
+  renderBootScript(): string {
+    // Until their bridges exist, traffic to the internal networks would leave through the uplink.
+    const plan = { ...this.#readPlan(null, []), internalNetworks: [] };
+    return renderTablesScript(buildExitTables(plan));
+  }
+
+  /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
+  async remove(): Promise<void> {
+    const { host, hostDeps } = this.#context;
+    this.#installedPlanKey = '';
+    this.#listeningPorts = null;
+    this.uplinks = [];
+    removePolicyRouting(hostDeps.netns.host, ['exit']);
+    host.routes.check();
+    host.nftTables.flushGuard.setRules(this, []);
+    const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6);
+    this.#setTables(tables.map((table) => ({ ...table, sets: {}, chains: {} })));
+    await this.#tables.settle();
+  }
+
+  /** Stops monitoring the exit node's routes and nftables rules, but leaves them installed. */
+  async stop(): Promise<void> {
+    this.#routeChangeMonitor?.close();
+    this.#routeChangeMonitor = null;
+    await this.#tables.stop();
+  }
+
+  /** Builds a plan from the host's current interfaces and LAN routes. */
+  #readPlan(via: Ip | null, exitAddresses: readonly Ip[]): ExitPlan {
+    const { config, host, hostDeps } = this.#context;
+    const { ip, netns, sysctl, hasIpv6 } = hostDeps;
+    const links = ip.links(netns.host);
+    const bridge = links.find(({ name }) => name === config.bridge);
+    const index = bridge?.up === true ? bridge.index : 0;
+    const inside = links.filter(
+      (link) => link === bridge || isDockerBridge(link.name, config.dockerBridges),
+    );
+    const subnetsOf = (some: typeof links): Cidr[] =>
+      some.flatMap(({ addresses }) => addresses.map(networkOf));
+    const lans = withNetlink(netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
+    const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
+    this.#listeningPorts ??= readListeningPorts();
+    return {
+      via: index === 0 ? null : via,
+      families: hasIpv6 ? [4, 6] : [4],
+      bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
+      internalNetworks: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
+      attachedNetworks: subnetsOf(links.filter((link) => !inside.includes(link))),
+      routedNetworks: lans
+        .filter(({ interfaceIndex }) => interfaceIndex === index)
+        .map(({ destination }) => destination),
+      exitAddresses,
+      listeningPorts: this.#listeningPorts,
+      meshPort: config.port,
+      peerEndpoints: host.routes.peerEndpoints,
+      routerUid: process.geteuid?.() ?? 0,
+      firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
+    };
+  }
+
+  #setTables(tables: readonly NftTableSpec[]): void {
+    this.#desiredTables = tables;
+    this.#tables.start();
+    this.#tables.handleSynced();
+  }
+}
+
+function planRouting(plan: ExitPlan): PolicyRoutingSpec {
+  return {
     purpose: 'exit',
     families: plan.families,
     routes: {
@@ -46,7 +197,6 @@ export function syncExitRoutes(netns: NetnsHandle, plan: ExitPlan, protectMesh: 
     },
     rules: plan.families.flatMap(rulesFor),
   };
-  withNetlink(netns, (netlink) => syncPolicyRouting(netlink, spec, protectMesh));
 }
 
 function routesFor(
@@ -76,3 +226,48 @@ export const readExitNextHop = (netns: NetnsHandle): Ip | null =>
   withNetlink(netns, (netlink) => netlink.routes(4, EXIT_ROUTING_TABLE)).find(
     ({ gateway }) => gateway !== null,
   )?.gateway ?? null;
+
+/** Returns the TCP ports that have a listening socket in the router's network namespace. */
+function readListeningPorts(): number[] {
+  const listeners = readSockets('tcp').filter(({ state }) => state === SocketState.listening);
+  return [...new Set(listeners.map(({ localPort }) => localPort))];
+}
+
+/**
+ * Finds the uplinks on which strict reverse path filtering drops connections to published ports.
+ *
+ * With an exit node, the route back to a public client leads into the overlay, unless the packet
+ * has `INBOUND_MARK`. The filter considers marks only if `src_valid_mark` is set. The router leaves
+ * that to the operator, because it also affects other programs' marks, such as those of TPROXY.
+ * Source: ip-sysctl, net/ipv4/fib_frontend.c.
+ */
+export function findStrictUplinks(
+  uplinks: readonly string[],
+  { sysctl, nft, netns }: HostDeps,
+): Problem[] {
+  // The kernel applies the higher of the global and the per-interface value.
+  const read = (device: string, name: string): number =>
+    Math.max(
+      ...['all', device].map((at) =>
+        Number(sysctl.read(netns.host, `net/ipv4/conf/${at}/${name}`)),
+      ),
+    );
+  const mayPublishPorts = (): boolean =>
+    /^nat$/m.test(readTextOrNull('/proc/net/ip_tables_names') ?? '') ||
+    nft
+      .listChains(netns.host)
+      .filter(({ table }) => !table.startsWith(NFT_TABLE))
+      .some(({ hook }) => hook?.type === 'nat' && hook.number === PREROUTING);
+  return uplinks
+    .filter((device) => read(device, 'rp_filter') === 1 && read(device, 'src_valid_mark') === 0)
+    .filter(mayPublishPorts)
+    .map((device) =>
+      PUBLISHED_PORTS_FILTERED.create(
+        `exit node/${device}`,
+        `while an exit node is in use, strict reverse path filtering on ${device} drops connections from public addresses to any published ports`,
+        fixByRunning(
+          `sysctl -w net/ipv4/conf/${device}/src_valid_mark=1 | tee -a /etc/sysctl.d/90-src-valid-mark.conf`,
+        ),
+      ),
+    );
+}

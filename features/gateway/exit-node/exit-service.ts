@@ -3,70 +3,42 @@
  * to its peers if it is an exit node itself.
  */
 
+import { Resolver } from 'node:dns/promises';
 import { existsSync, rmSync } from 'node:fs';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import type { ExitNodeReport } from '../../../lib/api/status-report.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText, RequestError } from '../../../lib/core/errors.js';
+import { errorCode, errorText, RequestError } from '../../../lib/core/errors.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
+import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
-import type { StoredState } from '../../../lib/core/stored-state.js';
 import { truncateForErrorMessage } from '../../../lib/core/truncate-and-escape.js';
-import type { NameLookup } from '../../../mesh/io/resolve-target.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import type { Mesh } from '../../../mesh/mesh.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { EXIT_NODE_BLOCKED } from '../problems.js';
-import { diagnoseExitNode, EXIT_SUBJECT } from './diagnose-exit-node.js';
-import { EXIT_NODE_BYPASS_NETWORKS } from './exit-plan.js';
-import { decodeExitRecord, encodeExitRecord } from './exit-record.js';
-import {
-  type ExitHost,
-  ExitNodeRouteInstaller,
-  type ExitNodeRouteInstallerConfig,
-} from './exit-route-installer.js';
-import { readExitNextHop } from './exit-routes.js';
+import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
+import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';
+import { decodeExitRecord, encodeExitRecord } from '../route-record.js';
+import type { ExitNodeChoice } from '../state.js';
+import { EXIT_NODE_BYPASS_NETWORKS } from './exit-nft-tables.js';
+import { ExitNodeRouteInstaller, findStrictUplinks, readExitNextHop } from './exit-routes.js';
 import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
-import type { ExitNodeChoice, ExitNodeState } from './state.js';
-import { findStrictUplinks } from './strict-uplinks.js';
 import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
-export interface ExitNodeConfig extends ExitNodeRouteInstallerConfig {
-  readonly dbPrefix: string;
-  readonly trustedSubnets: readonly Cidr[];
-  /** The Kubernetes settings, or null if this host is not a Kubernetes node. */
-  readonly kubernetes: object | null;
-}
-
-export interface ExitNodeDeps {
-  readonly mesh: Mesh;
-  /** The network's certificate authority, or null if the network has no password. */
-  readonly authority: PolicyAuthority | null;
-  readonly host: ExitHost;
-  readonly hostDeps: HostDeps;
-  readonly store: StoredState<ExitNodeState>;
-  readonly env: Env;
-  /**
-   * Called with the function that resolves peers' hostnames while DNS queries are blocked, and with
-   * null once they work again.
-   */
-  readonly setPeerLookup: (lookUp: NameLookup | null) => void;
-}
+const EXIT_SUBJECT = 'exit node';
+/**
+ * A documentation address (RFC 5737), used to ask the kernel how it would route Internet traffic.
+ * No packets are sent to this address.
+ */
+const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 
 export class ExitNodeService {
-  readonly #config: ExitNodeConfig;
-  readonly #deps: ExitNodeDeps;
+  readonly #context: GatewayContext;
   readonly #installer: ExitNodeRouteInstaller;
   readonly #queue = new SerialQueue();
   /** The addresses advertised by each exit node (including this host), keyed by peer name. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
-  readonly #stopChecks: () => void;
   #selector: ExitSelector;
   /**
    * The latest decision on whether to forward or block Internet traffic, or null if this host uses
@@ -83,11 +55,10 @@ export class ExitNodeService {
   #isBlocked = false;
   #isStopped = false;
 
-  constructor(config: ExitNodeConfig, deps: ExitNodeDeps) {
-    const { mesh, host, hostDeps, store, env } = deps;
-    this.#config = config;
-    this.#deps = deps;
-    this.#installer = new ExitNodeRouteInstaller(config, host, hostDeps);
+  constructor(context: GatewayContext) {
+    const { mesh, host, hostDeps, store, env, scope } = context;
+    this.#context = context;
+    this.#installer = new ExitNodeRouteInstaller(context);
     mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
       decode: decodeExitRecord,
       onRecords: (peer, [addresses]) =>
@@ -106,7 +77,14 @@ export class ExitNodeService {
     };
     env.health.watch(() => this.#findProblem());
     env.health.watch(() => findStrictUplinks(this.#installer.uplinks, hostDeps));
-    this.#stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
+    const stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
+    // The routes and nftables rules stay installed, so that Internet traffic cannot bypass the exit
+    // node while the router is stopped.
+    scope.add('exit node', () => {
+      this.#isStopped = true;
+      stopChecks();
+      return this.#queue.run('', () => this.#installer.stop());
+    });
   }
 
   /** Updates this host's exit node advertisement, routes and nftables rules. */
@@ -119,22 +97,12 @@ export class ExitNodeService {
   }
 
   /**
-   * Stops the periodic checks. The routes and nftables rules stay installed, so that Internet
-   * traffic cannot bypass the exit node while the router is stopped.
-   */
-  stop(): Promise<void> {
-    this.#isStopped = true;
-    this.#stopChecks();
-    return this.#queue.run('', () => this.#installer.stop());
-  }
-
-  /**
    * Selects an exit node by nickname or peer name. Returns a message for the user that describes
    * how Internet traffic is now routed.
    * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
    */
   use(host: string): Promise<ExitNodeReply> {
-    const { store, env } = this.#deps;
+    const { store, env } = this.#context;
     return this.#queue.run('', async () => {
       if (this.#isStopped) throw refusal('the router is stopping');
       const exitNode = host === NO_EXIT_NODE ? null : this.#chooseExitNode(host);
@@ -155,7 +123,7 @@ export class ExitNodeService {
   }
 
   get #markerPath(): string {
-    return `${this.#config.dbPrefix}${StateFileName.exitNodeMarker}`;
+    return `${this.#context.config.dbPrefix}${StateFileName.exitNodeMarker}`;
   }
 
   /** Creates or deletes the marker. deploy/weave-exit-block.service loads it at boot. */
@@ -178,26 +146,51 @@ export class ExitNodeService {
     return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
   }
 
+  /**
+   * Checks that the kernel routes Internet traffic to the overlay bridge, and that the exit node
+   * answers DNS queries at its overlay address.
+   */
   async diagnose(): Promise<Problem[]> {
-    const { hostDeps } = this.#deps;
+    const { config, hostDeps } = this.#context;
+    const { ip, netns } = hostDeps;
     const problem = this.#findProblem();
     if (problem !== null) return [problem];
     const via = this.#decision?.via ?? null;
     const summary = this.#summarise();
     if (via === null || summary === null) return [];
-    return [await diagnoseExitNode({ via, summary, bridge: this.#config.bridge }, hostDeps)];
+    if (ip.egressDevice(netns.host, PUBLIC_ADDRESS) !== config.bridge) {
+      return [
+        ROUTE_OVERRULED.create(
+          EXIT_SUBJECT,
+          'Internet traffic is blocked, because another routing rule takes precedence over the exit node',
+        ),
+      ];
+    }
+    const resolver = new Resolver({ timeout: 1000, tries: 2 });
+    resolver.setServers([via]);
+    const failure = await resolver.resolveNs('.').then(() => null, errorCode);
+    if (failure === null || ['ENODATA', 'ENOTFOUND'].includes(failure)) {
+      return [createPassedCheck(EXIT_SUBJECT, `${summary}, which answers DNS queries`)];
+    }
+    return [
+      ROUTE_UNREACHABLE.create(
+        EXIT_SUBJECT,
+        `${summary}, but a DNS query to the exit node failed (${failure})`,
+        'check that it can resolve names and was not launched with --no-dns',
+      ),
+    ];
   }
 
   /** Returns the summary, with a caveat if other machines may route into the overlay here. */
   #summariseWithLimits(): string | null {
     const summary = this.#summarise();
-    return summary !== null && this.#deps.host.exposures().some(({ open }) => open)
+    return summary !== null && this.#context.host.exposures().some(({ open }) => open)
       ? `${summary}; despite 'weave expose', machines with public addresses cannot reach the overlay through this host`
       : summary;
   }
 
   #summarise(): string | null {
-    const { exitNode } = this.#deps.store.state;
+    const { exitNode } = this.#context.store.state;
     const decision = this.#decision;
     if (decision === null) return null;
     const nickname =
@@ -212,7 +205,7 @@ export class ExitNodeService {
 
   /** Installs the routes and nftables rules for the selected exit node. */
   async #apply(): Promise<void> {
-    const { store } = this.#deps;
+    const { store } = this.#context;
     const { exitNode } = store.state;
     if (exitNode !== null) {
       this.#decision = this.#decide(exitNode, this.#selector);
@@ -230,7 +223,7 @@ export class ExitNodeService {
     if (decision === null || summary === null) return null;
     if (this.#installError !== null) return PROTECTION_FAILED.create(EXIT_SUBJECT, summary);
     if (decision.via !== null) return null;
-    const { exitNode } = this.#deps.store.state;
+    const { exitNode } = this.#context.store.state;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
     const usable = [...this.#offers.keys()]
       .sort((a, b) => a - b)
@@ -242,12 +235,15 @@ export class ExitNodeService {
     return EXIT_NODE_BLOCKED.create(EXIT_SUBJECT, summary, advice);
   }
 
+  /** Resolves peers' hostnames over the uplink while DNS queries are blocked. */
   #updatePeerLookup(): void {
-    const { setPeerLookup, hostDeps } = this.#deps;
+    const { peers, hostDeps } = this.#context;
     const isBlocked = this.#decision?.via === null;
     if (isBlocked === this.#isBlocked) return;
     this.#isBlocked = isBlocked;
-    setPeerLookup(isBlocked ? (name) => lookUpOverUplink(name, hostDeps) : null);
+    peers.hostnameResolver.setPreferredLookup(
+      isBlocked ? (name) => lookUpOverUplink(name, hostDeps) : null,
+    );
   }
 
   #decide(choice: ExitNodeChoice, selector: ExitSelector): ExitDecision {
@@ -256,21 +252,21 @@ export class ExitNodeService {
     const peer = parsePeerName(choice.peer);
     const observation = {
       isSameHost: this.#keyIdOf(peer) === choice.keyId,
-      hasLeft: this.#deps.mesh.hasLeftPermanently(peer),
+      hasLeft: this.#context.mesh.hasLeftPermanently(peer),
       offeredAddresses: this.#offerOf(peer),
-      overlayCidrs: this.#overlayCidrs(),
+      overlayCidrs: listExposedCidrs(this.#context),
     };
-    return selector.decide(observation, this.#deps.env.clock.nowMs());
+    return selector.decide(observation, this.#context.env.clock.nowMs());
   }
 
   /** Returns the reason why this host cannot use any exit node, or null if it can. */
   #localProblem(): string | null {
-    const { authority, store } = this.#deps;
+    const { config, authority, store } = this.#context;
     if (authority === null) return 'the network has no password, so its traffic is not encrypted';
-    if (this.#config.trustedSubnets.length > 0) {
+    if (config.trustedSubnets.length > 0) {
       return 'this host has --trusted-subnets set, so its traffic may not be encrypted';
     }
-    if (this.#config.kubernetes !== null) return 'this host is a Kubernetes node';
+    if (config.kubernetes !== null) return 'this host is a Kubernetes node';
     return store.state.isExitNode ? 'this host is an exit node itself' : null;
   }
 
@@ -279,7 +275,7 @@ export class ExitNodeService {
       refusal(`cannot use ${truncateForErrorMessage(host)} as an exit node: ${reason}`);
     const problem = this.#localProblem();
     if (problem !== null) throw refuse(problem);
-    const peer = this.#deps.authority?.members.hostNames.resolve(host) ?? null;
+    const peer = this.#context.members?.hostNames.resolve(host) ?? null;
     if (peer === null) throw refuse("no host has that name; use a peer name from 'weave route'");
     if (!this.#offerOf(peer)?.length) {
       throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
@@ -297,18 +293,17 @@ export class ExitNodeService {
   }
 
   #publishOffer(): void {
-    const { mesh, store } = this.#deps;
-    const self = mesh.topology.self.name;
+    const { mesh, store, localPeer } = this.#context;
     const addresses = store.state.isExitNode ? this.#ownAddresses() : [];
-    if (`${addresses}` === `${this.#offers.get(self) ?? []}`) return;
-    this.#offers.set(self, addresses);
+    if (`${addresses}` === `${this.#offers.get(localPeer) ?? []}`) return;
+    this.#offers.set(localPeer, addresses);
     mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));
   }
 
   /** Returns this host's IPv4 overlay addresses, followed by its public IPv4 addresses. */
   #ownAddresses(): Ip[] {
-    const { ip, netns } = this.#deps.hostDeps;
-    const overlay = this.#overlayCidrs();
+    const { ip, netns } = this.#context.hostDeps;
+    const overlay = listExposedCidrs(this.#context);
     if (overlay.length === 0) return [];
     const publicAddresses = ip
       .links(netns.host)
@@ -322,22 +317,14 @@ export class ExitNodeService {
   }
 
   #offerOf(peer: PeerName): readonly Ip[] | null {
-    return this.#deps.mesh.canReach(peer) ? (this.#offers.get(peer) ?? null) : null;
+    return this.#context.mesh.canReach(peer) ? (this.#offers.get(peer) ?? null) : null;
   }
 
   #keyIdOf(peer: PeerName): string | undefined {
-    return this.#deps.authority?.members.store.acceptedKeyOf(peer)?.keyId;
+    return this.#context.members?.store.acceptedKeyOf(peer)?.keyId;
   }
 
   #nicknameOf(peer: PeerName): string | undefined {
-    return this.#deps.authority?.members.hostNames.nameOf(peer) ?? undefined;
-  }
-
-  #overlayCidrs(): Cidr[] {
-    const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
-    return all.filter(({ address }) => !isIpv6(address));
+    return this.#context.members?.hostNames.nameOf(peer) ?? undefined;
   }
 }
-
-const refusal = (problem: string): RequestError =>
-  new RequestError('route-refused', `${problem}; nothing was changed`, 409);

@@ -12,7 +12,7 @@ import { WeaveError } from '../../../lib/core/errors.js';
 import { readRegularFileOrNull } from '../../../lib/core/io/edit-file.js';
 import { isIpv6, parseIpOrNull } from '../../../lib/core/ip.js';
 import { openMarkedUdpSocket } from '../../../lib/sys/socket-options.js';
-import { PEER_LOOKUP_MARK } from './exit-plan.js';
+import { PEER_LOOKUP_MARK } from './exit-nft-tables.js';
 
 /** The host's resolv.conf, and the files in which local stub resolvers list their upstreams. */
 const RESOLVER_FILES = [

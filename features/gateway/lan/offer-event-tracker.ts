@@ -2,9 +2,11 @@
  * Generates an entry for `weave events` when a gateway starts or stops advertising a route. The
  * events for route approvals come from features/membership/membership-monitor.ts.
  */
+
 import { quoteNickname } from '../../../lib/api/host-labels.js';
 import type { NetworkEvent } from '../../../lib/api/network-overview.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { GatewayContext } from '../context.js';
 
 /**
  * The number of consecutive polls that must see a route change before it is reported. After a
@@ -18,20 +20,8 @@ const STABLE_POLLS = 2;
  */
 const MAX_EVENTS_PER_GATEWAY = 5;
 
-export interface OfferEventDeps {
-  /**
-   * Returns the subnets that each gateway advertises, or null if the initial sync with peers has
-   * not finished.
-   */
-  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]> | null;
-  /** Returns a host's nickname, or null if the host is unreachable. */
-  readonly nicknameOf: (name: PeerName) => string | null;
-  readonly hasLeft: (name: PeerName) => boolean;
-  readonly wallMs: () => number;
-}
-
 export class OfferEventTracker {
-  readonly #deps: OfferEventDeps;
+  readonly #context: GatewayContext;
   /**
    * The subnets that each gateway advertised when its routes were last reported. The entry for an
    * unreachable gateway is kept, so that an outage, which has its own event, is not also reported
@@ -43,23 +33,25 @@ export class OfferEventTracker {
    */
   #pendingChanges = new Map<PeerName, number>();
 
-  constructor(deps: OfferEventDeps) {
-    this.#deps = deps;
+  constructor(context: GatewayContext) {
+    this.#context = context;
   }
 
-  /** Returns events for the route changes not yet reported. Call this about once a second. */
-  poll(): NetworkEvent[] {
-    const { listOffers, nicknameOf, hasLeft, wallMs } = this.#deps;
-    const offers = listOffers();
-    if (offers === null) return [];
+  /**
+   * Returns events for the route changes not yet reported. Call this about once a second, after the
+   * initial sync with peers.
+   * @param offers The subnets that each gateway advertises.
+   */
+  poll(offers: ReadonlyMap<PeerName, readonly string[]>): NetworkEvent[] {
+    const { mesh, env } = this.#context;
     this.#reportedOffers ??= new Map(offers);
     const reported = this.#reportedOffers;
     const pending = this.#pendingChanges;
     this.#pendingChanges = new Map();
     return [...new Set([...reported.keys(), ...offers.keys()])].flatMap((gateway) => {
-      const nickname = nicknameOf(gateway);
-      if (nickname === null) {
-        if (hasLeft(gateway)) reported.delete(gateway);
+      const nickname = mesh.canReach(gateway) ? mesh.findPeer(gateway)?.nickname : undefined;
+      if (nickname === undefined) {
+        if (mesh.hasLeftPermanently(gateway)) reported.delete(gateway);
         return [];
       }
       const now = offers.get(gateway) ?? [];
@@ -72,7 +64,7 @@ export class OfferEventTracker {
       }
       if (now.length > 0) reported.set(gateway, now);
       else reported.delete(gateway);
-      const atSeconds = Math.floor(wallMs() / 1000);
+      const atSeconds = Math.floor(env.clock.wallMs() / 1000);
       const host = quoteNickname(nickname);
       return changes.map((text): NetworkEvent => ({ atSeconds, level: 'ok', host, text }));
     });

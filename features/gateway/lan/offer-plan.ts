@@ -1,10 +1,60 @@
 /** Decides which of its configured LANs this host can serve, and what it advertises. */
-import { type Cidr, cidrContains, formatCidr, isIpv6 } from '../../../lib/core/ip.js';
+
+import type { LinkState, RouteState } from '../../../host/linux/link-state.js';
+import { type Cidr, cidrContains, cidrsOverlap, formatCidr, isIpv6 } from '../../../lib/core/ip.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
 import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.js';
-import { findLanLink, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
-import type { Offer } from './route-record.js';
+import { type Offer, parseRoutedNetwork } from '../route-record.js';
+
+/** The host's own network, as far as LAN routing depends on it. */
+export interface HostSnapshot {
+  /** The name of the overlay bridge. */
+  readonly bridge: string;
+  /** The IPAM range, or null if IPAM is disabled. */
+  readonly allocationRange: Cidr | null;
+  /** This host's IPv4 overlay addresses. */
+  readonly exposedCidrs: readonly Cidr[];
+  readonly links: readonly LinkState[];
+  /** The IPv4 routes of the main table. */
+  readonly routes: readonly RouteState[];
+}
+
+export const overlapsOverlay = (
+  { allocationRange, exposedCidrs }: HostSnapshot,
+  network: Cidr,
+): boolean =>
+  [allocationRange ?? [], exposedCidrs].flat().some((cidr) => cidrsOverlap(cidr, network));
+
+/**
+ * Returns whether the network is covered by one of the routes. Default routes do not count. Neither
+ * do routes with a prefix length of 1, because VPNs use a pair of them as a default route.
+ */
+export const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr): boolean =>
+  routes.some(
+    ({ destination }) =>
+      destination.prefixLength > 1 &&
+      destination.prefixLength <= prefixLength &&
+      cidrContains(destination, address),
+  );
+
+/**
+ * Returns the interfaces that have a route to the network, the most specific route first. Default
+ * routes do not count, because two gateways could otherwise forward packets in a loop.
+ */
+export const listLanDevices = (
+  { routes, bridge }: Pick<HostSnapshot, 'routes' | 'bridge'>,
+  network: Cidr,
+): string[] =>
+  routes
+    .filter((route) => covers([route], network) && !['', bridge].includes(route.device))
+    .sort((a, b) => b.destination.prefixLength - a.destination.prefixLength)
+    .map(({ device }) => device);
+
+/** Returns the interface through which this host reaches a network, or null if there is none. */
+export const findLanLink = (host: HostSnapshot, network: Cidr): LinkState | null =>
+  listLanDevices(host, network)
+    .map((device) => host.links.find(({ name }) => name === device))
+    .find((link) => link?.carrier) ?? null;
 
 /** A LAN that was added with `weave route add` on this host, with the results of its probes. */
 export interface LocalOffer {
@@ -26,7 +76,7 @@ export interface OfferPlan {
 }
 
 /** A reason why this host cannot offer a route, and the fix for an offer that already exists. */
-export interface OfferObstacle {
+interface OfferObstacle {
   readonly reason: string;
   readonly fix: Fix | string;
 }

@@ -1,54 +1,50 @@
-/**
- * Probes the LANs that this host offers, to find out which other gateways are on them
- * (lan-monitor.ts), which machines reply (lan-survey.ts), and whether their return routes lead to
- * this host.
- */
-
 import { LAN_SENDERS_SET } from '../../../host/firewall/unmasqueraded-lan-rules.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
 import type { LanProber } from '../../../host/linux/lan-prober.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import { NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import type { Env } from '../../../lib/core/env.js';
-import { cidrContains, ipFromBytes } from '../../../lib/core/ip.js';
-import type { StoredState } from '../../../lib/core/stored-state.js';
+import { nextBackoffMs } from '../../../lib/core/backoff.js';
+import { cidrContains, type Ip, ipFromBytes, parseCidr } from '../../../lib/core/ip.js';
 import { Errno } from '../../../lib/sys/libc.js';
 import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
-import { type Gateway, isSameSite } from './gateway-selector.js';
-import { listLanDevices } from './host-snapshot.js';
+import type { GatewayContext } from '../context.js';
+import { type Gateway, MAX_PROBE_TARGETS, parseRoutedNetwork } from '../route-record.js';
 import { LanMonitor } from './lan-monitor.js';
-import { LanSurvey } from './lan-survey.js';
-import type { LocalOffer } from './offer-plan.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
-import type { RouteDirectory } from './route-directory.js';
-import type { LanGatewayState } from './state.js';
+import { type LocalOffer, listLanDevices } from './offer-plan.js';
+import { isSameSite, type RouteDirectory } from './route-directory.js';
 
-export interface OfferProberDeps {
-  readonly directory: RouteDirectory;
-  readonly prober: LanProber;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns' | 'nft'>;
-  readonly store: StoredState<LanGatewayState>;
-  readonly env: Pick<Env, 'clock'>;
-}
+/**
+ * The bounds of the interval between LAN probes. The interval doubles after each round, and is
+ * reset to the minimum when the inputs, such as the list of other gateways, change.
+ */
+const PROBE_BACKOFF = { firstMs: 1000, maxMs: 30_000 };
+/** Maximum number of LAN addresses to ping in one discovery round. */
+const MAX_CANDIDATES = 16;
+/** How long every ARP request must go unanswered before the LAN counts as silent. */
+export const SILENCE_MS = 8000;
 
 export class OfferProber {
-  readonly #bridge: string;
-  readonly #deps: OfferProberDeps;
+  readonly #context: GatewayContext;
+  readonly #directory: RouteDirectory;
+  readonly #prober: LanProber;
   readonly #survey: LanSurvey;
   /** The ARP monitor of each offered network. */
   readonly #monitors = new Map<string, LanMonitor>();
   /** The networks whose traffic for the overlay last arrived at this gateway. */
   #returnPaths: readonly string[] = [];
 
-  constructor(bridge: string, deps: OfferProberDeps) {
-    this.#bridge = bridge;
-    this.#deps = deps;
-    this.#survey = new LanSurvey(deps.prober, () => deps.env.clock.nowMs());
+  constructor(context: GatewayContext, directory: RouteDirectory, prober: LanProber) {
+    this.#context = context;
+    this.#directory = directory;
+    this.#prober = prober;
+    this.#survey = new LanSurvey(prober, () => context.env.clock.nowMs());
+    context.scope.add('LAN monitors', () => {
+      for (const monitor of this.#monitors.values()) monitor.close();
+    });
   }
 
   /** Returns this host's saved offers with the latest results. */
   localOffers(): LocalOffer[] {
-    const { store, directory } = this.#deps;
+    const { store, localPeer } = this.#context;
     return store.state.routes.map((saved) => {
       const { network } = saved;
       const monitor = this.#monitors.get(network);
@@ -59,7 +55,7 @@ export class OfferProber {
       const isReturnPath = this.#returnPaths.includes(network);
       return {
         offer: { ...saved, isCutOff, isSilent, isReturnPath, neighbours, probeTargets },
-        isApproved: directory.isApproved(network, directory.self),
+        isApproved: this.#directory.isApproved(network, localPeer),
         hasOtherGateway: this.#otherGateways(network).some(({ isAvailable }) => isAvailable),
       };
     });
@@ -67,7 +63,7 @@ export class OfferProber {
 
   /** Runs one round of probes, and saves the gateways found on each LAN. Call it every second. */
   async poll(): Promise<void> {
-    const { store, prober } = this.#deps;
+    const { store } = this.#context;
     this.#returnPaths = store.state.routes.flatMap(({ network, masquerade }) =>
       !masquerade && this.#isReturnPath(network) ? network : [],
     );
@@ -82,7 +78,7 @@ export class OfferProber {
       const link = this.#readLink(network);
       if (link === null) continue;
       const otherGateways = this.#otherGateways(network);
-      const monitor = this.#monitors.get(network) ?? new LanMonitor(prober);
+      const monitor = this.#monitors.get(network) ?? new LanMonitor(this.#prober);
       this.#monitors.set(network, monitor);
       const probeTargets = this.#survey.probeTargets(network);
       const seen = this.#survey.machines(network);
@@ -102,17 +98,13 @@ export class OfferProber {
     }
   }
 
-  close(): void {
-    for (const monitor of this.#monitors.values()) monitor.close();
-  }
-
   /**
    * Returns whether a LAN sends through this gateway rather than another one at its site. An idle
    * gateway keeps the role until another takes it, so that a pause in the traffic changes nothing.
    */
   #isReturnPath(network: string): boolean {
-    const { directory, hostDeps } = this.#deps;
-    const own = directory.gatewaysOf(network).find(({ name }) => name === directory.self);
+    const { localPeer, hostDeps } = this.#context;
+    const own = this.#directory.gatewaysOf(network).find(({ name }) => name === localPeer);
     const others = this.#otherGateways(network).filter((other) => own && isSameSite(own, other));
     if (own?.isAvailable !== true || others.length === 0) return false;
     const isTaken = others.some(({ isAvailable, offer }) => isAvailable && offer.isReturnPath);
@@ -129,15 +121,127 @@ export class OfferProber {
   }
 
   #otherGateways(network: string): Gateway[] {
-    const { directory } = this.#deps;
-    return directory.gatewaysOf(network).filter(({ name }) => name !== directory.self);
+    const { localPeer } = this.#context;
+    return this.#directory.gatewaysOf(network).filter(({ name }) => name !== localPeer);
   }
 
   /** Reads only the LAN's interface, because a host may have thousands of others. */
   #readLink(network: string): LinkState | null {
-    const { ip, netns } = this.#deps.hostDeps;
-    const host = { bridge: this.#bridge, routes: ip.routes(netns.host) };
+    const { ip, netns } = this.#context.hostDeps;
+    const host = { bridge: this.#context.config.bridge, routes: ip.routes(netns.host) };
     const devices = listLanDevices(host, parseRoutedNetwork(network));
     return devices.map((name) => ip.link(netns.host, name)).find((link) => link?.carrier) ?? null;
+  }
+}
+
+interface SurveyState {
+  /** The inputs of the last LAN survey as JSON. A change triggers a new survey immediately. */
+  readonly inputsKey: string;
+  readonly intervalMs: number;
+  readonly nextProbeAtMs: number;
+  readonly probeTargets: Ip[];
+}
+
+/**
+ * Periodically pings (surveys) each LAN for which this host is a gateway, to find a few machines
+ * that reply. Other hosts ping these machines to test the route end to end.
+ */
+export class LanSurvey {
+  readonly #prober: LanProber;
+  readonly #nowMs: () => number;
+  readonly #states = new Map<string, SurveyState>();
+  /**
+   * The machines last seen on each network's interface, and since when all of them have failed to
+   * resolve, or Infinity if they have not.
+   */
+  readonly #machines = new Map<string, { silentSinceMs: number; addresses: Ip[] }>();
+
+  constructor(prober: LanProber, nowMs: () => number) {
+    this.#prober = prober;
+    this.#nowMs = nowMs;
+  }
+
+  probeTargets(network: string): Ip[] {
+    return this.#states.get(network)?.probeTargets ?? [];
+  }
+
+  /** Returns the machines that were last seen on the network's interface. */
+  machines(network: string): readonly Ip[] {
+    return this.#machines.get(network)?.addresses ?? [];
+  }
+
+  /** Returns whether this host asks for machines on the network's interface, and none answers. */
+  isSilent(network: string): boolean {
+    return this.#nowMs() - (this.#machines.get(network)?.silentSinceMs ?? Infinity) >= SILENCE_MS;
+  }
+
+  /** Discards the results for a network that this host no longer offers. */
+  forget(network: string): void {
+    this.#states.delete(network);
+    this.#machines.delete(network);
+  }
+
+  /**
+   * Probes a LAN, unless the next probe is not due yet.
+   * @param link The interface through which this host reaches the network.
+   * @param others The other gateways that advertise a route to the same subnet.
+   * @param suggested Further machines to ping while another gateway is lost (see lan-monitor.ts).
+   */
+  async run(
+    network: string,
+    link: Pick<LinkState, 'name' | 'addresses'>,
+    others: readonly { readonly offer: Pick<Gateway['offer'], 'nic'> }[],
+    suggested: readonly Ip[] | null,
+  ): Promise<void> {
+    const last = this.#states.get(network);
+    const gatewayAddresses = others.flatMap(({ offer }) => offer.nic?.address ?? []);
+    const known = this.probeTargets(network);
+    // Gateways are not pinged, so the ARP entry of one that has stopped answering stays resolved.
+    const ignored = suggested === null ? [] : gatewayAddresses;
+    const isInside = (address: Ip): boolean => cidrContains(parseCidr(network), address);
+    // A ping to an off-link address goes elsewhere, so its entry would stay resolved forever.
+    const cached = this.#prober
+      .neighbours(link.name)
+      .filter(({ address }) => !ignored.includes(address))
+      .filter(({ address: ip }) => isInside(ip) || link.addresses.some((a) => cidrContains(a, ip)));
+    const neighbours = this.#trackMachines(network, cached);
+    const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])].filter(
+      (address) => isInside(address) && !gatewayAddresses.includes(address),
+    );
+    const outsiders = known.length === 0 ? neighbours.filter((address) => !isInside(address)) : [];
+    const inputsKey = JSON.stringify([
+      gatewayAddresses,
+      suggested,
+      known.length === 0 && candidates.length > 0,
+    ]);
+    const isUnchanged = last?.inputsKey === inputsKey;
+    if (isUnchanged && this.#nowMs() < last.nextProbeAtMs) return;
+
+    const answered = await this.#prober.ping(
+      [...candidates, ...outsiders].slice(0, MAX_CANDIDATES),
+    );
+    const probeTargets = answered.filter(isInside).slice(0, MAX_PROBE_TARGETS);
+    const intervalMs = nextBackoffMs(PROBE_BACKOFF, isUnchanged ? last.intervalMs : 0);
+    const nextProbeAtMs = this.#nowMs() + intervalMs;
+    this.#states.set(network, { inputsKey, intervalMs, nextProbeAtMs, probeTargets });
+  }
+
+  /**
+   * Returns the neighbours to ping. They are remembered, because the kernel deletes entries at any
+   * time, so an empty cache shows neither that the LAN works nor that it has failed.
+   */
+  #trackMachines(network: string, cached: ReturnType<LanProber['neighbours']>): Ip[] {
+    const resolved = cached.flatMap(({ address, isResolved }) => (isResolved ? address : []));
+    if (resolved.length > 0) {
+      this.#machines.set(network, { silentSinceMs: Infinity, addresses: resolved });
+      return resolved;
+    }
+    const { silentSinceMs = Infinity, addresses = [] } = this.#machines.get(network) ?? {};
+    const asked = [...new Set([...addresses, ...cached.map(({ address }) => address)])];
+    this.#machines.set(network, {
+      silentSinceMs: Math.min(silentSinceMs, cached.length > 0 ? this.#nowMs() : Infinity),
+      addresses: asked.slice(0, MAX_CANDIDATES),
+    });
+    return asked;
   }
 }

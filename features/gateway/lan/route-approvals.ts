@@ -11,12 +11,10 @@
  */
 
 import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.js';
-import type { Env } from '../../../lib/core/env.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import type { StoredState } from '../../../lib/core/stored-state.js';
 import {
   createValidatorFromParser,
   truncateForErrorMessage,
@@ -29,10 +27,9 @@ import {
   type SavedPolicy,
 } from '../../../mesh/members/enforced-policies.js';
 import { RECORD_UNREADABLE } from '../../../mesh/problems.js';
+import type { GatewayContext } from '../context.js';
 import { ROUTE_UNSIGNED } from '../problems.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
-import { networkSchema } from './route-record.js';
-import type { LanGatewayState } from './state.js';
+import { networkSchema, parseRoutedNetwork } from '../route-record.js';
 
 interface Approval {
   /** The network in canonical CIDR notation. */
@@ -42,21 +39,14 @@ interface Approval {
   readonly keyId: string;
 }
 
-export interface RouteApprovalsDeps {
-  readonly authority: PolicyAuthority;
-  readonly store: Pick<StoredState<LanGatewayState>, 'state' | 'update'>;
-  readonly env: Pick<Env, 'health' | 'log'>;
-}
-
 export class RouteApprovals {
-  readonly #deps: RouteApprovalsDeps;
+  readonly #authority: PolicyAuthority;
   readonly #policies: EnforcedPolicies;
   /** The parsed form of the readable entries in `#policies`. */
   #approvals: readonly (Approval & SavedPolicy)[] = [];
 
-  constructor(deps: RouteApprovalsDeps) {
-    const { authority, store, env } = deps;
-    this.#deps = deps;
+  constructor({ store, env }: GatewayContext, authority: PolicyAuthority) {
+    this.#authority = authority;
     const format: PolicyFormat = {
       type: 'route',
       subjectOf: (text) => {
@@ -111,7 +101,7 @@ export class RouteApprovals {
    * Lists the gateways that advertise a subnet or are approved for it, with their approval status.
    */
   describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
-    const { members, nicknameOf } = this.#deps.authority;
+    const { members, nicknameOf } = this.#authority;
     const signed = this.#approvals.filter(
       (entry) => entry.network === network && entry.status === 'signed',
     );
@@ -136,7 +126,7 @@ export class RouteApprovals {
    * @throws {RequestError} If this host is a worker, or `host` does not identify one member.
    */
   approve(network: string, host: string): boolean {
-    this.#deps.authority.assertAdmin();
+    this.#authority.assertAdmin();
     return this.#sign(network, this.#resolve(host));
   }
 
@@ -148,7 +138,7 @@ export class RouteApprovals {
    *   if withdrawing it needs an admin.
    */
   revoke(network: string, host: string): boolean {
-    const { members, assertAdmin } = this.#deps.authority;
+    const { members, assertAdmin } = this.#authority;
     const gateway = this.#resolve(host);
     const prefix = `${network} ${formatPeerName(gateway)} `;
     // An unreadable approval may name its gateway in another way, and then any host selects it.
@@ -175,7 +165,7 @@ export class RouteApprovals {
    * change was signed. Only admin hosts can sign, so this does nothing on a worker.
    */
   setOwnApproval(network: string, isApproved: boolean): boolean {
-    const { isAdmin, name } = this.#deps.authority.members;
+    const { isAdmin, name } = this.#authority.members;
     const texts = this.#find(network, name).map(({ text }) => text);
     if (!isAdmin || (!isApproved && texts.length === 0)) return false;
     if (isApproved) return this.#sign(network, name);
@@ -185,7 +175,7 @@ export class RouteApprovals {
 
   /** Signs an approval. Returns false if it is already signed. */
   #sign(network: string, gateway: PeerName): boolean {
-    const key = this.#deps.authority.members.store.acceptedKeyOf(gateway);
+    const key = this.#authority.members.store.acceptedKeyOf(gateway);
     const name = formatPeerName(gateway);
     if (key === null) throw refusal(`${name} is not a member of this network`);
     const text = `${network} ${name} ${key.keyId}`;
@@ -206,14 +196,14 @@ export class RouteApprovals {
 
   /** Returns the signed route approvals that match the gateway's current host key. */
   #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
-    const keyId = this.#deps.authority.members.store.acceptedKeyOf(gateway)?.keyId;
+    const keyId = this.#authority.members.store.acceptedKeyOf(gateway)?.keyId;
     return this.#approvals.filter(
       (entry) => entry.status === 'signed' && entry.gateway === gateway && entry.keyId === keyId,
     );
   }
 
   #resolve(host: string): PeerName {
-    const name = this.#deps.authority.members.hostNames.resolve(host);
+    const name = this.#authority.members.hostNames.resolve(host);
     if (name !== null) return name;
     throw refusal(
       `no member is called ${truncateForErrorMessage(host)}; use a peer name from 'weave status members'`,

@@ -23,7 +23,7 @@ import {
   ROUTE_OVERRULED,
   ROUTE_UNREACHABLE,
 } from '../problems.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
+import { parseRoutedNetwork } from '../route-record.js';
 
 interface RoutedStatus {
   readonly kind: 'routed';

@@ -1,69 +1,74 @@
 /**
- * Holds the route records that hosts publish in the mesh's record store, and the approvals and
- * gateway choices that follow from them. Only `update` and `publish` change anything.
+ * Holds the route records of all hosts, and chooses the gateway through which this host reaches
+ * each remote subnet. A gateway announces a subnet in a route advertisement, which the code calls
+ * an offer. Only `update` and `publish` change anything.
+ *
+ * Different sites often use the same private subnet, so traffic fails over from one gateway to
+ * another only if both are at the same site. Two gateways are at the same site if they have the
+ * same `--site` name, or if each has detected the other on its LAN (see lan-monitor.ts). A host
+ * initially picks the gateway that advertised the subnet first. It keeps that gateway for as long
+ * as possible, because switching gateways resets masqueraded connections.
+ *
+ * Without masquerading, the LAN chooses a gateway too, for example with VRRP. Hosts follow that
+ * choice, because a gateway lets a reply through to a protected machine only if it has tracked the
+ * request.
+ *
+ * Advertisements are saved on disk until they are withdrawn or the gateway leaves the overlay.
+ * During a gateway outage, traffic to the subnet is therefore blocked instead of being sent to
+ * another site or along the default route.
  */
+
 import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpoints.js';
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { Env } from '../../../lib/core/env.js';
 import type { Ip } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { StoredState } from '../../../lib/core/stored-state.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import type { Mesh } from '../../../mesh/mesh.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { type Gateway, GatewaySelector } from './gateway-selector.js';
-import type { HostSnapshot } from './host-snapshot.js';
+import type { GatewayContext } from '../context.js';
+import { listExposedCidrs } from '../context.js';
+import type { Gateway } from '../route-record.js';
+import { decodeRouteRecord, EMPTY_RECORD, MAX_ROUTES, type RouteRecord } from '../route-record.js';
+import type { GatewayState } from '../state.js';
 import { RouteApprovals } from './route-approvals.js';
+import type { GatewaySelection } from './route-plan.js';
 import { listUnmasqueradedNetworks, planReturnRoute, type RouteSnapshot } from './route-plan.js';
-import { decodeRouteRecord, EMPTY_RECORD, MAX_ROUTES, type RouteRecord } from './route-record.js';
-import type { LanGatewayState } from './state.js';
 
-export interface RouteDirectoryDeps {
-  readonly mesh: Mesh;
-  /** The network's certificate authority, or null if the network has no password. */
-  readonly authority: PolicyAuthority | null;
-  readonly store: StoredState<LanGatewayState>;
-  readonly env: Env;
-  readonly hasLeft: (peer: PeerName) => boolean;
-  readonly isSynced: () => boolean;
-}
+/**
+ * How long to keep using a gateway after it becomes unreachable. The period is long enough for the
+ * gateway's router to restart.
+ */
+export const GATEWAY_GRACE_MS = 8000;
 
 export class RouteDirectory {
   /** The route approvals, or null if the network has no password and needs none. */
   readonly approvals: RouteApprovals | null;
-  readonly #deps: RouteDirectoryDeps;
+  readonly #context: GatewayContext;
   /** The record that each host has published, including this host. */
   readonly #records = new Map<PeerName, RouteRecord>();
-  readonly #selector: GatewaySelector;
+  readonly #startedAtMs: number;
+  /** The last time at which each gateway was reachable and had a published route record. */
+  readonly #lastSeenMs = new Map<PeerName, number>();
+  /**
+   * Tracks known gateways that are reachable but have not published a route record. Each value is
+   * the time at which the gateway was first seen in that state.
+   */
+  readonly #noRecordSinceMs = new Map<PeerName, number>();
 
-  constructor(deps: RouteDirectoryDeps) {
-    const { authority, mesh, store, env, hasLeft, isSynced } = deps;
-    this.#deps = deps;
+  constructor(context: GatewayContext) {
+    const { authority, mesh, env } = context;
+    this.#context = context;
     mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
       decode: decodeRouteRecord,
       onRecords: (host, [record]) =>
         record ? this.#records.set(host, record) : this.#records.delete(host),
     });
-    this.approvals = authority && new RouteApprovals({ authority, store, env });
-    this.#selector = new GatewaySelector({
-      store,
-      records: this.#records,
-      nowMs: () => env.clock.nowMs(),
-      canReach: (peer) => mesh.canReach(peer),
-      hasLeft,
-      isSynced,
-      isApproved: (network, peer) => this.isApproved(network, peer),
-    });
-  }
-
-  get self(): PeerName {
-    return this.#deps.mesh.topology.self.name;
+    this.approvals = authority && new RouteApprovals(context, authority);
+    this.#startedAtMs = env.clock.nowMs();
   }
 
   /** Processes the latest records and approvals, and saves the gateways that they select. */
   update(): void {
     this.approvals?.update();
-    this.#selector.update();
+    this.#saveGateways();
   }
 
   /**
@@ -71,23 +76,27 @@ export class RouteDirectory {
    * hosts only forget an offer immediately if they see that it was withdrawn.
    */
   publish(record: RouteRecord): void {
+    const { mesh, localPeer } = this.#context;
     const text = JSON.stringify(record);
-    if (text === JSON.stringify(this.#records.get(this.self) ?? EMPTY_RECORD)) return;
-    this.#records.set(this.self, record);
-    this.#deps.mesh.records.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(text));
-    this.#selector.update();
+    if (text === JSON.stringify(this.#records.get(localPeer) ?? EMPTY_RECORD)) return;
+    this.#records.set(localPeer, record);
+    mesh.records.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(text));
+    this.#saveGateways();
   }
 
   /** Returns the approved networks and their gateways, as of the last update. */
   select(): Pick<RouteSnapshot, 'networks' | 'selections'> {
-    const selections = this.#selector.select();
+    const selections = this.#selectGateways();
     const networks = new Set([...selections.keys(), ...(this.approvals?.networks() ?? [])]);
     return { selections, networks: [...networks].slice(0, MAX_ROUTES) };
   }
 
-  /** Returns all gateways that advertise a network, including unapproved ones. */
+  /**
+   * Returns all gateways that advertise a subnet, including unapproved ones. The gateway that
+   * advertised it first is listed first.
+   */
   gatewaysOf(network: string): Gateway[] {
-    return this.#selector.gatewaysOf(network);
+    return this.#gatewaysByNetwork().get(network) ?? [];
   }
 
   isApproved(network: string, gateway: PeerName): boolean {
@@ -110,18 +119,21 @@ export class RouteDirectory {
   }
 
   nicknameOf(name: PeerName): string {
-    const { authority, mesh } = this.#deps;
+    const { authority, mesh } = this.#context;
     const nickname = mesh.topology.peers.get(name)?.nickname;
     return nickname || (authority?.nicknameOf(name) ?? formatPeerName(name));
   }
 
   /** Describes every advertised or approved network for `weave route`. */
-  list(overlay: Pick<HostSnapshot, 'exposedCidrs' | 'allocationRange'>): AdvertisedRouteInfo[] {
+  list(): AdvertisedRouteInfo[] {
+    const allocationRange = this.#context.config.ipam?.universe ?? null;
+    const overlay = { exposedCidrs: listExposedCidrs(this.#context), allocationRange };
+    const advertised = [...this.#gatewaysByNetwork().keys()].slice(0, MAX_ROUTES);
     const { networks, selections } = this.select();
     const unmasqueraded = listUnmasqueradedNetworks(selections);
     const nicknames = (gateways: readonly Gateway[] = []): string[] =>
       gateways.map(({ name }) => this.nicknameOf(name));
-    return [...new Set([...networks, ...this.#selector.networks()])].map((network) => {
+    return [...new Set([...networks, ...advertised])].map((network) => {
       const { available = [], unavailable, gatewaysAtOtherSites } = selections.get(network) ?? {};
       const offering = this.gatewaysOf(network).filter(({ isAvailable }) => isAvailable);
       const offeredBy = offering.map(({ name }) => name).sort((a, b) => a - b);
@@ -141,9 +153,107 @@ export class RouteDirectory {
     });
   }
 
+  /**
+   * Processes the latest route records from peers. Saves the advertised routes, and the active
+   * gateway for each subnet, to the state file.
+   */
+  #saveGateways(): void {
+    const { store, isSynced } = this.#context;
+    const saved = store.state.knownGateways;
+    const names = new Set([...Object.keys(saved).map(parsePeerName), ...this.#records.keys()]);
+    const knownGateways: GatewayState['knownGateways'] = {};
+    for (const name of names) {
+      const key = formatPeerName(name);
+      const { addresses = [], offers = [] } = this.#records.get(name) ?? saved[key] ?? {};
+      if (offers.length > 0 && this.#observeGateway(name))
+        knownGateways[key] = { addresses, offers };
+      else for (const times of [this.#lastSeenMs, this.#noRecordSinceMs]) times.delete(name);
+    }
+    if (!isEqual(knownGateways, saved)) store.update({ knownGateways });
+
+    // A saved choice is permanent, so it must not depend on which record happens to arrive first.
+    if (!isSynced()) return;
+    const activeGateways: GatewayState['activeGateways'] = {};
+    for (const [network, { available, unavailable }] of this.#selectGateways()) {
+      const [first] = [...available, ...unavailable];
+      if (first !== undefined) activeGateways[network] = formatPeerName(first.name);
+    }
+    if (!isEqual(activeGateways, store.state.activeGateways)) store.update({ activeGateways });
+  }
+
+  /**
+   * Updates a gateway's reachability timestamps. Returns false if its saved routes should be
+   * deleted, because it has left the overlay or no longer publishes a route record.
+   */
+  #observeGateway(name: PeerName): boolean {
+    const { mesh, env } = this.#context;
+    const nowMs = env.clock.nowMs();
+    const isReachable = mesh.canReach(name);
+    if (isReachable && this.#records.has(name)) this.#lastSeenMs.set(name, nowMs);
+    // A reachable gateway may have no route record because it has just restarted, or because it was
+    // reinstalled and is no longer a gateway. Wait for the grace period to tell the two apart.
+    const blankSinceMs = this.#noRecordSinceMs.get(name) ?? nowMs;
+    if (isReachable && !this.#records.has(name)) this.#noRecordSinceMs.set(name, blankSinceMs);
+    else this.#noRecordSinceMs.delete(name);
+    const isBlank = this.#noRecordSinceMs.has(name) && nowMs - blankSinceMs >= GATEWAY_GRACE_MS;
+    const hasLeft = mesh.isRemoved(name) || ['left', 'removed'].includes(mesh.peerState(name));
+    return !isBlank && !hasLeft;
+  }
+
+  /**
+   * Selects the gateways for each subnet that has an approved gateway. The map is keyed by CIDR.
+   */
+  #selectGateways(): Map<string, GatewaySelection> {
+    const { store } = this.#context;
+    const selections = new Map<string, GatewaySelection>();
+    for (const [network, offering] of this.#gatewaysByNetwork()) {
+      const gateways = offering.filter(({ name }) => this.isApproved(network, name));
+      const active = store.state.activeGateways[network];
+      const first = gateways.find(({ name }) => formatPeerName(name) === active) ?? gateways[0];
+      if (first === undefined || selections.size >= MAX_ROUTES) continue;
+      // Collect all gateways that share a site with `first`, directly or transitively. Iterating
+      // over a Set also visits the elements that are added during the loop.
+      const site = new Set([first]);
+      for (const member of site) {
+        for (const other of gateways) if (isSameSite(member, other)) site.add(other);
+      }
+      // Use a gateway that is cut off only as a last resort. Its LAN may just be empty.
+      const present = [...site].filter(({ isAvailable }) => isAvailable);
+      const connected = present.filter(({ offer }) => !offer.isCutOff);
+      const available = (connected.length > 0 ? connected : present).sort(
+        (a, b) => Number(b.offer.isReturnPath) - Number(a.offer.isReturnPath),
+      );
+      selections.set(network, {
+        available,
+        unavailable: [...site].filter((gateway) => !available.includes(gateway)),
+        gatewaysAtOtherSites: gateways.filter((gateway) => !site.has(gateway)),
+      });
+    }
+    return selections;
+  }
+
+  #gatewaysByNetwork(): Map<string, Gateway[]> {
+    const { store, env } = this.#context;
+    const all = Object.entries(store.state.knownGateways).flatMap(([key, advertisement]) => {
+      const name = parsePeerName(key);
+      const { addresses, offers } = advertisement;
+      const isPresent =
+        env.clock.nowMs() - (this.#lastSeenMs.get(name) ?? this.#startedAtMs) < GATEWAY_GRACE_MS;
+      return offers.map((offer) => {
+        return { name, addresses, offer, isAvailable: isPresent && offer.isActive };
+      });
+    });
+    const byNetwork = new Map<string, Gateway[]>();
+    for (const gateway of all.sort((a, b) => a.offer.rank - b.offer.rank || a.name - b.name)) {
+      const { network } = gateway.offer;
+      byNetwork.set(network, [...(byNetwork.get(network) ?? []), gateway]);
+    }
+    return byNetwork;
+  }
+
   /** Returns a message for each host that cannot fully use the route to a network. */
   #describeExceptions(network: string): string[] {
-    const { mesh } = this.#deps;
+    const { mesh } = this.#context;
     const accept = `run 'weave route accept ${network}' on that host`;
     return mesh.listPeers().flatMap(({ name, nickname }) => {
       const record = this.#records.get(name) ?? EMPTY_RECORD;
@@ -160,3 +270,16 @@ export class RouteDirectory {
     });
   }
 }
+
+/**
+ * Returns whether two gateways are at the same site. If both have a `--site` name, the names must
+ * match. Otherwise, each gateway must have detected the other on its LAN.
+ */
+export function isSameSite(a: Gateway, b: Gateway): boolean {
+  if (a.offer.site !== null && b.offer.site !== null) return a.offer.site === b.offer.site;
+  const hasFound = ({ offer }: Gateway, { name }: Gateway): boolean =>
+    offer.sameLan.includes(formatPeerName(name));
+  return hasFound(a, b) && hasFound(b, a);
+}
+
+const isEqual = (a: unknown, b: unknown): boolean => JSON.stringify(a) === JSON.stringify(b);

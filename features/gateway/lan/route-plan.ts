@@ -5,54 +5,70 @@
  * A LAN without a usable gateway gets an unreachable route, so that its traffic does not leave
  * unencrypted through the default route.
  */
-
-import type { RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
+import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
 import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
 import type { LanRoutingPlan } from '../../../host/linux/host-deps.js';
 import type { RouteState } from '../../../host/linux/link-state.js';
 import type { RoutedNetwork } from '../../../host/routes/routed-network.js';
 import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
-import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
+import { RequestError } from '../../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
   cidrsOverlap,
+  formatCidr,
   type Ip,
   isIpv6,
   isLinkLocal,
   networkOf,
+  parseCidr,
 } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
-import type { Gateway, GatewaySelection } from './gateway-selector.js';
-import { covers, type HostSnapshot, overlapsOverlay } from './host-snapshot.js';
+import type { Gateway } from '../route-record.js';
 import {
+  EMPTY_RECORD,
+  MAX_OFFERS,
+  MAX_ROUTES,
+  parseRoutedNetwork,
+  type RouteRecord,
+} from '../route-record.js';
+import type { GatewayState } from '../state.js';
+import {
+  covers,
   describeObstacle,
   forwardingObstacle,
+  type HostSnapshot,
   type LocalOffer,
   NO_ADDRESS,
   type OfferPlan,
+  overlapsOverlay,
   planOffer,
 } from './offer-plan.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
-import { decideRoute } from './route-consent.js';
 import {
   describeLanRouteStatus,
   findRouteProblems,
   type LanRouteStatus,
 } from './route-diagnostics.js';
-import { EMPTY_RECORD, MAX_OFFERS, type RouteRecord } from './route-record.js';
-import type { LanGatewayState } from './state.js';
+
+export interface GatewaySelection {
+  /** The usable gateways of the chosen site. The first is the active gateway. */
+  readonly available: readonly Gateway[];
+  /** The gateways at the chosen site that are unreachable or cannot forward at present. */
+  readonly unavailable: readonly Gateway[];
+  readonly gatewaysAtOtherSites: readonly Gateway[];
+}
 
 /** Everything that a `RoutePlan` depends on. */
 export interface RouteSnapshot {
   readonly self: PeerName;
   readonly host: HostSnapshot;
-  readonly dockerBridges: readonly string[];
+  /** This host's addresses on Docker's bridges. */
+  readonly dockerAddresses: readonly Cidr[];
   /** Whether the kernel forwards packets that arrive on the overlay bridge. */
   readonly isForwarding: boolean;
-  readonly settings: Pick<LanGatewayState, 'routeChoices' | 'isExitNode' | 'hasEnabledForwarding'>;
+  readonly settings: Pick<GatewayState, 'routeChoices' | 'isExitNode' | 'hasEnabledForwarding'>;
   readonly localOffers: readonly LocalOffer[];
   /** Whether the other hosts' advertisements have been received since the router started. */
   readonly isSynced: boolean;
@@ -99,9 +115,7 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
   const statuses = snapshot.networks.map((network) =>
     planNetwork(network, unmasqueraded, snapshot),
   );
-  const docker = host.links.filter(({ name }) => isDockerBridge(name, snapshot.dockerBridges));
-  const dockerAddresses = docker.flatMap(({ addresses }) => addresses);
-  const clientNetworks = [...host.exposedCidrs, ...dockerAddresses]
+  const clientNetworks = [...host.exposedCidrs, ...snapshot.dockerAddresses]
     .filter(({ address }) => !isIpv6(address))
     .map(networkOf);
   const routes = planKernelRoutes(statuses, snapshot);
@@ -306,3 +320,41 @@ function listRoutedNetworks(
 
 const networksWhere = (statuses: readonly LanRouteStatus[], ...kinds: StatusKind[]): string[] =>
   statuses.filter(({ kind }) => kinds.includes(kind)).map(({ network }) => network);
+
+type Choices = GatewayState['routeChoices'];
+
+const contains = (outer: Cidr, inner: Cidr): boolean =>
+  outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
+
+/**
+ * Decides whether this host uses a route to `network`, based on the user's `weave route accept` and
+ * `weave route decline` settings. The setting with the longest prefix that covers `network`
+ * applies. If there is no such setting, a network that contains a declined subnet is declined too,
+ * so that a gateway cannot bypass the setting by advertising a shorter prefix.
+ *
+ * By default, only routes to private ranges are used, because others divert Internet traffic.
+ */
+export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined' | 'public' {
+  const overlapping = Object.entries(choices)
+    .map(([text, choice]) => ({ cidr: parseCidr(text), choice }))
+    .filter(({ cidr }) => cidrsOverlap(cidr, network))
+    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
+  const covering = overlapping.find(({ cidr }) => contains(cidr, network));
+  if (covering !== undefined) return covering.choice === 'accept' ? 'used' : 'declined';
+  if (overlapping.some(({ choice }) => choice === 'decline')) return 'declined';
+  return PRIVATE_NETWORKS.some((text) => contains(parseCidr(text), network)) ? 'used' : 'public';
+}
+
+/**
+ * Returns a copy of `choices` in which `network` is accepted or declined. Earlier settings for
+ * `network` and its subnets are removed.
+ * @throws {RequestError} If there are too many choices.
+ */
+export function chooseRoute(choices: Choices, network: Cidr, choice: Choices[string]): Choices {
+  const kept = Object.entries(choices).filter(([text]) => !contains(network, parseCidr(text)));
+  if (kept.length >= MAX_ROUTES) {
+    const message = `a host can accept or decline at most ${MAX_ROUTES} networks; use a shorter prefix`;
+    throw new RequestError('route-refused', message, 409);
+  }
+  return { ...Object.fromEntries(kept), [formatCidr(network)]: choice };
+}

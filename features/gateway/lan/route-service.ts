@@ -4,32 +4,27 @@
  * plan. Queries change nothing.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
-import type { HostNetwork } from '../../../host/host-network.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
-import type { RoutedNetwork } from '../../../host/routes/routed-network.js';
-import type {
-  AdvertisedRouteInfo,
-  LanRouteChangeReply,
-  LanRouteChangeRequest,
+import {
+  EXIT_ROUTE,
+  type LanRouteChangeReply,
+  type LanRouteChangeRequest,
 } from '../../../lib/api/allow-and-route-endpoints.js';
-import type { Env } from '../../../lib/core/env.js';
+import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { type Cidr, type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
+import { type Cidr, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
-import type { StoredState } from '../../../lib/core/stored-state.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import { changeRoute } from './change-route.js';
-import type { HostSnapshot } from './host-snapshot.js';
-import { enableForwardingIfNeeded, isForwardingFrom } from './ip-forwarding.js';
+import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
+import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.js';
+import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.js';
 import { OfferProber } from './offer-prober.js';
 import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.js';
-import type { RouteDirectory } from './route-directory.js';
-import { EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
-import type { LanGatewayState } from './state.js';
+import { RouteDirectory } from './route-directory.js';
+import { chooseRoute, EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
 import { WorkloadLanRoutes } from './workload-routes.js';
 
 /**
@@ -37,65 +32,46 @@ import { WorkloadLanRoutes } from './workload-routes.js';
  * route has changed.
  */
 const MAX_SKIPPED_CHECKS = 6;
+const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
+const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
+const IP_FORWARD = 'net/ipv4/ip_forward';
+const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
 
-export interface LanRouteServiceOptions {
-  readonly bridge: string;
-  readonly dockerBridges: readonly string[];
-  /** The IPAM range, or null if IPAM is disabled. */
-  readonly allocationRange: Cidr | null;
-}
-
-export interface LanRouteServiceDeps {
-  readonly directory: RouteDirectory;
-  readonly authority: PolicyAuthority | null;
-  readonly host: HostNetwork;
-  readonly hostDeps: HostDeps;
-  readonly store: StoredState<LanGatewayState>;
-  readonly env: Env;
-  /**
-   * Returns whether this router has received the other hosts' route advertisements since it
-   * started. Until then, the existing kernel routes are left unchanged.
-   */
-  readonly isSynced: () => boolean;
+export interface PingRules {
   /** Returns whether the access rules block this host's pings to an address. */
-  readonly blocksPing: (address: Ip) => boolean;
+  blocksPing(address: Ip): boolean;
 }
 
 export class LanRouteService {
-  readonly #options: LanRouteServiceOptions;
-  readonly #deps: LanRouteServiceDeps;
+  readonly directory: RouteDirectory;
+  /** The latest plan, which may still have to be applied. */
+  plan = EMPTY_PLAN;
+  readonly #context: GatewayContext;
   readonly #prober: LanProber;
   readonly #offerProber: OfferProber;
   readonly #queue = new SerialQueue();
-  /** The latest plan, which may still have to be applied. */
-  #plan = EMPTY_PLAN;
   /** The inputs of the latest plan, or null unless it has been applied completely. */
   #appliedInputs: string | null = null;
   #skippedChecks = 0;
-  #stopChecks: readonly (() => void)[] = [];
-
-  constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
-    this.#options = options;
-    this.#deps = deps;
-    this.#prober = createLanProber(deps.hostDeps.netns.host);
-    this.#offerProber = new OfferProber(options.bridge, { ...deps, prober: this.#prober });
-    deps.env.health.watch(() => this.#plan.problems);
-  }
 
   /**
-   * Restores the saved routes, and starts the periodic checks. Call this before the first firewall
+   * Restores the saved routes, and starts the periodic checks. This must precede the first firewall
    * update, which would otherwise remove the rules that existing connections depend on.
    */
-  start(): void {
-    const { directory, env, isSynced } = this.#deps;
-    directory.approvals?.update();
+  constructor(context: GatewayContext) {
+    const { env, scope, hostDeps, isSynced } = context;
+    this.#context = context;
+    this.directory = new RouteDirectory(context);
+    this.#prober = createLanProber(hostDeps.netns.host);
+    this.#offerProber = new OfferProber(context, this.directory, this.#prober);
+    env.health.watch(() => this.plan.problems);
+    this.directory.approvals?.update();
     this.#applyRoutes(this.#updatePlan(false)).catch((error: unknown) =>
       env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
     );
-    const mayHaveRoutes = this.#plan.statuses.length > 0;
-    const workloads = new WorkloadLanRoutes(this.#options.bridge, mayHaveRoutes, this.#deps);
-    const syncWorkloads = () => workloads.sync(this.#plan.workloadNetworks, this.#exposedCidrs());
-    this.#stopChecks = [
+    const workloads = new WorkloadLanRoutes(context, this.plan.statuses.length > 0);
+    const syncWorkloads = () => workloads.sync(this.plan.workloadNetworks);
+    const stopChecks = [
       env.scheduler.every(500, 'LAN route check', () => this.check()),
       env.scheduler.every(500, 'workload LAN routes', async () => {
         if (isSynced()) await this.#queue.run('workloads', syncWorkloads);
@@ -104,145 +80,235 @@ export class LanRouteService {
         if (isSynced()) await this.#offerProber.poll();
       }),
     ];
-  }
-
-  /** Stops the periodic checks, and leaves the kernel routes in place. */
-  async stop(): Promise<void> {
-    for (const end of this.#stopChecks) end();
-    this.#offerProber.close();
-    await Promise.all(['host', 'workloads'].map((key) => this.#queue.run(key, async () => {})));
+    scope.add('LAN routes', () => {
+      for (const stop of stopChecks) stop();
+      return Promise.all(['host', 'workloads'].map((key) => this.#queue.run(key, async () => {})));
+    });
   }
 
   /**
-   * Carries out a command of `weave route`, and applies its result.
-   * @throws {RequestError} If `changeRoute` refuses the command.
+   * Changes this host's offer, its choice to use a route, or a gateway's approval. On an admin,
+   * adding or removing an offer also changes the approval for this host.
+   * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the change
+   *   needs an admin.
    */
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
-    const { store, directory, authority } = this.#deps;
-    const reply = changeRoute(request, { store, directory, host: this.#readHostSnapshot() });
+    const { store, authority } = this.#context;
+    // Approvals that have just arrived from other hosts must not count as this request's change.
+    this.directory.approvals?.update();
+    const before = { ...store.state };
+    const isSigned = this.#saveRequest(request);
+    const changed = !isDeepStrictEqual(before, { ...store.state });
     await this.check();
     await Promise.all([store.flush(), authority?.flush()]);
-    return reply;
+    return { changed, isSigned };
+  }
+
+  /** Validates a command, and records it in the state. Returns whether an approval was signed. */
+  #saveRequest(request: LanRouteChangeRequest): boolean {
+    const { network: text, action, gateway = '', site = null, masquerade = true } = request;
+    const { store } = this.#context;
+    const { approvals } = this.directory;
+    const host = this.#readHostSnapshot();
+    if (text === EXIT_ROUTE && !masquerade) {
+      throw refusal(
+        'an exit node must masquerade, because the Internet has no route to the overlay',
+      );
+    }
+    if (text === EXIT_ROUTE && (action === 'add' || action === 'remove')) {
+      if (action === 'add' && host.exposedCidrs.length === 0) throw refusal(NEEDS_ADDRESS);
+      if (action === 'add' && store.state.exitNode !== null) throw refusal(USES_EXIT_NODE);
+      store.update({ isExitNode: action === 'add' });
+      return false;
+    }
+    const network = parseRoutedNetwork(text);
+    const name = formatCidr(network);
+    if (action === 'add') return this.#addOffer(network, { site, masquerade }, host);
+    if (action === 'remove') return this.#removeOffer(name);
+    if (action === 'accept' || action === 'decline') {
+      store.update({ routeChoices: chooseRoute(store.state.routeChoices, network, action) });
+      return false;
+    }
+    if (approvals !== null) return approvals[action](name, gateway);
+    throw refusal('this network has no password, so its routes need no approval');
+  }
+
+  #addOffer(
+    network: Cidr,
+    options: { readonly site: string | null; readonly masquerade: boolean },
+    host: HostSnapshot,
+  ): boolean {
+    const { store } = this.#context;
+    const name = formatCidr(network);
+    const others = store.state.routes.filter((offer) => offer.network !== name);
+    if (others.length >= MAX_OFFERS)
+      throw refusal(`a host can advertise routes to at most ${MAX_OFFERS} networks`);
+    const obstacle = findOfferObstacle(host, network);
+    if (obstacle !== null) throw refusal(obstacle === NO_ADDRESS ? NEEDS_ADDRESS : obstacle.reason);
+    const isSigned = this.directory.approvals?.setOwnApproval(name, true) ?? false;
+    const ranks = this.directory.gatewaysOf(name).map(({ offer }) => offer.rank);
+    const previous = store.state.routes.find((offer) => offer.network === name);
+    const added = {
+      network: name,
+      rank: Math.max(0, ...ranks) + 1,
+      sameLan: [],
+      ...previous,
+      ...options,
+    };
+    const routes = previous === undefined ? [...others, added] : store.state.routes;
+    store.update({
+      routes: routes.map((offer) => (offer === previous ? added : offer)),
+    });
+    return isSigned;
+  }
+
+  #removeOffer(name: string): boolean {
+    const { store } = this.#context;
+    const routes = store.state.routes.filter((offer) => offer.network !== name);
+    const { withdrawnRoutes } = store.state;
+    const wasWithdrawn = withdrawnRoutes.includes(name);
+    if (routes.length === store.state.routes.length && !wasWithdrawn) {
+      throw refusal(`this host does not advertise a route to ${name}`);
+    }
+    const isSigned = this.directory.approvals?.setOwnApproval(name, false) ?? false;
+    store.update({ routes });
+    if (!wasWithdrawn)
+      store.update({ withdrawnRoutes: [...withdrawnRoutes, name].slice(-MAX_OFFERS) });
+    return isSigned;
   }
 
   /** Plans and applies the routes, if anything that they depend on has changed. */
   check(): Promise<void> {
     return this.#queue.run('host', async () => {
-      const { directory, isSynced } = this.#deps;
-      directory.update();
+      this.directory.update();
       const inputs = this.#serialiseInputs();
       const isApplied = inputs === this.#appliedInputs;
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
       this.#appliedInputs = null;
-      const plan = this.#updatePlan(isSynced());
+      const plan = this.#updatePlan(this.#context.isSynced());
       await this.#applyRoutes(plan);
-      directory.publish(plan.record);
+      this.directory.publish(plan.record);
       this.#appliedInputs = inputs;
     });
   }
 
   /** Serialises the inputs of a plan that are cheap enough to read twice a second. */
   #serialiseInputs(): string {
-    const { directory, store, isSynced } = this.#deps;
-    const { ip, netns } = this.#deps.hostDeps;
+    const { config, store, isSynced } = this.#context;
+    const { ip, netns } = this.#context.hostDeps;
     const { routeChoices, isExitNode, exitNode, hasEnabledForwarding } = store.state;
-    const { networks, selections } = directory.select();
-    const hasRemoteLans = this.#plan.firewall.remoteLans !== undefined;
+    const { networks, selections } = this.directory.select();
+    const hasRemoteLans = this.plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
       [isSynced(), networks, [...selections]],
       [routeChoices, isExitNode, exitNode, hasEnabledForwarding],
       this.#offerProber.localOffers(),
-      this.#exposedCidrs(),
-      hasRemoteLans && listAttachedPorts(ip.links(netns.host), this.#options.bridge),
+      listExposedCidrs(this.#context),
+      hasRemoteLans && listAttachedPorts(ip.links(netns.host), config.bridge),
     ]);
   }
 
   /** Returns whether the applied plan is empty whatever the host's interfaces and routes are. */
   #isUnused(): boolean {
-    const { routes, isExitNode, exitNode } = this.#deps.store.state;
-    const hasLans = this.#plan.statuses.length + routes.length > 0;
+    const { routes, isExitNode, exitNode } = this.#context.store.state;
+    const hasLans = this.plan.statuses.length + routes.length > 0;
     return !hasLans && !isExitNode && exitNode === null;
   }
 
   #updatePlan(isSynced: boolean): RoutePlan {
-    const { directory, store, env } = this.#deps;
+    const { config, store, env, localPeer } = this.#context;
+    const { sysctl, netns } = this.#context.hostDeps;
     const host = this.#readHostSnapshot();
     // This cannot be part of the plan, because the plan depends on whether it succeeds.
-    enableForwardingIfNeeded(host, this.#deps);
-    const before = new Set(this.#plan.summary);
-    this.#plan = planRoutes({
-      ...directory.select(),
-      self: directory.self,
+    enableForwardingIfNeeded(host, this.#context);
+    const before = new Set(this.plan.summary);
+    this.plan = planRoutes({
+      ...this.directory.select(),
+      self: localPeer,
       host,
-      dockerBridges: this.#options.dockerBridges,
-      isForwarding: isForwardingFrom(this.#options.bridge, this.#deps.hostDeps),
+      dockerAddresses: host.links
+        .filter(({ name }) => isDockerBridge(name, config.dockerBridges))
+        .flatMap(({ addresses }) => addresses),
+      isForwarding: sysctl.read(netns.host, forwardingKey(config.bridge)) === '1',
       settings: store.state,
       localOffers: this.#offerProber.localOffers(),
       isSynced,
-      nicknameOf: (peer) => directory.nicknameOf(peer),
+      nicknameOf: (peer) => this.directory.nicknameOf(peer),
     });
-    for (const route of this.#plan.statuses.map(describeLanRouteStatus)) {
+    for (const route of this.plan.statuses.map(describeLanRouteStatus)) {
       if (!before.has(route)) env.log.info('LAN route changed', { route });
     }
-    return this.#plan;
+    return this.plan;
   }
 
   /** Installs the kernel routes and queues the firewall update, both before it returns. */
   #applyRoutes({ routing, firewall }: RoutePlan): Promise<void> {
-    const { host, hostDeps } = this.#deps;
+    const { host, hostDeps } = this.#context;
     if (routing !== null && hostDeps.ip.syncLanRoutes(hostDeps.netns.host, routing))
       host.routes.check();
     return host.setLans(firewall);
   }
 
-  list(): readonly AdvertisedRouteInfo[] {
-    return this.#deps.directory.list({
-      exposedCidrs: this.#exposedCidrs(),
-      allocationRange: this.#options.allocationRange,
-    });
-  }
-
-  /** Returns the routed networks, including those that this host does not use. */
-  listRoutedNetworks(): readonly RoutedNetwork[] {
-    return this.#plan.routedNetworks;
-  }
-
-  /** Returns one line for each network, saying what this host does with its traffic. */
-  summarise(): readonly string[] {
-    return this.#plan.summary;
-  }
-
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
-  async diagnose(): Promise<Problem[]> {
-    const { ip, netns } = this.#deps.hostDeps;
+  async diagnose(rules: PingRules | null): Promise<Problem[]> {
+    const { ip, netns } = this.#context.hostDeps;
     const localRoutes = ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
     const host = {
-      bridge: this.#options.bridge,
+      bridge: this.#context.config.bridge,
       localRoutes: localRoutes.map(({ destination }) => destination),
       egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
-      blocksPing: this.#deps.blocksPing,
+      blocksPing: (address: Ip) => rules?.blocksPing(address) ?? false,
       ping: this.#prober.ping,
     };
-    const checks = this.#plan.statuses.map((status) => diagnoseRoute(status, host));
+    const checks = this.plan.statuses.map((status) => diagnoseRoute(status, host));
     return (await Promise.all(checks)).flat();
   }
 
   #readHostSnapshot(): HostSnapshot {
-    const { ip, netns } = this.#deps.hostDeps;
-    const { bridge, allocationRange } = this.#options;
-    const exposedCidrs = this.#exposedCidrs();
+    const { ip, netns } = this.#context.hostDeps;
+    const { bridge, ipam } = this.#context.config;
     return {
       bridge,
-      allocationRange,
-      exposedCidrs,
+      allocationRange: ipam?.universe ?? null,
+      exposedCidrs: listExposedCidrs(this.#context),
       links: ip.links(netns.host),
       routes: ip.routes(netns.host),
     };
   }
+}
 
-  #exposedCidrs(): Cidr[] {
-    const all = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
-    return all.filter(({ address }) => !isIpv6(address));
+/**
+ * Enables IPv4 forwarding on a host that offers a route, has accepted one, or uses an exit node.
+ * The router enables it again after a reboot, and `weave reset` disables it (see
+ * host/removable-resources.ts).
+ */
+function enableForwardingIfNeeded(
+  host: HostSnapshot,
+  { store, env, hostDeps }: GatewayContext,
+): void {
+  const { sysctl, netns } = hostDeps;
+  const { routes, routeChoices, isExitNode, exitNode } = store.state;
+  const isClient = exitNode !== null || Object.values(routeChoices).includes('accept');
+  if (routes.length === 0 && !isExitNode && !isClient) return;
+  if (sysctl.read(netns.host, IP_FORWARD) === '0') {
+    sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
+    if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;
+    store.update({ hasEnabledForwarding: true });
+    env.log.info('enabled IPv4 forwarding for routes');
   }
+  // Some network managers disable forwarding on individual interfaces.
+  const lans = routes.flatMap(
+    ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
+  );
+  const uplinks = isExitNode ? host.routes.filter(isDefaultRoute) : [];
+  const devices = [
+    host.bridge,
+    ...lans.map(({ name }) => name),
+    ...uplinks.flatMap(({ device }) => device || []),
+  ];
+  sysctl.writeAll(
+    netns.host,
+    devices.map((device) => [forwardingKey(device), '1']),
+  );
 }

@@ -8,15 +8,13 @@
  * workload's own routes or its replies on published ports.
  */
 
-import type { HostNetwork } from '../../../host/host-network.js';
 import { readCarrierChanges } from '../../../host/linux/carrier-changes.js';
-import type { HostDeps, LanRoutingPlan } from '../../../host/linux/host-deps.js';
+import type { LanRoutingPlan } from '../../../host/linux/host-deps.js';
 import {
   type AttachedWorkload,
   isDefaultRoute,
   type RouteState,
 } from '../../../host/linux/link-state.js';
-import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import {
   type Cidr,
@@ -27,19 +25,13 @@ import {
 } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
+import { type GatewayContext, listExposedCidrs } from '../context.js';
 
 /** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;
 
-export interface WorkloadLanRoutesDeps {
-  readonly host: Pick<HostNetwork, 'attachments'>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-  readonly env: Pick<Env, 'health'>;
-}
-
 export class WorkloadLanRoutes {
-  readonly #bridge: string;
-  readonly #deps: WorkloadLanRoutesDeps;
+  readonly #context: GatewayContext;
   #mayHaveRoutes: boolean;
   #lastInputs = '';
   #idleSyncs = 0;
@@ -50,26 +42,27 @@ export class WorkloadLanRoutes {
   #failures: ReadonlyMap<string, Problem | null> = new Map();
 
   /** @param mayHaveRoutes Whether the previous router may have installed routes in workloads. */
-  constructor(bridge: string, mayHaveRoutes: boolean, deps: WorkloadLanRoutesDeps) {
-    this.#bridge = bridge;
+  constructor(context: GatewayContext, mayHaveRoutes: boolean) {
     this.#mayHaveRoutes = mayHaveRoutes;
-    this.#deps = deps;
-    deps.env.health.watch(() => [...this.#failures.values()].filter((problem) => problem !== null));
+    this.#context = context;
+    context.env.health.watch(() =>
+      [...this.#failures.values()].filter((problem) => problem !== null),
+    );
   }
 
   /**
    * Installs routes to `networks` in each workload, and removes LAN routes that are no longer
    * needed. Call this twice a second. Two consecutive failures for a workload raise a health
    * warning.
-   * @param exposed This host's IPv4 overlay addresses.
    */
-  async sync(networks: readonly Cidr[], exposed: readonly Cidr[]): Promise<void> {
+  async sync(networks: readonly Cidr[]): Promise<void> {
     if (networks.length === 0 && !this.#mayHaveRoutes) return;
-    const { host, hostDeps } = this.#deps;
+    const { config, host, hostDeps } = this.#context;
+    const exposed = listExposedCidrs(this.#context);
     const { ip, netns } = hostDeps;
     const ports = ip
       .links(netns.host)
-      .filter((link) => link.master === this.#bridge && link.carrier);
+      .filter((link) => link.master === config.bridge && link.carrier);
     const portStates = ports.map(({ index, name }) => [index, readCarrierChanges(name)]);
     const inputs = JSON.stringify([networks, exposed, portStates]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;

@@ -4,8 +4,8 @@ import {
   createDashboardRoutes,
   type DashboardHistorySource,
 } from '../../../features/dashboard/http-routes.js';
-import { createLanGatewayApiRoutes } from '../../../features/gateway/lan/http-routes.js';
-import { parseRoutedNetwork } from '../../../features/gateway/lan/parse-routed-network.js';
+import { createGatewayRoutes } from '../../../features/gateway/http-routes.js';
+import { parseRoutedNetwork } from '../../../features/gateway/route-record.js';
 import {
   createPolicyRoutes,
   type NetworkPolicyOperations,
@@ -29,6 +29,7 @@ import {
 import { createCniApiRoutes } from '../../../workloads/cni/http-routes.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
+import { fake } from '../context.js';
 import { FakeAttachments } from './attachments.js';
 import type { FakeIpam } from './ipam.js';
 import { FakeMembers, FakePeers } from './peers.js';
@@ -90,17 +91,20 @@ export class FakeRouter {
       ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
-      ...createLanGatewayApiRoutes(
-        {
-          change: async ({ action, network }) => {
-            if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
-              parseRoutedNetwork(network);
-            return { changed: true, isSigned: false };
+      ...createGatewayRoutes(
+        fake({
+          lans: {
+            change: async ({ action, network }) => {
+              if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
+                parseRoutedNetwork(network);
+              return { changed: true, isSigned: false };
+            },
+            directory: { list: () => [], update: () => {} },
+            diagnose: async () => [],
+            check: async () => {},
           },
-          list: () => [],
-          diagnose: async () => [],
-        },
-        { update: () => {} },
+        }),
+        null,
       ),
       ...createAllowRuleRoutes({
         countConfirmations: () => 0,

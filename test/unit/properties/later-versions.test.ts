@@ -1,10 +1,11 @@
 /** Checks that what a later version publishes grants nothing here, and ends no protection. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetworkDirectory } from '../../../features/docker/networks/network-directory.js';
 import { encodeNetworkEntries } from '../../../features/docker/networks/network-entry.js';
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
-import { lanGatewayStateSchema } from '../../../features/gateway/lan/state.js';
+import { gatewayStateSchema } from '../../../features/gateway/state.js';
 import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';
 import { createRuleSource, listSavedRules } from '../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../features/rules/state.js';
@@ -14,6 +15,7 @@ import { parseCidr, parseIp } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../../../mesh/members/trust-record.js';
+import { testContext } from '../../support/context.js';
 import { testEnv } from '../../support/env.js';
 import { networkPassword } from '../../support/members.js';
 import {
@@ -105,8 +107,8 @@ for (const [what, replace] of Object.entries({
     const lan = '192.168.1.0/24';
     const admin = createAdmin(1);
     const env = testEnv();
-    const store = new MemoryState(lanGatewayStateSchema.parse({}));
-    const approvals = new RouteApprovals({ authority: authorityOf(admin), store, env });
+    const store = new MemoryState(gatewayStateSchema.parse({}));
+    const approvals = new RouteApprovals(testContext({ store, env }), authorityOf(admin));
     approvals.approve(lan, 'host1');
     admin.receive([sign(admin.policies('route').flatMap(({ text }) => replace(text)))], 'gossip');
     admin.prepareRotation().apply();

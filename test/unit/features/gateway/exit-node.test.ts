@@ -2,15 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  decodeExitRecord,
-  encodeExitRecord,
-} from '../../../../features/gateway/exit-node/exit-record.js';
-import {
   adviseOnBlock,
   EXIT_GRACE_MS,
   ExitSelector,
 } from '../../../../features/gateway/exit-node/exit-selector.js';
 import { askInTurn } from '../../../../features/gateway/exit-node/uplink-dns-lookup.js';
+import { decodeExitRecord, encodeExitRecord } from '../../../../features/gateway/route-record.js';
 import { DecodeError } from '../../../../lib/core/errors.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 

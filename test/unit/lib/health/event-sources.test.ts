@@ -1,4 +1,5 @@
 /** Checks that every source of events produces only short lines without advice. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OfferEventTracker } from '../../../../features/gateway/lan/offer-event-tracker.js';
@@ -11,6 +12,7 @@ import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
 import { NetworkEventLog } from '../../../../lib/health/network-event-log.js';
 import { findSources } from '../../../../scripts/reference/sources.js';
 import { syntheticReport } from '../../../support/browser/synthetic-network.js';
+import { testContext } from '../../../support/context.js';
 import { projectRoot } from '../../../support/vectors.js';
 import { addRule, MemberRig, nameOf } from '../../features/membership/member-rig.js';
 
@@ -32,15 +34,12 @@ const SOURCES: Readonly<Record<string, () => readonly NetworkEvent[]>> = {
   'features/gateway/lan/offer-event-tracker.ts': () => {
     let count = 0;
     const list = () => Array.from({ length: count }, (_, at) => `192.168.${at}.0/24`);
-    const tracker = new OfferEventTracker({
-      listOffers: () => new Map([[nameOf(1), list()]]),
-      nicknameOf: () => 'host1',
-      hasLeft: () => false,
-      wallMs: () => 0,
-    });
+    const mesh = { canReach: () => true, findPeer: () => ({ nickname: 'host1' }) };
+    const tracker = new OfferEventTracker(testContext({ mesh }));
+    const poll = () => tracker.poll(new Map([[nameOf(1), list()]]));
     return [0, 1, 0, 20].flatMap((next) => {
       count = next;
-      return [...tracker.poll(), ...tracker.poll()];
+      return [...poll(), ...poll()];
     });
   },
   'features/membership/membership-monitor.ts': () => {

@@ -9,11 +9,10 @@ import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
 import { findConflicts } from '../../../../features/docker/networks/network-conflicts.js';
 import { NetworkDirectory } from '../../../../features/docker/networks/network-directory.js';
 import { encodeNetworkEntries } from '../../../../features/docker/networks/network-entry.js';
-import { encodeExitRecord } from '../../../../features/gateway/exit-node/exit-record.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
-import { EMPTY_RECORD } from '../../../../features/gateway/lan/route-record.js';
-import { lanGatewayStateSchema } from '../../../../features/gateway/lan/state.js';
+import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';
+import { gatewayStateSchema } from '../../../../features/gateway/state.js';
 import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { parsePod } from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import { PodAddressExchange } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
@@ -47,6 +46,7 @@ import { ContainerDirectory } from '../../../../workloads/containers/container-d
 import { encodeContainerSummaries } from '../../../../workloads/containers/container-summary.js';
 import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
+import { testContext } from '../../../support/context.js';
 import { fc } from '../../../support/fast-check.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.js';
@@ -310,15 +310,10 @@ const routes: Consumer = {
     ),
   ),
   start({ mesh, env }, disk) {
-    const store = openState(disk, lanGatewayStateSchema.parse({}));
-    const directory = new RouteDirectory({
-      mesh,
-      env,
-      store,
-      authority: null,
-      hasLeft: () => false,
-      isSynced: () => true,
-    } as never);
+    const store = openState(disk, gatewayStateSchema.parse({}));
+    const directory = new RouteDirectory(
+      testContext({ mesh, env, store, host: { exposures: () => [] } }),
+    );
     return {
       check: () => directory.update(),
       // A host deliberately keeps the gateway that it used first, because a switch resets
@@ -326,7 +321,7 @@ const routes: Consumer = {
       observe: () => ({
         offers: directory.listOffers(),
         routes: directory
-          .list({ exposedCidrs: [], allocationRange: null })
+          .list()
           .map(({ network, gateways, unavailable }) => [
             network,
             new Set(gateways),
@@ -344,13 +339,13 @@ const exitNodes: Consumer = {
   ),
   start({ mesh, env }, disk) {
     const service = new ExitNodeService(
-      { dbPrefix: '/nonexistent/' } as never,
-      {
-        ...{ mesh, env, authority: authorityOf() },
-        store: openState(disk, lanGatewayStateSchema.parse({})),
+      testContext({
+        ...{ mesh, env, members: authorityOf().members },
+        config: { dbPrefix: '/nonexistent/' },
+        store: openState(disk, gatewayStateSchema.parse({})),
         host: { routes: {}, nftTables: { manage: () => ({}) } },
         hostDeps: { nft: { fingerprint: () => '' }, netns: {} },
-      } as never,
+      }),
     );
     return { observe: () => service.report() };
   },

@@ -1,6 +1,7 @@
 /** Produces trust records of each kind on two admins, and computes what a third host derives. */
+
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
-import { lanGatewayStateSchema } from '../../../../features/gateway/lan/state.js';
+import { gatewayStateSchema } from '../../../../features/gateway/state.js';
 import { createRuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
@@ -13,6 +14,7 @@ import {
   type TrustRecord,
 } from '../../../../mesh/members/trust-record.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
+import { testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../../support/policy-authority.js';
@@ -95,14 +97,14 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
 export class TrustObserver {
   readonly #store = new MemoryState({
     ...allowRulesStateSchema.parse({}),
-    ...lanGatewayStateSchema.parse({}),
+    ...gatewayStateSchema.parse({}),
   });
   #parts = this.#start(createMember(OBSERVER));
 
   #start(members: NetworkMembership) {
     const deps = { authority: authorityOf(members), store: this.#store, env: testEnv() };
     const rules = createRuleSource({ ...deps, domain: 'weave.local.', onChange: () => {} });
-    return { members, rules, approvals: new RouteApprovals(deps) };
+    return { members, rules, approvals: new RouteApprovals(testContext(deps), deps.authority) };
   }
 
   restart(): void {

@@ -1,12 +1,12 @@
 /** Tests how two gateways tell a dead switch port from a move to another LAN. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Gateway } from '../../../../../features/gateway/lan/gateway-selector.js';
 import {
   CUT_OFF_ROUNDS,
   LanMonitor,
   OTHER_LAN_ROUNDS,
 } from '../../../../../features/gateway/lan/lan-monitor.js';
+import type { Gateway } from '../../../../../features/gateway/route-record.js';
 import { type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../../../../lib/core/mac.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';

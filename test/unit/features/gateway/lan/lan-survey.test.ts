@@ -1,7 +1,7 @@
 /** Tests how a gateway notices that its LAN has stopped answering. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/lan-survey.js';
+import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/offer-prober.js';
 import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.js';
 import type { LanProber } from '../../../../../host/linux/lan-prober.js';
 import { type Ip, parseCidr } from '../../../../../lib/core/ip.js';

@@ -1,20 +1,23 @@
 /** Tests the events that follow from changes of the gateways' offers. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OfferEventTracker } from '../../../../../features/gateway/lan/offer-event-tracker.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
+import { testContext } from '../../../../support/context.js';
 
 test('an event is emitted when a gateway changes its advertised routes, but not when it restarts', () => {
   let offers = ['10.1.0.0/24'];
   let isReachable = true;
-  const tracker = new OfferEventTracker({
-    listOffers: () => new Map(offers.length === 0 ? [] : [[1 as PeerName, offers]]),
-    nicknameOf: () => (isReachable ? 'host1' : null),
-    hasLeft: () => false,
-    wallMs: () => 0,
-  });
+  const mesh = {
+    canReach: () => isReachable,
+    findPeer: () => ({ nickname: 'host1' }),
+    hasLeftPermanently: () => false,
+  };
+  const tracker = new OfferEventTracker(testContext({ mesh }));
+  const listOffers = () => new Map(offers.length === 0 ? [] : [[1 as PeerName, offers]]);
   const poll = (count: number): string[] =>
-    Array.from({ length: count }, () => tracker.poll())
+    Array.from({ length: count }, () => tracker.poll(listOffers()))
       .flat()
       .map(({ host, text }) => `${host} ${text}`);
   assert.deepEqual(poll(5), []);

@@ -3,11 +3,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RouteApprovals } from '../../../../../features/gateway/lan/route-approvals.js';
-import { lanGatewayStateSchema } from '../../../../../features/gateway/lan/state.js';
+import { gatewayStateSchema } from '../../../../../features/gateway/state.js';
 import { encodeUtf8 } from '../../../../../lib/core/bytes.js';
 import type { Ip } from '../../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../../../../mesh/members/enforced-policies.js';
+import { testContext } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { hostKeyOf } from '../../../../support/members.js';
 import {
@@ -21,12 +22,9 @@ import { problemLines } from '../../../../support/problems.js';
 const LAN = '192.168.1.0/24';
 const GATEWAY = 2 as PeerName;
 
-function open(
-  authority: PolicyAuthority,
-  store = new MemoryState(lanGatewayStateSchema.parse({})),
-) {
+function open(authority: PolicyAuthority, store = new MemoryState(gatewayStateSchema.parse({}))) {
   const env = testEnv();
-  const approvals = new RouteApprovals({ authority, store, env });
+  const approvals = new RouteApprovals(testContext({ store, env }), authority);
   approvals.update();
   return { approvals, store, health: env.health };
 }

@@ -1,14 +1,13 @@
 /** Tests the pure plan of LAN routes, firewall settings and advertisements. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Gateway } from '../../../../../features/gateway/lan/gateway-selector.js';
-import type { HostSnapshot } from '../../../../../features/gateway/lan/host-snapshot.js';
-import type { LocalOffer } from '../../../../../features/gateway/lan/offer-plan.js';
+import type { HostSnapshot, LocalOffer } from '../../../../../features/gateway/lan/offer-plan.js';
 import {
   planRoutes,
   type RoutePlan,
   type RouteSnapshot,
 } from '../../../../../features/gateway/lan/route-plan.js';
+import type { Gateway } from '../../../../../features/gateway/route-record.js';
 import type { LinkState, RouteState } from '../../../../../host/linux/link-state.js';
 import { formatCidr, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
@@ -66,7 +65,7 @@ const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {})
       routes: [route('0.0.0.0/0'), route(OWN_LAN)],
       ...host,
     },
-    dockerBridges: ['docker0'],
+    dockerAddresses: [parseCidr('172.17.0.1/16')],
     isForwarding: true,
     settings,
     localOffers: [],

@@ -1,19 +1,22 @@
 /** Tests which gateway a host uses for a network, and which routes it consents to. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   GATEWAY_GRACE_MS,
-  GatewaySelector,
-} from '../../../../../features/gateway/lan/gateway-selector.js';
-import { chooseRoute, decideRoute } from '../../../../../features/gateway/lan/route-consent.js';
+  RouteDirectory,
+} from '../../../../../features/gateway/lan/route-directory.js';
+import { chooseRoute, decideRoute } from '../../../../../features/gateway/lan/route-plan.js';
 import {
   EMPTY_RECORD,
   type Offer,
   type RouteRecord,
-} from '../../../../../features/gateway/lan/route-record.js';
-import { lanGatewayStateSchema } from '../../../../../features/gateway/lan/state.js';
+} from '../../../../../features/gateway/route-record.js';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../../../lib/core/peer-name.js';
+import type { RecordSubscriber } from '../../../../../mesh/records/signed-record.js';
+import { EMPTY_STATE } from '../../../../../router/state/state-store.js';
+import { testContext } from '../../../../support/context.js';
 import { MemoryState } from '../../../../support/policy-authority.js';
 
 const LAN = '192.168.1.0/24';
@@ -24,20 +27,29 @@ class Client {
   readonly down = new Set<number>();
   readonly left = new Set<number>();
   isSynced = true;
-  readonly #store = new MemoryState(lanGatewayStateSchema.parse({}));
+  readonly #store = new MemoryState(EMPTY_STATE);
   #nowMs = 0;
-  #selector = this.#open();
+  #subscriber: RecordSubscriber<unknown> | undefined;
+  #directory = this.#open();
 
-  #open(): GatewaySelector {
-    return new GatewaySelector({
-      store: this.#store,
-      records: this.records,
-      nowMs: () => this.#nowMs,
-      canReach: (peer) => !this.down.has(peer),
-      hasLeft: (peer) => this.left.has(peer),
-      isSynced: () => this.isSynced,
-      isApproved: () => true,
-    });
+  #open(): RouteDirectory {
+    return new RouteDirectory(
+      testContext({
+        store: this.#store,
+        env: { clock: { nowMs: () => this.#nowMs } },
+        isSynced: () => this.isSynced,
+        mesh: {
+          records: {
+            subscribe: (_type: number, subscriber: RecordSubscriber<unknown>) => {
+              this.#subscriber = subscriber;
+            },
+          },
+          canReach: (peer) => !this.down.has(peer),
+          isRemoved: () => false,
+          peerState: (peer) => (this.left.has(peer) ? 'left' : 'here'),
+        },
+      }),
+    );
   }
 
   offer(host: number, details: Partial<Offer> = {}): void {
@@ -60,15 +72,17 @@ class Client {
 
   restart(): void {
     this.records.clear();
-    this.#selector = this.#open();
+    this.#directory = this.#open();
   }
 
   /** Lets time pass, and returns the active gateway. */
   gatewayAfter(elapsedMs = 0): number | 'blocked' | 'default route' {
-    this.#selector.update();
+    for (let host = 1 as PeerName; host < 10; host++)
+      this.#subscriber?.onRecords(host, [this.records.get(host) ?? []].flat());
+    this.#directory.update();
     this.#nowMs += elapsedMs;
-    this.#selector.update();
-    const selection = this.#selector.select().get(LAN);
+    this.#directory.update();
+    const selection = this.#directory.select().selections.get(LAN);
     return selection === undefined ? 'default route' : (selection.available[0]?.name ?? 'blocked');
   }
 }

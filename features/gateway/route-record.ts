@@ -1,10 +1,27 @@
-/** Defines the record in which a host publishes its LAN routes. See docs/protocol.md. */
+/** The records in which a host offers LAN routes and an exit node. See docs/protocol.md. */
+
 import * as z from 'zod';
-import { decodeUtf8 } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import { formatCidr, isIpv6, parseCidr, parseIp, parseIpOrNull } from '../../../lib/core/ip.js';
-import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
-import { parseRoutedNetwork } from './parse-routed-network.js';
+import { decodeUtf8 } from '../../lib/core/bytes.js';
+import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.js';
+import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import {
+  type Cidr,
+  cidrsOverlap,
+  formatCidr,
+  type Ip,
+  ipBytes,
+  ipFromBytes,
+  isIpv6,
+  networkOf,
+  parseCidr,
+  parseIp,
+  parseIpOrNull,
+} from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import {
+  createValidatorFromParser,
+  truncateForErrorMessage,
+} from '../../lib/core/truncate-and-escape.js';
 
 /** Maximum number of networks that one gateway may advertise. */
 export const MAX_OFFERS = 32;
@@ -14,6 +31,17 @@ export const MAX_SAME_LAN = 8;
 export const MAX_PROBE_TARGETS = 3;
 /** Maximum number of addresses that a gateway publishes from its ARP cache. */
 export const MAX_NEIGHBOURS = 8;
+const MAX_EXIT_ADDRESSES = 32;
+/**
+ * The shortest prefix length that a gateway may advertise. A larger network would divert much of
+ * every host's Internet traffic.
+ */
+const MIN_PREFIX_BITS = 8;
+/**
+ * The IPv4 link-local range. It is never routed over the overlay, because cloud metadata services
+ * in this range serve instance credentials.
+ */
+const LINK_LOCAL = parseCidr('169.254.0.0/16');
 
 const addressSchema = z
   .string()
@@ -61,6 +89,14 @@ const offerSchema = savedOfferSchema.extend({
 });
 export type Offer = z.infer<typeof offerSchema>;
 
+export interface Gateway {
+  readonly name: PeerName;
+  /** The gateway's overlay addresses. */
+  readonly addresses: readonly Ip[];
+  readonly offer: Offer;
+  readonly isAvailable: boolean;
+}
+
 export const advertisementSchema = z.object({
   /** The gateway's overlay addresses. */
   addresses: z.array(addressSchema).max(MAX_OFFERS),
@@ -107,4 +143,50 @@ export function decodeRouteRecord(content: Uint8Array): RouteRecord {
   } catch {
     throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
   }
+}
+
+/**
+ * Parses a network that is to be routed.
+ * @throws {RequestError} `network-invalid` if it is malformed, too large, reserved or not IPv4.
+ */
+export function parseRoutedNetwork(text: string): Cidr {
+  const invalid = (why: string): RequestError =>
+    new RequestError('network-invalid', `cannot route ${truncateForErrorMessage(text)}: ${why}`);
+  if (!createValidatorFromParser(parseCidr)(text))
+    throw invalid('expected a network like 192.168.1.0/24');
+  const network = networkOf(parseCidr(text));
+  if (isIpv6(network.address)) throw invalid('only IPv4 networks are supported');
+  if (network.prefixLength < MIN_PREFIX_BITS) {
+    throw invalid(
+      `a network this large would override the default route on every host; use a prefix length of at least /${MIN_PREFIX_BITS}, or run 'weave route add default' to make this host an exit node`,
+    );
+  }
+  const reserved = cidrsOverlap(network, LINK_LOCAL)
+    ? 'the network contains link-local addresses'
+    : describeReservedRangeOverlap(network);
+  if (reserved !== null) throw invalid(reserved);
+  return network;
+}
+
+/**
+ * Encodes an exit node's IPv4 addresses. An empty list means that the host is no longer an exit
+ * node.
+ */
+export function encodeExitRecord(addresses: readonly Ip[]): Uint8Array {
+  const listed = addresses.slice(0, MAX_EXIT_ADDRESSES);
+  return Uint8Array.of(listed.length, ...listed.flatMap((address) => [...ipBytes(address)]));
+}
+
+/**
+ * Decodes an exit node's IPv4 addresses. Trailing bytes are ignored.
+ * @throws {DecodeError} If the content is truncated or lists too many addresses.
+ */
+export function decodeExitRecord(content: Uint8Array): Ip[] {
+  const count = content[0] ?? 0;
+  if (count > MAX_EXIT_ADDRESSES || content.length < 1 + 4 * count) {
+    throw new DecodeError('exit-node-invalid', 'received a malformed exit node advertisement');
+  }
+  return Array.from({ length: count }, (_, at) =>
+    ipFromBytes(content.subarray(1 + 4 * at, 5 + 4 * at)),
+  );
 }

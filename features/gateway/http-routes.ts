@@ -1,0 +1,50 @@
+/** The HTTP API endpoints that `weave route` calls. */
+
+import * as z from 'zod';
+import {
+  ExitNodeEndpoints,
+  LanRouteEndpoints,
+  ROUTE_CHECK_ENDPOINT,
+} from '../../lib/api/allow-and-route-endpoints.js';
+import {
+  createGetRoute,
+  createPostRoute,
+  type Route,
+} from '../../lib/core/http/io/route-helpers.js';
+import type { ExitNodeService } from './exit-node/exit-service.js';
+import type { LanRouteService, PingRules } from './lan/route-service.js';
+import { siteSchema } from './route-record.js';
+
+const routeRequest = z.strictObject({
+  network: z.string().max(300),
+  action: z.enum(['add', 'remove', 'approve', 'revoke', 'accept', 'decline']),
+  site: siteSchema.optional(),
+  masquerade: z.boolean().optional(),
+  gateway: z.string().max(300).optional(),
+});
+
+const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
+
+export const createGatewayRoutes = (
+  { lans, exitNode }: { readonly lans: LanRouteService; readonly exitNode: ExitNodeService },
+  rules: PingRules | null,
+): Route[] => [
+  createGetRoute(LanRouteEndpoints.list, () => {
+    // The user may have run `weave route` on another host since the last periodic check.
+    lans.directory.update();
+    return lans.directory.list();
+  }),
+  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose(rules) }), {
+    mayBlock: true,
+  }),
+  createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => lans.change(request)),
+  createPostRoute(ExitNodeEndpoints.use, useRequest, async ({ host }) => {
+    const reply = await exitNode.use(host);
+    // The check enables IP forwarding, which workloads need to reach the exit node.
+    await lans.check();
+    return reply;
+  }),
+  createGetRoute(ExitNodeEndpoints.check, async () => ({ checks: await exitNode.diagnose() }), {
+    mayBlock: true,
+  }),
+];

@@ -1,0 +1,35 @@
+/** The entry point of `weave route`: routes to LANs behind other hosts, and exit nodes. */
+import type { GatewayContext } from './context.js';
+import { ExitNodeService } from './exit-node/exit-service.js';
+import { OfferEventTracker } from './lan/offer-event-tracker.js';
+import { LanRouteService } from './lan/route-service.js';
+
+export { createGatewayRoutes } from './http-routes.js';
+
+/**
+ * Restores the saved routes and the chosen exit node. Call this before the mesh starts, so that no
+ * advertisement is missed. Stopping the returned scope leaves the routes and rules in the kernel.
+ */
+export async function startGateway(context: GatewayContext) {
+  const scope = context.scope.createChild('gateway');
+  const lans = new LanRouteService({ ...context, scope });
+  const exitNode = new ExitNodeService({ ...context, scope });
+  await exitNode.check();
+  const events = new OfferEventTracker(context);
+  context.register({
+    report: () => {
+      const routes = lans.directory.list();
+      const { summary } = lans.plan;
+      const exitNodes = exitNode.report();
+      return {
+        extendedFields: {
+          ...(routes.length > 0 && { Routes: routes }),
+          ...(summary.length > 0 && { LanRoutes: summary }),
+          ...(exitNodes !== null && { ExitNodes: exitNodes }),
+        },
+      };
+    },
+    takeEvents: () => (context.isSynced() ? events.poll(lans.directory.listOffers()) : []),
+  });
+  return { lans, exitNode, scope };
+}
