@@ -233,9 +233,13 @@ export class DnsNameTable {
     for (const [identity, entry] of entries) this.#drop(identity, entry);
   }
 
-  /** The A records that peers had when they were dropped, unless they have published since. */
+  /**
+   * The A records that peers had when they were dropped, unless they have published since. Entries
+   * that `guard` hides are omitted.
+   */
   get droppedPeerEntries(): readonly DnsNameEntry[] {
-    return this.#droppedPeerEntries.filter(({ origin }) => !this.hasEntriesOf(origin));
+    const entries = this.#droppedPeerEntries.filter(({ origin }) => !this.hasEntriesOf(origin));
+    return [...this.#filterVisible(entries)];
   }
 
   /** Discards the `droppedPeerEntries` of the peers that will not return. */

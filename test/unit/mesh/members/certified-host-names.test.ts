@@ -128,6 +128,22 @@ test('a certificate hides the records of every type that another peer has for it
   assert.deepEqual(counts(), [4, 1]);
 });
 
+test('a hidden name is not among the last-seen names of a publisher that has gone offline', () => {
+  const admin = launch(A, 'a');
+  const table = new DnsNameTable(A, new HostNameGuard(DOMAIN, () => admin.hostNames));
+  const common = { origin: D, containerId: 'c', version: 0, tombstone: 0 };
+  const record = parseDnsRecordData('A', '10.32.0.9');
+  table.merge(
+    ['db', 'nas', 'web'].map((label) => ({ ...common, ...record, hostname: `${label}.${DOMAIN}` })),
+  );
+  admit(admin, B, 'nas');
+  table.dropPeer(D);
+  const lastSeen = () => table.droppedPeerEntries.map(({ hostname }) => hostname.split('.')[0]);
+  assert.deepEqual(lastSeen(), ['db', 'web']);
+  admit(admin, C, 'web');
+  assert.deepEqual(lastSeen(), ['db']);
+});
+
 test('a reinstalled admin inherits its name, whichever of its two keys sorts first', () => {
   for (const [formerKey, newKey] of [
     [C, D],
