@@ -57,6 +57,17 @@ export interface ArpProbeTransport {
   close(): void;
 }
 
+/**
+ * The state of the check of whether an address is free.
+ *
+ *    pending ── timeout ──> assumed-free ── a probe that its new owner may answer ──> (forgotten)
+ *       │                        │ late reply, which is reported as a conflict
+ *       └─────── reply ──────> in-use
+ */
+type AddressCheck =
+  | { readonly kind: 'pending' | 'assumed-free'; readonly sentAtMs: number }
+  | { readonly kind: 'in-use'; readonly sentAtMs: number; readonly mac: Mac };
+
 export interface ArpAddressProberDeps {
   readonly env: Env;
   readonly host: { readonly routes: Pick<HostRouteManager, 'describeUnderlayOwner'> };
@@ -74,17 +85,13 @@ export class ArpAddressProber {
   #socket: ArpProbeTransport | null = null;
   readonly #socketUse: WatchedOperation;
   #stopPolling: (() => void) | null = null;
+  /** The latest check of each address, oldest first. Holds at most MAX_PROBED entries. */
+  readonly #checks = new Map<Ip, AddressCheck>();
   /**
-   * The time at which each address was last probed, oldest first. Holds at most MAX_PROBED entries.
+   * The calls that are waiting for replies. Each collects its own, so that overlapping calls cannot
+   * affect each other. The size is limited by the number of concurrent calls.
    */
-  readonly #probedAtMs = new Map<Ip, number>();
-  /** The MAC addresses that replied for each probed address. */
-  readonly #replies = new Map<Ip, Set<Mac>>();
-  /**
-   * The addresses for which a caller is awaiting a reply. The size is limited by the number of
-   * concurrent calls.
-   */
-  readonly #awaitedAddresses = new Set<Ip>();
+  readonly #waiters = new Set<{ readonly address: Ip; readonly macs: Set<Mac> }>();
   #lookaheadCount = MIN_AHEAD;
   /** The number of lookups that were answered from the cache since the last ARP probe was sent. */
   #cacheHits = 0;
@@ -120,37 +127,31 @@ export class ArpAddressProber {
     this.collectReplies();
     const { clock } = this.#deps.env;
     if (!this.#isKnown(address)) {
-      const last = [...this.#probedAtMs.keys()].at(-1);
+      const last = [...this.#checks.keys()].at(-1);
       if (last === undefined || !this.#isKnown(last)) this.#lookaheadCount = MIN_AHEAD;
-      this.#probe([address, ...next(this.#lookaheadCount)]);
+      this.#startChecks([address, ...next(this.#lookaheadCount)]);
     } else if (++this.#cacheHits >= this.#lookaheadCount / 4) {
       // Probe more candidates before the cached results run out, so that later allocations do not
       // wait.
-      this.#probe(next(this.#lookaheadCount).filter((candidate) => !this.#isKnown(candidate)));
+      this.#startChecks(next(this.#lookaheadCount).filter((candidate) => !this.#isKnown(candidate)));
     }
-    const untilMs = (this.#probedAtMs.get(address) ?? Number.NEGATIVE_INFINITY) + waitMs;
+    const check = this.#checks.get(address);
+    if (check === undefined) return null;
+    const untilMs = check.sentAtMs + waitMs;
     if (clock.nowMs() < untilMs)
       this.#lookaheadCount = Math.min(2 * this.#lookaheadCount, MAX_AHEAD);
-    this.#awaitedAddresses.add(address);
-    while (!this.#replies.has(address) && clock.nowMs() < untilMs) {
-      await this.#sleep(POLL_MS);
-      this.collectReplies();
-    }
-    this.#awaitedAddresses.delete(address);
-    const [user] = this.#replies.get(address) ?? [];
-    return user ?? null;
+    if (check.kind === 'in-use') return check.mac;
+    const [mac = null] = await this.#waitForReplies(address, untilMs, 1);
+    const latest = this.#checks.get(address);
+    if (mac === null && latest?.kind === 'pending')
+      this.#checks.set(address, { ...latest, kind: 'assumed-free' });
+    return latest?.kind === 'in-use' ? latest.mac : mac;
   }
 
   /** Probes an address, and returns every MAC address that replies. */
   async findAllOwners(address: Ip): Promise<readonly Mac[]> {
-    this.#awaitedAddresses.add(address);
-    this.#probe([address]);
-    await this.#sleep(WAIT_MS);
-    this.collectReplies();
-    this.#awaitedAddresses.delete(address);
-    const users = this.#replies.get(address) ?? [];
-    this.forget(address);
-    return [...users];
+    const sentAtMs = this.#probeOwner(address);
+    return await this.#waitForReplies(address, sentAtMs + WAIT_MS, MAX_OWNERS);
   }
 
   /**
@@ -160,7 +161,7 @@ export class ArpAddressProber {
   async findOwnerWithRetry(address: Ip): Promise<Mac | null> {
     const untilMs = this.#deps.env.clock.nowMs() + RETRY_PERIOD_MS;
     for (;;) {
-      this.forget(address);
+      this.#checks.delete(address);
       const mac = await this.findOwner(address, () => [], FIXED_WAIT_MS);
       if (mac === null || this.#deps.env.clock.nowMs() >= untilMs) return mac;
       await this.#sleep(PAUSE_MS);
@@ -188,40 +189,56 @@ export class ArpAddressProber {
    */
   async ping(address: Ip): Promise<{ readonly mac: Mac; readonly milliseconds: number } | null> {
     const { clock } = this.#deps.env;
-    const startMs = clock.nowMs();
-    this.#awaitedAddresses.add(address);
-    this.#probe([address]);
-    let nowMs = startMs;
-    for (; nowMs - startMs < PING_WAIT_MS; nowMs = clock.nowMs()) {
-      this.collectReplies();
-      const [mac] = this.#replies.get(address) ?? [];
-      if (mac !== undefined) {
-        this.#awaitedAddresses.delete(address);
-        return { mac, milliseconds: clock.nowMs() - startMs };
-      }
-      // Busy-poll at first. Most replies arrive within a millisecond, so waiting on a timer would
-      // inflate the measured RTT.
-      await (nowMs - startMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
-    }
-    this.#awaitedAddresses.delete(address);
-    return null;
-  }
-
-  /** Discards the cached probe result for an address. */
-  forget(address: Ip): void {
-    this.#probedAtMs.delete(address);
-    this.#replies.delete(address);
+    const sentAtMs = this.#probeOwner(address);
+    // Busy-poll at first. Most replies arrive within a millisecond, so waiting on a timer would
+    // inflate the measured RTT.
+    const pause = () => (clock.nowMs() - sentAtMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
+    const [mac] = await this.#waitForReplies(address, sentAtMs + PING_WAIT_MS, 1, pause);
+    return mac === undefined ? null : { mac, milliseconds: clock.nowMs() - sentAtMs };
   }
 
   /** Reads and records all pending ARP replies. */
   collectReplies(): void {
-    const replies = this.#withSocket((socket) => socket.receive()) ?? [];
-    for (const reply of replies) {
-      if (!this.#probedAtMs.has(reply.address)) continue;
-      const users = this.#replies.get(reply.address) ?? new Set();
-      if (users.size < MAX_OWNERS) this.#replies.set(reply.address, users.add(reply.mac));
-      if (!this.#awaitedAddresses.has(reply.address)) this.onLateReply(reply);
+    for (const reply of this.#withSocket((socket) => socket.receive()) ?? []) {
+      const { address, mac } = reply;
+      for (const waiter of this.#waiters)
+        if (waiter.address === address && waiter.macs.size < MAX_OWNERS) waiter.macs.add(mac);
+      const check = this.#checks.get(address);
+      if (check === undefined || check.kind === 'in-use') continue;
+      this.#checks.set(address, { ...check, kind: 'in-use', mac });
+      if (check.kind === 'assumed-free') this.onLateReply(reply);
     }
+  }
+
+  /** Returns the MAC addresses that reply until there are `count` of them, or the time is up. */
+  async #waitForReplies(
+    address: Ip,
+    untilMs: number,
+    count: number,
+    pause = () => this.#sleep(POLL_MS),
+  ): Promise<Mac[]> {
+    const waiter = { address, macs: new Set<Mac>() };
+    this.#waiters.add(waiter);
+    try {
+      this.collectReplies();
+      while (waiter.macs.size < count && this.#deps.env.clock.nowMs() < untilMs) {
+        await pause();
+        this.collectReplies();
+      }
+      return [...waiter.macs];
+    } finally {
+      this.#waiters.delete(waiter);
+    }
+  }
+
+  /** Sends a probe that the address's rightful owner may answer, and returns the time. */
+  #probeOwner(address: Ip): number {
+    this.collectReplies();
+    // From now on, a reply no longer shows that the address was in use before it was allocated.
+    if (this.#checks.get(address)?.kind !== 'pending') this.#checks.delete(address);
+    const sentAtMs = this.#deps.env.clock.nowMs();
+    this.#withSocket((socket) => socket.probe(address));
+    return sentAtMs;
   }
 
   close(): void {
@@ -235,25 +252,25 @@ export class ArpAddressProber {
   }
 
   #isKnown(address: Ip): boolean {
-    const probedMs = this.#probedAtMs.get(address);
+    const probedMs = this.#checks.get(address)?.sentAtMs;
     return probedMs !== undefined && this.#deps.env.clock.nowMs() - probedMs < VALID_MS;
   }
 
-  #probe(addresses: readonly Ip[]): void {
+  #startChecks(addresses: readonly Ip[]): void {
     const nowMs = this.#deps.env.clock.nowMs();
     this.#cacheHits = 0;
     for (const address of addresses) {
-      this.forget(address);
+      this.#checks.delete(address);
       const isSent = this.#withSocket((socket) => {
         socket.probe(address);
         return true;
       });
       if (!isSent) return;
-      this.#probedAtMs.set(address, nowMs);
+      this.#checks.set(address, { kind: 'pending', sentAtMs: nowMs });
     }
-    for (const address of this.#probedAtMs.keys()) {
-      if (this.#probedAtMs.size <= MAX_PROBED) break;
-      this.forget(address);
+    for (const address of this.#checks.keys()) {
+      if (this.#checks.size <= MAX_PROBED) break;
+      this.#checks.delete(address);
     }
   }
 

@@ -142,3 +142,32 @@ test('a workload cannot request an underlay address of the host', async () => {
   assert.deepEqual(state.asked, []);
   await probes.expectUnused(parseCidr('192.0.2.8/24'));
 });
+
+test('a workload that answers two overlapping pings is not reported as a duplicate of itself', async () => {
+  const { probes, late } = rig();
+  const lateReplies: ArpReply[] = [];
+  probes.onLateReply = (answer) => lateReplies.push(answer);
+  assert.equal(await probes.findOwner(FIRST), null);
+  const pings = [probes.ping(FIRST), probes.ping(FIRST)];
+  for (const ping of pings) {
+    late({ address: FIRST, mac: MAC });
+    assert.equal((await ping)?.mac, MAC);
+  }
+  assert.deepEqual(lateReplies, []);
+});
+
+test('an address is not reported as free because an overlapping probe ended before the reply', async () => {
+  const { probes, late } = rig();
+  const owner = probes.findOwner(FIRST, () => [], 100);
+  assert.deepEqual(await probes.findAllOwners(FIRST), []);
+  late({ address: FIRST, mac: MAC });
+  assert.equal(await owner, MAC);
+});
+
+test('an address is not reported as free because an overlapping probe began after the reply', async () => {
+  const { probes, late } = rig();
+  const owner = probes.findOwner(FIRST);
+  late({ address: FIRST, mac: MAC });
+  await probes.ping(FIRST);
+  assert.equal(await owner, MAC);
+});
