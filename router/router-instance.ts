@@ -35,6 +35,7 @@ import { cniStoreSection } from '../workloads/cni/state.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
+  startRenumbering,
   startWorkloads,
 } from '../workloads/index.js';
 import type { RouterContext } from './context.js';
@@ -80,7 +81,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const takeOver = new RouterTakeOver(base.config, env);
   await lockAndLoadState(base, takeOver, () => lifecycle.phase === 'reset');
   if (!base.hasPassword) assertNoSavedRules(store.state, formatResetCommand(base.config.dbPrefix));
-  const { ipam, previousRange } = resolveAllocationRange(base.config, base);
+  const { ipam, previousRange } = resolveAllocationRange(base);
   const config = { ...base.config, ipam };
 
   const hostFeature = add('firewall', await inspectHost({ ...base, config }));
@@ -162,10 +163,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const gateway = await startGateway(meshContext);
 
   const sections = [cniStoreSection, dockerStateSection];
-  const workloads = add(
-    'workloads',
-    await startWorkloads(config, { ...meshContext, name: localPeer, peering: peers, sections }),
-  );
+  const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
   const context = { ...meshContext, ...workloads };
 
   const docker = await createDockerFeature(config, {
@@ -250,8 +248,6 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   add('pod network report', kubernetes?.podNetwork(cni) ?? null);
 
   dataPlane.startFlowSampling();
-
-  workloads.startWatching(peering.routerInfo);
 
   const api = createRouterHttpApi(context);
 
@@ -352,9 +348,9 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // 7. Start the background work, such as DHCP and assigning the host's overlay address.
   dashboard.start();
 
-  await workloads.serve(previousRange);
+  await workloads.serve(previousRange, peering.routerInfo);
   await docker?.start();
-  workloads.finishStart({ docker, cni, rules: enforcement });
+  startRenumbering(context, { docker, cni });
 
   const systemd = new SystemdNotifier(
     {

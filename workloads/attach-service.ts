@@ -6,9 +6,6 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { HostNetwork } from '../host/host-network.js';
-import type { HostDeps } from '../host/linux/host-deps.js';
-import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
 import { parseCniAttachmentId } from '../lib/api/cni-endpoint.js';
 import type {
@@ -17,19 +14,14 @@ import type {
   WorkloadAttachmentInfo,
 } from '../lib/api/workload-endpoints.js';
 import { isContainerId } from '../lib/core/container-types.js';
-import type { Env } from '../lib/core/env.js';
 import { errorCode, RequestError } from '../lib/core/errors.js';
-import { findWritableHostRoot, writeNetnsResolvConf } from '../lib/core/io/netns-resolv-conf.js';
 import { singleFlight } from '../lib/core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../lib/core/ip.js';
 import { formatMac } from '../lib/core/mac.js';
 import { formatProblem } from '../lib/core/problem.js';
-import type { StoredState } from '../lib/core/stored-state.js';
 import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
-import type { AddressService } from './addresses/address-service.js';
-import type { ArpAddressProber } from './addresses/arp-address-prober.js';
-import type { IpamConfig } from './addresses/options.js';
+import type { AddressContext } from './addresses/address-service.js';
 import type {
   AttachOperations,
   AttachOptions,
@@ -39,12 +31,8 @@ import type {
 import type { NameService } from './names/name-service.js';
 import { DEFAULT_ROUTES } from './registry/desired-network-config.js';
 import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
-import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { restoreContainerEtcHosts } from './registry/restore-etc-hosts.js';
-import type { WorkloadConnector } from './registry/workload-connector.js';
-import type { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
 import type { AttachSpec } from './registry/workload-registry.js';
-import type { WorkloadStore } from './registry/workload-store.js';
 import type { VmService } from './vms/vm-service.js';
 
 /**
@@ -53,31 +41,7 @@ import type { VmService } from './vms/vm-service.js';
  */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
-export interface AttachServiceConfig {
-  /** The configuration of the allocator, or null if it is disabled. */
-  readonly ipam: IpamConfig | null;
-  readonly engineSockets: readonly string[];
-  readonly exposesItself: boolean;
-  readonly hostRoot: string;
-}
-
-/** The host's stored overlay addresses. `exposures` is null if the host has never had one. */
-export interface StoredHostOverlayAddresses {
-  exposures: ExposedAddressRecord[] | null;
-}
-
-export interface AttachServiceDeps {
-  readonly env: Env;
-  readonly host: HostNetwork;
-  readonly hostDeps: HostDeps;
-  readonly connector: WorkloadConnector;
-  readonly interfaceManager: WorkloadInterfaceManager;
-  readonly workloads: WorkloadRegistryRunner;
-  readonly workloadStore: WorkloadStore;
-  readonly store: StoredState<StoredHostOverlayAddresses>;
-  readonly arpProber: ArpAddressProber;
-  /** The address service, or null if IPAM is disabled. */
-  readonly ipam: AddressService | null;
+interface AttachContext extends AddressContext {
   /** The VM service, or null if IPAM is disabled. */
   readonly vms: VmService | null;
   /** The name service, or null if DNS is disabled. */
@@ -85,8 +49,7 @@ export interface AttachServiceDeps {
 }
 
 export class AttachService implements AttachOperations {
-  readonly #config: AttachServiceConfig;
-  readonly #deps: AttachServiceDeps;
+  readonly #context: AttachContext;
   readonly #addressAssigner: AddressAssigner;
   readonly reconciler: WorkloadReconciler;
   /**
@@ -95,20 +58,10 @@ export class AttachService implements AttachOperations {
    */
   readonly list = singleFlight(() => this.#list());
 
-  constructor(config: AttachServiceConfig, deps: AttachServiceDeps) {
-    const { hostDeps, names } = deps;
-    const { ipv6Mapping } = hostDeps;
-    this.#config = config;
-    this.#deps = deps;
-    this.#addressAssigner = new AddressAssigner({ ...deps, ipv6Mapping });
-    this.reconciler = new WorkloadReconciler({
-      ...deps,
-      ipv6Mapping,
-      allocationRange: config.ipam?.universe ?? null,
-      resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
-      setResolver: (name, resolver) =>
-        writeNetnsResolvConf(name, resolver, config.hostRoot || findWritableHostRoot()),
-    });
+  constructor(context: AttachContext) {
+    this.#context = context;
+    this.#addressAssigner = new AddressAssigner(context);
+    this.reconciler = new WorkloadReconciler(context);
   }
 
   async attach(
@@ -116,7 +69,7 @@ export class AttachService implements AttachOperations {
     addresses: readonly string[],
     options: AttachOptions & CancellableCallOptions,
   ): Promise<AddressesReply> {
-    const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
+    const { workloads, workloadStore, names: dns, hostDeps } = this.#context;
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
     const { id, cidrs, changed } = await this.#addressAssigner.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
@@ -151,16 +104,14 @@ export class AttachService implements AttachOperations {
     spec: AttachSpec,
   ): Promise<readonly string[]> {
     const { id, cidrs } = await this.#addressAssigner.attach(container, addresses, spec);
-    const { names, hostDeps } = this.#deps;
+    const { names, hostDeps } = this.#context;
     await names?.handleWorkloadAttached(
       id,
       hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
       spec.names,
     );
-    const { engineSockets } = this.#config;
-    const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null)
-      await restoreContainerEtcHosts(container, cidrs, spec.hosts, restoreDeps);
+      await restoreContainerEtcHosts(container, cidrs, spec.hosts, this.#context);
     return cidrs;
   }
 
@@ -173,11 +124,11 @@ export class AttachService implements AttachOperations {
     target: string,
     { signal }: CancellableCallOptions,
   ): Promise<Omit<AddressesReply, 'addresses'>> {
-    const { workloads, host, hostDeps } = this.#deps;
+    const { workloads, host, hostDeps } = this.#context;
     const { id, addresses } = await workloads.identify(target);
     if (isContainerId(id)) return { changed: false };
     let changed = !workloads.registry.usesHostGateway(id);
-    const range = this.#config.ipam?.universe;
+    const range = this.#context.config.ipam?.universe;
     const inRange = addresses
       .flatMap((cidr) => hostDeps.ipv6Mapping.toIpv4Cidr(cidr) ?? [])
       .find((cidr) => range && cidrContains(range, cidr.address));
@@ -200,7 +151,7 @@ export class AttachService implements AttachOperations {
       if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
     await this.reconciler.check();
-    await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
+    await Promise.all([this.#context.workloadStore.flush(), this.#context.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway === null) {
       const problem = describeMissingGateway(target, addresses.map(formatCidr));
@@ -215,7 +166,7 @@ export class AttachService implements AttachOperations {
       return await this.#detach(target, addresses);
     } catch (error) {
       const isOther = errorCode(error) === 'target-not-found';
-      const released = isOther ? await this.#deps.vms?.release(target) : null;
+      const released = isOther ? await this.#context.vms?.release(target) : null;
       if (released == null) throw error;
       return { changed: true, addresses: released };
     }
@@ -223,7 +174,7 @@ export class AttachService implements AttachOperations {
 
   async #detach(target: string, addresses: readonly string[]): Promise<AddressesReply> {
     const { id, cidrs, changed, kept } = await this.#addressAssigner.detach(target, addresses);
-    const { workloads, workloadStore, names } = this.#deps;
+    const { workloads, workloadStore, names } = this.#context;
     // A container that could not be reattached after a restart has its addresses only in its spec.
     const pending = (workloads.registry.getSpec(id)?.cidrs ?? []).filter((cidr) =>
       addresses.length === 0 ? kept.length === 0 : listExactCidrs(addresses).includes(cidr),
@@ -239,13 +190,13 @@ export class AttachService implements AttachOperations {
     await this.reconciler.check();
     await workloadStore.flush();
     // As in the reply to `attach`, an IPv4 address also stands for its derived IPv6 address.
-    const implied = this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
+    const implied = this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
     const others = pending.filter((cidr) => !cidr.startsWith('net:') && !implied.includes(cidr));
     return { changed: true, addresses: [...cidrs, ...others] };
   }
 
   async #list(): Promise<readonly WorkloadAttachmentInfo[]> {
-    const { host } = this.#deps;
+    const { host } = this.#context;
     const bridge = await host.bridgeState();
     const mac = formatMac(bridge.mac);
     const hostAttachment = {
@@ -254,13 +205,13 @@ export class AttachService implements AttachOperations {
       mac,
       cidrs: bridge.cidrs,
     };
-    const machines = this.#deps.vms?.listByDnsName() ?? [];
+    const machines = this.#context.vms?.listByDnsName() ?? [];
     // A container that another tool attached to the bridge is detected both as a workload and as a
     // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((workload) => !known.has(workload.mac));
     const hasContainers = workloads.some(({ container }) => container?.name != null);
-    const allSidecars = hasContainers ? await this.#deps.hostDeps.engines.listSidecars() : [];
+    const allSidecars = hasContainers ? await this.#context.hostDeps.engines.listSidecars() : [];
     return [
       hostAttachment,
       ...workloads.map(({ target, container, mac, cidrs }) => {
@@ -275,9 +226,9 @@ export class AttachService implements AttachOperations {
 
   /** Lists the workloads on the bridge, with their container IDs and names. */
   async listWorkloads() {
-    const { host, hostDeps } = this.#deps;
+    const { host, hostDeps } = this.#context;
     const workloads = await host.attachments();
-    const ports = this.#deps.workloads.registry.ports();
+    const ports = this.#context.workloads.registry.ports();
     const idOf = ({ ident, target, portName }: (typeof workloads)[number]): string | undefined =>
       [ports.get(portName) ?? '', ident, parseCniAttachmentId(target)?.containerId ?? ''].find(
         isContainerId,
@@ -299,9 +250,9 @@ export class AttachService implements AttachOperations {
     options: ExposeOptions & CancellableCallOptions,
   ): Promise<AddressesReply> {
     const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
-    await this.#deps.names?.handleExposureChanged([]);
+    await this.#context.names?.handleExposureChanged([]);
     await this.reconciler.check();
-    await this.#deps.store.flush();
+    await this.#context.store.flush();
     return { changed, addresses: cidrs };
   }
 
@@ -311,31 +262,31 @@ export class AttachService implements AttachOperations {
    * `--no-expose` is now set.
    */
   async removeOutdatedExposures(previousRange: Cidr | null): Promise<void> {
-    const { exposesItself, ipam } = this.#config;
+    const { exposesItself, ipam } = this.#context.config;
     const isIn = (range: Cidr | null, cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const isOutdated = (cidr: string): boolean =>
       ipam !== null && isIn(previousRange, cidr) && !isIn(ipam.universe, cidr);
-    const exposures = this.#deps.host.exposures();
+    const exposures = this.#context.host.exposures();
     const outdated = exposures.filter(
       ({ cidr, automatic }) => (automatic && !exposesItself) || isOutdated(cidr),
     );
     if (outdated.length === 0) return;
     await this.hide(outdated.map(({ cidr }) => cidr));
     if (exposesItself && outdated.length === exposures.length) {
-      this.#deps.store.update({ exposures: null });
+      this.#context.store.update({ exposures: null });
     }
   }
 
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
     const { cidrs: hidden, changed } = await this.#addressAssigner.hide(addresses);
     // An address that is still exposed with another prefix length keeps its DNS names.
-    const kept = new Set(this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
-    await this.#deps.names?.handleExposureChanged(
+    const kept = new Set(this.#context.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
+    await this.#context.names?.handleExposureChanged(
       hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );
     const problem = await this.reconciler.check();
-    await this.#deps.store.flush();
+    await this.#context.store.flush();
     return {
       changed,
       addresses: hidden,
@@ -344,7 +295,7 @@ export class AttachService implements AttachOperations {
   }
 
   async exposures(): Promise<readonly ExposedAddressInfo[]> {
-    return this.#deps.host
+    return this.#context.host
       .exposures()
       .map(({ cidr, masquerade, open }) => ({ cidr, masquerade, open }));
   }

@@ -17,7 +17,7 @@ export type FeatureContext<Config = unknown, State = unknown> = MeshContext<Conf
   WorkloadParts;
 
 /** The components that other features use. A disabled component is null. */
-export interface WorkloadParts {
+interface WorkloadParts {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   readonly connector: WorkloadConnector;
@@ -29,6 +29,4 @@ export interface WorkloadParts {
   readonly names: NameService | null;
   readonly containers: ContainerDirectory;
   readonly localContainers: LocalContainerTracker;
-  /** Resolves when the DNS server is listening. The caller must await it. */
-  readonly dnsListening: Promise<void>;
 }

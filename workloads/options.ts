@@ -5,6 +5,8 @@
 
 import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
 import { flagOption, type ParsedOptions } from '../lib/core/option-spec.js';
+import type { IpamConfig } from './addresses/options.js';
+import type { DnsConfig } from './names/options.js';
 
 export const workloadOptions = {
   ...bridgeOptions,
@@ -19,6 +21,13 @@ export const workloadOptions = {
   ...ipv6RouterOptions,
   'no-masq-local': flagOption('preserve the source address of external traffic to local workloads'),
 };
+
+export interface WorkloadsConfig extends ReturnType<typeof buildWorkloadsConfig> {
+  /** The configuration of the allocator, or null if it is disabled. */
+  readonly ipam: IpamConfig | null;
+  /** The configuration of the name service, or null if it is disabled. */
+  readonly dns: DnsConfig | null;
+}
 
 export function buildWorkloadsConfig(values: ParsedOptions<typeof workloadOptions>) {
   return {

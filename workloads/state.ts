@@ -1,5 +1,6 @@
 /** The section of `state.json` that records the IPAM allocation range. */
 import * as z from 'zod';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import { parseCidr } from '../lib/core/ip.js';
 
 export const storedIpamRangeSchema = z.object({
@@ -11,6 +12,11 @@ export const storedIpamRangeSchema = z.object({
 });
 
 export type StoredIpamRangeState = z.infer<typeof storedIpamRangeSchema>;
+
+export interface WorkloadsState extends StoredIpamRangeState {
+  /** The host's overlay addresses, or null if it has never had one. */
+  exposures: ExposedAddressRecord[] | null;
+}
 
 /**
  * Validates the stored range.

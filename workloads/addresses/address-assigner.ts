@@ -11,36 +11,16 @@
  * Source: docs/weave-net-2/cli.md 3, 4.
  */
 
-import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/address-range.js';
-import type { Env } from '../../lib/core/env.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { AttachOptions, ExposeOptions } from '../attach-operations.js';
-import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { WorkloadInterfaceManager } from '../registry/workload-interface-manager.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
-import type { AddressService } from './address-service.js';
-import type { ArpAddressProber } from './arp-address-prober.js';
-
-export interface AddressAssignerDeps {
-  readonly env: Env;
-  /** The address service, or null if IPAM is disabled. */
-  readonly ipam: Pick<AddressService, 'defaultSubnet' | 'client'> | null;
-  readonly host: HostNetwork;
-  readonly interfaceManager: WorkloadInterfaceManager;
-  readonly workloads: Pick<
-    WorkloadRegistryRunner,
-    'expectWorkload' | 'forgetPredecessor' | 'identify'
-  >;
-  readonly arpProber: Pick<ArpAddressProber, 'expectUnused'>;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-}
+import type { AddressContext, AddressService } from './address-service.js';
 
 interface AddressOwner {
   readonly ident: string;
@@ -72,15 +52,15 @@ interface ObtainOptions extends IpamRequestOptions {
 }
 
 export class AddressAssigner {
-  readonly #deps: AddressAssignerDeps;
+  readonly #context: AddressContext;
   /**
    * Serialises attach and detach operations per workload. The number of queued operations is
    * bounded by the number of API connections.
    */
   readonly #queue = new SerialQueue();
 
-  constructor(deps: AddressAssignerDeps) {
-    this.#deps = deps;
+  constructor(context: AddressContext) {
+    this.#context = context;
   }
 
   /**
@@ -92,8 +72,8 @@ export class AddressAssigner {
     args: readonly string[],
     options: AttachOptions & ObtainOptions,
   ): Promise<WorkloadAddressChange> {
-    const { host, interfaceManager, workloads } = this.#deps;
-    const { log } = this.#deps.env;
+    const { host, interfaceManager, workloads } = this.#context;
+    const { log } = this.#context.env;
     const wanted = this.#parse(args);
     const { id, portName, addresses } = await workloads.identify(target);
     const readAddresses = async (): Promise<readonly Cidr[]> => {
@@ -125,7 +105,7 @@ export class AddressAssigner {
     target: string,
     args: readonly string[],
   ): Promise<WorkloadAddressChange & { readonly kept: readonly string[] }> {
-    const { interfaceManager, workloads, ipam } = this.#deps;
+    const { interfaceManager, workloads, ipam } = this.#context;
     const wanted = this.#parse(args);
     const { id, portName } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
@@ -170,7 +150,7 @@ export class AddressAssigner {
     args: readonly string[],
     options: ExposeOptions & IpamRequestOptions,
   ): Promise<AddressChange> {
-    const { host } = this.#deps;
+    const { host } = this.#context;
     const wanted = this.#parse(args);
     const owner = {
       ident: EXPOSED_HOST_OWNER_ID,
@@ -191,7 +171,7 @@ export class AddressAssigner {
    * @throws {RequestError} If `args` names a workload's address.
    */
   async hide(args: readonly string[]): Promise<AddressChange> {
-    const { host, ipam } = this.#deps;
+    const { host, ipam } = this.#context;
     const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
       const present = this.#exposedAddresses();
@@ -217,24 +197,24 @@ export class AddressAssigner {
    * @throws {RequestError} `name-in-use` if the target is now a different workload.
    */
   async #identifyAgain(target: string, id: string, portName: string) {
-    const current = await this.#deps.workloads.identify(target);
+    const current = await this.#context.workloads.identify(target);
     if (current.id === id || current.portName === portName) return current;
     const text = `the name "${target}" now belongs to another workload; try again`;
     throw new RequestError('name-in-use', text, 409);
   }
 
   #exposedAddresses(): Cidr[] {
-    return this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr));
+    return this.#context.host.exposures().map(({ cidr }) => parseCidr(cidr));
   }
 
   #parse(args: readonly string[]): readonly AddressArgument[] {
     const wanted = parseAddressArguments(args);
     for (const argument of wanted) {
       const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
-      const ipv4 = cidr && this.#deps.ipv6Mapping.requireIpv4Cidr(cidr);
+      const ipv4 = cidr && this.#context.hostDeps.ipv6Mapping.requireIpv4Cidr(cidr);
       if (ipv4 !== null && argument.kind === 'any') parseNetwork(formatCidr(ipv4));
     }
-    if (this.#deps.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
+    if (this.#context.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
       throw new RequestError(
         'ipam-off',
         "IP address allocation must be enabled to use 'net:' or no address; " +
@@ -283,7 +263,7 @@ export class AddressAssigner {
     const configured = await owner.readAddresses();
     for (const cidr of fresh) {
       if (configured.some(({ address }) => this.#isSameAllocation(address, cidr.address))) continue;
-      this.#deps.ipam?.client.rollBack(owner.ident, cidr);
+      this.#context.ipam?.client.rollBack(owner.ident, cidr);
     }
   }
 
@@ -292,7 +272,7 @@ export class AddressAssigner {
    * @throws {RequestError} `address-released` if a concurrent detach has released one of them.
    */
   #assertHeld(ident: string, cidrs: readonly Cidr[]): void {
-    const { ipam } = this.#deps;
+    const { ipam } = this.#context;
     const lost = cidrs.find(
       ({ address }) => ipam !== null && ipam.client.findOwner(address) !== ident,
     );
@@ -303,18 +283,20 @@ export class AddressAssigner {
 
   /** @throws {RequestError} `address-not-owned` if the address is allocated, but not to `ident`. */
   #assertNoOtherOwner(ident: string, { address }: Cidr): void {
-    const owner = this.#deps.ipam?.client.findOwner(address) ?? ident;
+    const owner = this.#context.ipam?.client.findOwner(address) ?? ident;
     if (owner === ident) return;
     const describe = (id: string): string => {
       if (id === EXPOSED_HOST_OWNER_ID) return 'this host';
-      return id === this.#deps.ipv6Mapping.toIpv4(address) ? 'another workload' : `"${id}"`;
+      return id === this.#context.hostDeps.ipv6Mapping.toIpv4(address)
+        ? 'another workload'
+        : `"${id}"`;
     };
     const text = `cannot remove ${address} from ${describe(ident)}: the address belongs to ${describe(owner)}; run "weave ps" to list the addresses and their owners`;
     throw new RequestError('address-not-owned', text, 409);
   }
 
   async #obtainAddress(argument: AddressArgument, owner: AddressOwner, options: ObtainOptions) {
-    const { ipam, arpProber } = this.#deps;
+    const { ipam, arpProber } = this.#context;
     const { ident, isWatched, addresses } = owner;
     if (argument.kind === 'any') {
       const { subnet } = argument;
@@ -345,7 +327,7 @@ export class AddressAssigner {
    * address derived from it count as the same.
    */
   #isSameAllocation(a: Ip, b: Ip): boolean {
-    const { ipv6Mapping } = this.#deps;
+    const { ipv6Mapping } = this.#context.hostDeps;
     return ipv6Mapping.toIpv4(a) === ipv6Mapping.toIpv4(b);
   }
 
@@ -355,7 +337,8 @@ export class AddressAssigner {
    * selected, even if it is not in `present`.
    */
   #chooseAddresses(wanted: readonly AddressArgument[], present: readonly Cidr[]): Cidr[] {
-    const { ipam, ipv6Mapping } = this.#deps;
+    const { ipam } = this.#context;
+    const { ipv6Mapping } = this.#context.hostDeps;
     const chosen = new Map<string, Cidr>();
     // A workload can configure an IPv6 prefix length that has no IPv4 form.
     const candidates = present.filter((cidr) => ipv6Mapping.toIpv4Cidr(cidr) !== null);
@@ -391,7 +374,8 @@ export class AddressAssigner {
     ident: string,
     chosen: readonly Cidr[],
   ): Cidr[] {
-    const { ipam, ipv6Mapping } = this.#deps;
+    const { ipam } = this.#context;
+    const { ipv6Mapping } = this.#context.hostDeps;
     if (ipam === null) return [];
     const allocated = wanted.flatMap((argument) =>
       argument.kind === 'any' ? ipam.client.lookup(ident, argument.subnet) : [],
@@ -411,7 +395,7 @@ export class AddressAssigner {
    * @param before The interface's addresses before the removal.
    */
   async #release(ident: string, removed: readonly Cidr[], before: readonly Cidr[]): Promise<void> {
-    const client = this.#deps.ipam?.client;
+    const client = this.#context.ipam?.client;
     const gone = new Set(removed.map(formatCidr));
     const left = before.filter((cidr) => !gone.has(formatCidr(cidr)));
     for (const { address } of removed) {

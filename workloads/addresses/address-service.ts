@@ -7,8 +7,6 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { Allocator } from '../../ipam/allocator.js';
 import {
   type AddressInPeerRangeStatus,
@@ -18,23 +16,16 @@ import {
 import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, formatCidr } from '../../lib/core/ip.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import {
   formatIpv4,
   fromNumericIpv4Cidr,
   type Ipv4,
   toIpv4Cidr,
 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { WorkloadStore } from '../registry/workload-store.js';
-import type { StoredIpamRangeState } from '../state.js';
+import type { RegistryContext } from '../registry/registry-runner.js';
 import {
   findAddressesNoLongerConfigured,
   findConfiguredAddresses,
@@ -48,7 +39,6 @@ import type { IpamReportInput } from './ipam-report.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
 import { toStoredAllocationRange } from './stored-range.js';
-import { formatRenumberedWorkload, type WorkloadRenumberer } from './workload-renumberer.js';
 
 /**
  * How often to check whether unmanaged addresses are still in use. An unmanaged address is one that
@@ -56,33 +46,21 @@ import { formatRenumberedWorkload, type WorkloadRenumberer } from './workload-re
  */
 const UNMANAGED_CHECK_INTERVAL_MS = 30_000;
 
-export interface AddressServiceOptions {
-  readonly config: IpamConfig;
-  readonly localPeer: PeerName;
-  readonly nickname: string;
-  readonly dbPrefix: string;
-  /**
-   * Whether connections from outside the overlay to local workloads keep their original source IP
-   * address, instead of being masqueraded.
-   */
-  readonly keepSources: boolean;
+type ProbingContext = RegistryContext & { readonly arpProber: ArpAddressProber };
+
+/** The context of the services that start after the allocator. */
+export interface AddressContext extends ProbingContext {
+  /** The address service, or null if IPAM is disabled. */
+  readonly ipam: AddressService | null;
 }
 
-export interface AddressServiceDeps {
-  readonly env: Env;
-  readonly mesh: Mesh;
-  /** The members and their keys, or null if the network has no password. */
-  readonly members: NetworkMembership | null;
-  readonly host: HostNetwork;
-  readonly hostDeps: HostDeps;
-  readonly workloads: WorkloadRegistryRunner;
-  readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
-  readonly store: StoredState<StoredIpamRangeState>;
-  readonly arpProber: ArpAddressProber;
-  /** Returns the number of configured peers, including those whose names have not resolved yet. */
-  readonly dialTargetCount: () => number;
-  /** Whether the stored state names other hosts of this network. */
-  readonly hasStoredPeers: boolean;
+/** See workload-renumberer.ts, which builds on this service. */
+export interface Renumberer {
+  readonly recentlyRenumbered: readonly string[];
+  replaceAddresses(
+    stranded: readonly AddressInPeerRangeStatus[],
+    taken: ReadonlySet<Ip>,
+  ): Promise<void>;
 }
 
 export class AddressService implements IpamOperations {
@@ -91,10 +69,8 @@ export class AddressService implements IpamOperations {
   readonly universe;
   readonly runner: IpamRunner;
   readonly client: IpamClient;
-  readonly workloads: WorkloadRegistryRunner;
-  readonly #deps: AddressServiceDeps;
+  readonly #context: ProbingContext;
   readonly #store: IpamFileStore;
-  readonly #localPeer: PeerName;
   readonly #config: IpamConfig;
   #stopChecks: () => void = () => {};
   #lastUnmanagedCheckMs = 0;
@@ -103,7 +79,7 @@ export class AddressService implements IpamOperations {
    * workloads are waiting to be given new addresses.
    */
   #strandedAddresses: readonly AddressInPeerRangeStatus[] = [];
-  #renumberer: WorkloadRenumberer | null = null;
+  #renumberer: Renumberer | null = null;
   #isRenumbering = false;
   /**
    * Whether this host started without a ring although it knows of other hosts. They may have one,
@@ -116,17 +92,15 @@ export class AddressService implements IpamOperations {
    */
   readonly keepsSources: boolean;
 
-  constructor(options: AddressServiceOptions, deps: AddressServiceDeps) {
-    const { config, localPeer, nickname, dbPrefix } = options;
-    const { mesh, workloads } = deps;
-    const { clock, random, log } = deps.env;
-    this.#deps = deps;
-    this.#localPeer = localPeer;
+  constructor(context: ProbingContext, config: IpamConfig) {
+    const { localPeer, mesh, members, workloads } = context;
+    const { clock, random, log } = context.env;
+    this.#context = context;
     this.#config = config;
-    this.keepsSources = options.keepSources;
+    this.keepsSources = context.config.noMasqLocal;
     this.defaultSubnet = config.defaultSubnet;
     this.universe = config.universe;
-    this.#store = new IpamFileStore({ dbPrefix }, { log });
+    this.#store = new IpamFileStore(context.config, context.env);
     const view: IpamMeshView = {
       peers: () => mesh.topology.peers.values(),
       displayName: (peer, announced) => mesh.displayName(peer, announced),
@@ -134,11 +108,10 @@ export class AddressService implements IpamOperations {
       // A peer that only a direct link reaches can neither confirm nor donate a range.
       isReachable: (peer) => mesh.canGossipWith(peer),
       hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
-      targetCount: () => Math.max(deps.dialTargetCount(), this.#mayHaveLostRing ? 1 : 0),
+      targetCount: () => Math.max(context.peers.targetCount(), this.#mayHaveLostRing ? 1 : 0),
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
-      isEphemeral: (peer) =>
-        deps.members?.store.certificates.get(peer)?.[0]?.ephemeral !== undefined,
+      isEphemeral: (peer) => members?.store.certificates.get(peer)?.[0]?.ephemeral !== undefined,
       admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
     };
     const { universe, defaultSubnet, init, reclaimAfterMs } = config;
@@ -146,7 +119,7 @@ export class AddressService implements IpamOperations {
     const allocator = new Allocator(
       {
         localPeer,
-        nickname,
+        nickname: context.config.nickname,
         uid,
         init,
         reclaimAfterMs,
@@ -156,8 +129,8 @@ export class AddressService implements IpamOperations {
       {
         random,
         mesh: view,
-        keys: deps.members,
-        membership: deps.members && createIpamMembershipView(deps.members, mesh),
+        keys: members,
+        membership: members && createIpamMembershipView(members, mesh),
         hasWorkloadExited: (ident) => workloads.registry.isResting(ident),
       },
     );
@@ -166,14 +139,10 @@ export class AddressService implements IpamOperations {
       allocator,
       runner: this.runner,
       clock,
-      prober: deps.arpProber,
-      ipv6Mapping: deps.hostDeps.ipv6Mapping,
-      explainRevocation: () => {
-        const { members } = deps;
-        return members && isRevokedStatus(members.status)
-          ? explainLocalMemberStatus(members)
-          : null;
-      },
+      prober: context.arpProber,
+      ipv6Mapping: context.hostDeps.ipv6Mapping,
+      explainRevocation: () =>
+        members && isRevokedStatus(members.status) ? explainLocalMemberStatus(members) : null,
     });
     this.runner.onConflictCheckDone = (stranded) => {
       this.#strandedAddresses = stranded;
@@ -181,8 +150,7 @@ export class AddressService implements IpamOperations {
       else void this.#renumber();
     };
     mesh.dataHoldReason = () => this.#trafficHoldReason();
-    deps.arpProber.onLateReply = (answer) => this.client.recordUnmanaged(answer);
-    this.workloads = workloads;
+    context.arpProber.onLateReply((reply) => this.client.recordUnmanaged(reply));
   }
 
   /**
@@ -191,13 +159,13 @@ export class AddressService implements IpamOperations {
    * @throws {WeaveError} If the state cannot be loaded, for example `state-newer`.
    */
   async start(): Promise<void> {
-    const { mesh, host, hostDeps, workloads } = this.#deps;
-    const { scheduler, health } = this.#deps.env;
+    const { mesh, host, hostDeps, workloads } = this.#context;
+    const { scheduler, health } = this.#context.env;
     const snapshot = this.#store.load();
-    this.#mayHaveLostRing = this.#deps.hasStoredPeers && !snapshot?.ring?.entries.length;
+    this.#mayHaveLostRing = this.#context.peers.hasStoredPeers && !snapshot?.ring?.entries.length;
     const storedOwners = getStoredAddressOwners(
       snapshot,
-      this.#deps.workloadStore.leasedAddresses(),
+      this.#context.workloadStore.leasedAddresses(),
     );
     const { claims, ports } = await findExistingAllocations(
       host,
@@ -221,9 +189,10 @@ export class AddressService implements IpamOperations {
       });
     };
     mesh.onPeersChanged(scheduleRefresh);
-    this.#deps.members?.subscribe(scheduleRefresh);
+    this.#context.members?.subscribe(scheduleRefresh);
     health.watch(() => this.client.listProblems());
     this.#stopChecks = scheduler.every(5000, 'address check', () => this.#check());
+    this.#context.scope.add('allocator', () => this.stop());
   }
 
   /**
@@ -232,10 +201,9 @@ export class AddressService implements IpamOperations {
    * have arrived yet.
    */
   async expectRunning(ident: string): Promise<void> {
-    const { workloads } = this;
-    const { engines } = this.#deps.hostDeps;
+    const { workloads, hostDeps } = this.#context;
     const isRunning = (): Promise<boolean> =>
-      engines.findRunning(ident).then(
+      hostDeps.engines.findRunning(ident).then(
         (found) => found !== null,
         (error) => errorCode(error) !== 'container-not-running',
       );
@@ -246,20 +214,19 @@ export class AddressService implements IpamOperations {
   }
 
   /**
-   * Provides the object that gives workloads new addresses when their current addresses belong to
-   * another peer. Workloads that are already waiting are renumbered immediately. Call this once the
-   * router is ready to reconfigure workloads.
+   * Starts giving new addresses to the workloads whose addresses belong to another peer. Traffic is
+   * held for any such workload until then. Call this once the router can reconfigure workloads.
    */
-  async setRenumberer(renumbering: WorkloadRenumberer): Promise<void> {
-    this.#renumberer = renumbering;
+  async startRenumbering(renumberer: Renumberer): Promise<void> {
+    this.#renumberer = renumberer;
     await this.#renumber();
   }
 
   report(): IpamReportInput {
-    const { range } = this.#deps.hostDeps.ipv6Mapping;
+    const { range } = this.#context.hostDeps.ipv6Mapping;
     return {
       ipv6Range: range && formatCidr(range),
-      renumbered: (this.#renumberer?.recentlyRenumbered ?? []).map(formatRenumberedWorkload),
+      renumbered: this.#renumberer?.recentlyRenumbered ?? [],
       status: this.client.status(),
       store: this.runner.storeStatus(),
       counters: this.client.counters(),
@@ -294,7 +261,7 @@ export class AddressService implements IpamOperations {
       if (this.#strandedAddresses === stranded) this.#strandedAddresses = [];
     }
     this.#isRenumbering = false;
-    this.#deps.mesh.onPending();
+    this.#context.mesh.onPending();
   }
 
   /**
@@ -305,8 +272,8 @@ export class AddressService implements IpamOperations {
   async #releaseMovedAddresses(): Promise<void> {
     const { duplicates } = this.client.localConflicts();
     if (duplicates.length === 0) return;
-    const { host, hostDeps } = this.#deps;
-    const { log } = this.#deps.env;
+    const { host, hostDeps } = this.#context;
+    const { log } = this.#context.env;
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: fromNumericIpv4Cidr(cidr) }));
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
     for (const { ident, address } of findAddressesNoLongerConfigured(held, used)) {
@@ -320,15 +287,15 @@ export class AddressService implements IpamOperations {
   }
 
   async #checkUnmanagedAddresses(): Promise<void> {
-    const { arpProber } = this.#deps;
-    const { clock } = this.#deps.env;
+    const { arpProber } = this.#context;
+    const { clock } = this.#context.env;
     if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
     this.#lastUnmanagedCheckMs = clock.nowMs();
     await this.client.reprobeUnmanaged((address) => arpProber.findAllOwners(address));
   }
 
   #saveRange(): void {
-    const { store } = this.#deps;
+    const { store } = this.#context;
     const isInRange = ({ address }: Cidr): boolean => cidrContains(this.#config.universe, address);
     const isUsed = this.client
       .list()
@@ -342,10 +309,12 @@ export class AddressService implements IpamOperations {
     await this.#releaseMovedAddresses();
     await this.#checkUnmanagedAddresses();
     if (!this.keepsSources) return;
-    const localRanges = this.client.status().entries.filter(({ peer }) => peer === this.#localPeer);
+    const localRanges = this.client
+      .status()
+      .entries.filter(({ peer }) => peer === this.#context.localPeer);
     // Convert each locally owned IPAM range to its first and last address. The last address cannot
     // wrap around, because the status report splits a wrapping range in two.
-    const { host, hostDeps } = this.#deps;
+    const { host, hostDeps } = this.#context;
     const ranges = localRanges.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };

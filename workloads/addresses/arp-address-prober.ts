@@ -6,8 +6,7 @@
  */
 
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
-import type { HostRouteManager } from '../../host/routes/host-route-manager.js';
-import type { Env } from '../../lib/core/env.js';
+import type { HostContext } from '../../host/context.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
@@ -68,20 +67,11 @@ type AddressCheck =
   | { readonly kind: 'pending' | 'assumed-free'; readonly sentAtMs: number }
   | { readonly kind: 'in-use'; readonly sentAtMs: number; readonly mac: Mac };
 
-export interface ArpAddressProberDeps {
-  readonly env: Env;
-  readonly host: { readonly routes: Pick<HostRouteManager, 'describeUnderlayOwner'> };
-  /** Overrides the probe socket in tests. */
-  readonly openTransport?: () => ArpProbeTransport;
-  readonly sleep?: (ms: number) => Promise<void>;
-}
-
 export class ArpAddressProber {
-  readonly #deps: ArpAddressProberDeps;
+  readonly #context: HostContext;
   readonly #openTransport: () => ArpProbeTransport;
+  /** Waits, or only yields to the event loop if `ms` is 0. */
   readonly #sleep: (ms: number) => Promise<void>;
-  /** Yields to the event loop. */
-  readonly #yield: () => Promise<void>;
   #socket: ArpProbeTransport | null = null;
   readonly #socketUse: WatchedOperation;
   #stopPolling: (() => void) | null = null;
@@ -95,23 +85,33 @@ export class ArpAddressProber {
   #lookaheadCount = MIN_AHEAD;
   /** The number of lookups that were answered from the cache since the last ARP probe was sent. */
   #cacheHits = 0;
-  /**
-   * Called when an ARP reply arrives after the probe has timed out. The address may already have
-   * been allocated by then.
-   */
-  onLateReply: (reply: ArpReply) => void = () => {};
+  /** The size is limited by the number of services in the router. */
+  readonly #lateReplyListeners: ((reply: ArpReply) => void)[] = [];
 
-  constructor(bridge: string, deps: ArpAddressProberDeps) {
-    this.#deps = deps;
-    this.#openTransport = deps.openTransport ?? (() => new ArpProbeSocket(bridge));
-    this.#sleep = deps.sleep ?? ((ms) => delay(ms));
-    this.#yield = deps.sleep ? () => this.#sleep(1) : () => nextRound();
-    this.#socketUse = deps.env.health.watchOperation((reason) =>
+  /** Only tests pass `openTransport` and `sleep`. */
+  constructor(
+    context: HostContext,
+    openTransport = (): ArpProbeTransport => new ArpProbeSocket(context.config.bridge),
+    sleep = (ms: number): Promise<void> => (ms === 0 ? nextRound() : delay(ms)),
+  ) {
+    this.#context = context;
+    this.#openTransport = openTransport;
+    this.#sleep = sleep;
+    context.scope.add('address probes', () => {
+      this.#stopPolling?.();
+      this.#closeSocket();
+    });
+    this.#socketUse = context.env.health.watchOperation((reason) =>
       OPERATION_FAILED.create(
         'addresses/ARP probes',
         `cannot send ARP probes, so addresses are allocated without checking for conflicts: ${reason}`,
       ),
     );
+  }
+
+  /** Subscribes to replies for addresses that were assumed free, and may be allocated by now. */
+  onLateReply(listener: (reply: ArpReply) => void): void {
+    this.#lateReplyListeners.push(listener);
   }
 
   /**
@@ -125,7 +125,7 @@ export class ArpAddressProber {
     waitMs = WAIT_MS,
   ): Promise<Mac | null> {
     this.collectReplies();
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     if (!this.#isKnown(address)) {
       const last = [...this.#checks.keys()].at(-1);
       if (last === undefined || !this.#isKnown(last)) this.#lookaheadCount = MIN_AHEAD;
@@ -133,7 +133,9 @@ export class ArpAddressProber {
     } else if (++this.#cacheHits >= this.#lookaheadCount / 4) {
       // Probe more candidates before the cached results run out, so that later allocations do not
       // wait.
-      this.#startChecks(next(this.#lookaheadCount).filter((candidate) => !this.#isKnown(candidate)));
+      this.#startChecks(
+        next(this.#lookaheadCount).filter((candidate) => !this.#isKnown(candidate)),
+      );
     }
     const check = this.#checks.get(address);
     if (check === undefined) return null;
@@ -159,11 +161,11 @@ export class ArpAddressProber {
    * container that has just exited may still reply.
    */
   async findOwnerWithRetry(address: Ip): Promise<Mac | null> {
-    const untilMs = this.#deps.env.clock.nowMs() + RETRY_PERIOD_MS;
+    const untilMs = this.#context.env.clock.nowMs() + RETRY_PERIOD_MS;
     for (;;) {
       this.#checks.delete(address);
       const mac = await this.findOwner(address, () => [], FIXED_WAIT_MS);
-      if (mac === null || this.#deps.env.clock.nowMs() >= untilMs) return mac;
+      if (mac === null || this.#context.env.clock.nowMs() >= untilMs) return mac;
       await this.#sleep(PAUSE_MS);
     }
   }
@@ -173,7 +175,7 @@ export class ArpAddressProber {
    * @throws {RequestError} `address-in-use` if a host or workload already has the address.
    */
   async expectUnused(cidr: Cidr): Promise<void> {
-    const owner = this.#deps.host.routes.describeUnderlayOwner(cidr.address);
+    const owner = this.#context.host.routes.describeUnderlayOwner(cidr.address);
     if (owner !== null) {
       const text = `cannot use ${formatCidr(cidr)}: it is the address of ${owner}`;
       throw new RequestError('address-in-use', text, 409);
@@ -188,11 +190,11 @@ export class ArpAddressProber {
    * Sends one ARP probe and measures the RTT. Returns null if there is no reply within a second.
    */
   async ping(address: Ip): Promise<{ readonly mac: Mac; readonly milliseconds: number } | null> {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     const sentAtMs = this.#probeOwner(address);
     // Busy-poll at first. Most replies arrive within a millisecond, so waiting on a timer would
     // inflate the measured RTT.
-    const pause = () => (clock.nowMs() - sentAtMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
+    const pause = () => this.#sleep(clock.nowMs() - sentAtMs < PING_SPIN_MS ? 0 : 1);
     const [mac] = await this.#waitForReplies(address, sentAtMs + PING_WAIT_MS, 1, pause);
     return mac === undefined ? null : { mac, milliseconds: clock.nowMs() - sentAtMs };
   }
@@ -206,7 +208,8 @@ export class ArpAddressProber {
       const check = this.#checks.get(address);
       if (check === undefined || check.kind === 'in-use') continue;
       this.#checks.set(address, { ...check, kind: 'in-use', mac });
-      if (check.kind === 'assumed-free') this.onLateReply(reply);
+      if (check.kind === 'assumed-free')
+        for (const listener of this.#lateReplyListeners) listener(reply);
     }
   }
 
@@ -221,7 +224,7 @@ export class ArpAddressProber {
     this.#waiters.add(waiter);
     try {
       this.collectReplies();
-      while (waiter.macs.size < count && this.#deps.env.clock.nowMs() < untilMs) {
+      while (waiter.macs.size < count && this.#context.env.clock.nowMs() < untilMs) {
         await pause();
         this.collectReplies();
       }
@@ -236,14 +239,9 @@ export class ArpAddressProber {
     this.collectReplies();
     // From now on, a reply no longer shows that the address was in use before it was allocated.
     if (this.#checks.get(address)?.kind !== 'pending') this.#checks.delete(address);
-    const sentAtMs = this.#deps.env.clock.nowMs();
+    const sentAtMs = this.#context.env.clock.nowMs();
     this.#withSocket((socket) => socket.probe(address));
     return sentAtMs;
-  }
-
-  close(): void {
-    this.#stopPolling?.();
-    this.#closeSocket();
   }
 
   #closeSocket(): void {
@@ -253,11 +251,11 @@ export class ArpAddressProber {
 
   #isKnown(address: Ip): boolean {
     const probedMs = this.#checks.get(address)?.sentAtMs;
-    return probedMs !== undefined && this.#deps.env.clock.nowMs() - probedMs < VALID_MS;
+    return probedMs !== undefined && this.#context.env.clock.nowMs() - probedMs < VALID_MS;
   }
 
   #startChecks(addresses: readonly Ip[]): void {
-    const nowMs = this.#deps.env.clock.nowMs();
+    const nowMs = this.#context.env.clock.nowMs();
     this.#cacheHits = 0;
     for (const address of addresses) {
       this.#checks.delete(address);
@@ -280,7 +278,7 @@ export class ArpAddressProber {
    */
   #withSocket<T>(use: (socket: ArpProbeTransport) => T): T | undefined {
     // Polling finds late replies, and notices when a failed socket works again.
-    this.#stopPolling ??= this.#deps.env.scheduler.every(
+    this.#stopPolling ??= this.#context.env.scheduler.every(
       LATE_REPLY_INTERVAL_MS,
       'ARP replies',
       () => this.collectReplies(),

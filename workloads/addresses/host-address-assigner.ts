@@ -8,13 +8,15 @@
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import type { IpamStatus } from '../../ipam/allocator-types.js';
 import { cidrSize } from '../../ipam/space/address-range.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Cidr } from '../../lib/core/ip.js';
 import { cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
-import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { formatProblem, type Problem } from '../../lib/core/problem.js';
-import type { ExposeOptions } from '../attach-operations.js';
+import type { FeatureContext } from '../context.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
+import type { WorkloadsState } from '../state.js';
+import { listActiveRemoteAddresses } from './active-remote-addresses.js';
+import type { AddressService } from './address-service.js';
 
 /**
  * The maximum fraction of the allocation range that is automatically assigned to hosts. The rest is
@@ -65,36 +67,27 @@ export function decideHostAddressAssignment(
   return { kind: dialTargetCount > 0 && hostCount === 1 ? 'wait' : 'take' };
 }
 
-export interface HostAddressDeps {
-  readonly env: Env;
-  readonly exposures: () => readonly ExposedAddressRecord[] | null;
-  readonly ipam: () => IpamStatus;
-  readonly mesh: () => MeshPeerCounts;
-  readonly expose: (
-    addresses: readonly string[],
-    options: ExposeOptions & { readonly signal: AbortSignal },
-  ) => Promise<unknown>;
-  /** Returns the remote addresses that this host currently communicates with. */
-  readonly activeRemoteAddresses: () => readonly Ip[];
-  /** Permanently disables automatic address assignment on this host. */
-  readonly disable: () => void;
-}
+type HostAddressContext = FeatureContext<unknown, WorkloadsState> & {
+  readonly ipam: AddressService;
+};
 
 export class HostAddressAssigner {
-  readonly #deps: HostAddressDeps;
+  readonly #context: HostAddressContext;
+  readonly #listRemoteAddresses: () => readonly Ip[];
   readonly #aborter = new AbortController();
   #step: HostAddressAssignmentStep = { kind: 'wait' };
   #idleChecks = 0;
   /** The conflict because of which automatic assignment was disabled, or null. */
   #conflict: string | null = null;
 
-  constructor(deps: HostAddressDeps) {
-    this.#deps = deps;
-    deps.env.health.watch(() => this.#problem);
+  constructor(context: HostAddressContext, listRemoteAddresses = listActiveRemoteAddresses) {
+    this.#listRemoteAddresses = listRemoteAddresses;
+    this.#context = context;
+    context.env.health.watch(() => this.#problem);
   }
 
   get #problem(): Problem | null {
-    if (this.#conflict === null || this.#deps.exposures()?.length) return null;
+    if (this.#conflict === null || this.#context.store.state.exposures?.length) return null;
     const text = `not assigning an overlay address to this host: ${this.#conflict}`;
     return NO_HOST_ADDRESS.create('addresses', text);
   }
@@ -110,11 +103,12 @@ export class HostAddressAssigner {
 
   /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
   get isPending(): boolean {
-    return this.#deps.exposures() === null && this.#step.kind !== 'rest';
+    return this.#context.store.state.exposures === null && this.#step.kind !== 'rest';
   }
 
   start(): void {
-    this.#deps.env.scheduler.every(500, 'host address assignment', () => this.check());
+    this.#context.env.scheduler.every(500, 'host address assignment', () => this.check());
+    this.#context.scope.add('host address assignment', () => this.stop());
   }
 
   stop(): void {
@@ -122,14 +116,19 @@ export class HostAddressAssigner {
   }
 
   async check(): Promise<void> {
-    const { exposures, ipam, mesh, expose } = this.#deps;
+    const { store, ipam, runner, peers, attachments } = this.#context;
     if (this.#aborter.signal.aborted) return;
     if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
-    this.#step = decideHostAddressAssignment(exposures(), ipam(), mesh());
-    if (this.#step.kind !== 'take' || this.#hasConflict(ipam())) return;
+    const mesh = runner.status();
+    this.#step = decideHostAddressAssignment(store.state.exposures, ipam.client.status(), {
+      dialTargetCount: mesh.targets.length + peers.hostnameResolver.texts.length,
+      hostCount: mesh.peers.length,
+      hasLegacyPeers: mesh.connections.some(({ isLegacy }) => isLegacy),
+    });
+    if (this.#step.kind !== 'take' || this.#hasConflict(ipam.defaultSubnet)) return;
     const options = { masquerade: false, automatic: true, signal: this.#aborter.signal };
     try {
-      await expose([], options);
+      await attachments.expose([], options);
     } catch (error) {
       // The `network-taken` error means that the range conflicts with a host route, such as the
       // route to the default gateway.
@@ -146,10 +145,10 @@ export class HostAddressAssigner {
    * subnet. If it is, disables automatic address assignment and returns true. Adding an overlay
    * address would divert that traffic to the bridge, which could disconnect an administrator.
    */
-  #hasConflict(status: IpamStatus): boolean {
-    const defaultSubnet = fromNumericIpv4Cidr(status.defaultSubnet);
-    const { activeRemoteAddresses } = this.#deps;
-    const lost = activeRemoteAddresses().find((address) => cidrContains(defaultSubnet, address));
+  #hasConflict(defaultSubnet: Cidr): boolean {
+    const lost = this.#listRemoteAddresses().find((address) =>
+      cidrContains(defaultSubnet, address),
+    );
     if (lost === undefined) return false;
     const network = formatCidr(defaultSubnet);
     this.#giveUp(`${lost} is in use on the underlay and is within ${network}`);
@@ -158,7 +157,8 @@ export class HostAddressAssigner {
 
   #giveUp(conflict: string): void {
     this.#conflict = conflict;
-    this.#deps.disable();
+    // An empty list permanently disables the assignment.
+    this.#context.store.update({ exposures: [] });
     this.#step = { kind: 'rest' };
   }
 }

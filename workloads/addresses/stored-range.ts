@@ -5,18 +5,32 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
+import type { BaseContext } from '../../lib/api/router-context.js';
 import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
 import type { Problem } from '../../lib/core/problem.js';
+import type { WorkloadsConfig } from '../options.js';
 import { RANGE_IGNORED } from '../problems.js';
+import type { StoredIpamRangeState } from '../state.js';
 import type { IpamConfig } from './options.js';
 
-/** The allocation range in effect, as stored on disk. */
-export interface StoredAllocationRange {
-  readonly cidr: string;
-  readonly defaultSubnet: string;
-  /** Whether any workload has an address from the range. */
-  readonly isUsed: boolean;
+type StoredAllocationRange = NonNullable<StoredIpamRangeState['range']>;
+
+/**
+ * Returns the IPAM configuration to use, and the allocation range that was in effect before the
+ * router restarted. Call this before anything reads the allocation range.
+ */
+export function resolveAllocationRange({
+  config,
+  store,
+  env,
+}: BaseContext<WorkloadsConfig, StoredIpamRangeState>) {
+  // On Kubernetes, always use the configured range, because a cluster changes the range on all
+  // nodes together and restarts all pods.
+  const range = config.kubernetes === null ? store.state.range : null;
+  const { ipam, fault } = resolveEffectiveIpamConfig(config.ipam, range);
+  env.health.watch(() => fault);
+  return { ipam, previousRange: range && parseCidr(range.cidr) };
 }
 
 export const toStoredAllocationRange = (

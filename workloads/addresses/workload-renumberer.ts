@@ -17,15 +17,12 @@ import {
   EXPOSED_HOST_OWNER_ID,
 } from '../../ipam/allocator-types.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import type { ContainerEngines } from '../../lib/core/container-types.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
-import type { AttachOperations } from '../attach-operations.js';
+import type { FeatureContext } from '../context.js';
 import { RENUMBERED } from '../problems.js';
-import type { WorkloadRegistry } from '../registry/workload-registry.js';
+import type { Renumberer } from './address-service.js';
 
 /**
  * How long to wait for a replacement address. If none is allocated in time, the conflicting address
@@ -41,26 +38,8 @@ const NEXT_LIMIT_MS = 1_000;
 const SHOWN_MS = 10 * 60_000;
 const MAX_SHOWN = 20;
 
-export interface RenumberedWorkload {
-  /** The workload's display name. */
-  readonly workload: string;
-  readonly before: string;
-  /** The new address, or null if the workload did not get one. */
-  readonly after: string | null;
-  readonly atMs: number;
-}
-
-export interface WorkloadRenumbererDeps {
-  readonly env: Env;
-  readonly attachOperations: Pick<AttachOperations, 'attach' | 'detach' | 'expose' | 'hide'>;
-  readonly host: {
-    attachments(): Promise<readonly AttachedWorkload[]>;
-    exposures(): readonly ExposedAddressRecord[];
-  };
-  readonly engines: Pick<ContainerEngines, 'listNames'>;
-  readonly ipam: {
-    freeIfOwnedBy(ident: string, address: Ip): Promise<void>;
-  };
+/** The features that renumber their own workloads. */
+interface WorkloadOwners {
   readonly docker: {
     /**
      * Disconnects and reconnects the container that has this address, so that it gets a new
@@ -69,33 +48,36 @@ export interface WorkloadRenumbererDeps {
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
-  readonly registry: Pick<WorkloadRegistry, 'getSpec' | 'ports'>;
-  readonly names: {
-    /** Registers the address `after` under every DNS name that resolves to the address `before`. */
-    copyNames(before: string, after: string): void;
-  } | null;
   readonly cni: { discardAttachment(ident: string): Promise<void> };
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
 }
 
-export class WorkloadRenumberer {
-  readonly #deps: WorkloadRenumbererDeps;
+/** Starts renumbering. Call this after the Docker and CNI services have started. */
+export function startRenumbering(context: FeatureContext, owners: WorkloadOwners): void {
+  void context.ipam?.startRenumbering(new WorkloadRenumberer(context, owners));
+}
+
+export class WorkloadRenumberer implements Renumberer {
+  readonly #owners: WorkloadOwners;
+  readonly #context: FeatureContext;
   /** The most recent renumberings. Holds at most MAX_SHOWN entries. */
-  #history: RenumberedWorkload[] = [];
+  #history: { readonly text: string; readonly atMs: number }[] = [];
   #timeoutMs = LIMIT_MS;
 
-  constructor(deps: WorkloadRenumbererDeps) {
-    this.#deps = deps;
-    deps.env.health.watch(() => {
-      const list = this.recentlyRenumbered.map(formatRenumberedWorkload).join(', ');
+  constructor(context: FeatureContext, owners: WorkloadOwners) {
+    this.#owners = owners;
+    this.#context = context;
+    context.env.health.watch(() => {
+      const list = this.recentlyRenumbered.join(', ');
       const text = `local workloads were renumbered because their addresses conflicted with other hosts: ${list}`;
       return list === '' ? null : RENUMBERED.create('addresses', text);
     });
   }
 
-  /** The workloads that were renumbered in the last ten minutes. */
-  get recentlyRenumbered(): readonly RenumberedWorkload[] {
-    return this.#history.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
+  /** The renumberings of the last ten minutes, in the form `NAME: OLD -> NEW`. */
+  get recentlyRenumbered(): readonly string[] {
+    return this.#history
+      .filter(({ atMs }) => this.#context.env.clock.nowMs() - atMs < SHOWN_MS)
+      .map(({ text }) => text);
   }
 
   /**
@@ -107,7 +89,7 @@ export class WorkloadRenumberer {
     stranded: readonly AddressInPeerRangeStatus[],
     taken: ReadonlySet<Ip>,
   ): Promise<void> {
-    const { log } = this.#deps.env;
+    const { log } = this.#context.env;
     this.#timeoutMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
     const order = (conflict: AddressInPeerRangeStatus): number =>
@@ -127,7 +109,8 @@ export class WorkloadRenumberer {
   }
 
   async #replaceAddress(conflict: AddressInPeerRangeStatus, isTaken: boolean) {
-    const { host, docker, ipv6Mapping } = this.#deps;
+    const { host } = this.#context;
+    const { ipv6Mapping } = this.#context.hostDeps;
     const address = formatIpv4(conflict.cidr.address);
     const { prefixLength } = conflict.cidr;
     const matches = (text: string): boolean => {
@@ -149,7 +132,7 @@ export class WorkloadRenumberer {
       if (isTaken) await this.#discardPod(conflict.ident, cidr);
       return;
     }
-    const byEngine = (await docker?.renumber(address)) ?? null;
+    const byEngine = (await this.#owners.docker?.renumber(address)) ?? null;
     const name = attachment === undefined ? conflict.ident : await this.#nameOf(attachment);
     if (byEngine !== null) this.#record(name, cidr, byEngine);
     else if (attachment !== undefined)
@@ -160,13 +143,13 @@ export class WorkloadRenumberer {
     conflict: AddressInPeerRangeStatus,
     { cidr, ...options }: ExposedAddressRecord,
   ) {
-    const { attachOperations, names } = this.#deps;
+    const { attachments, names } = this.#context;
     await this.#release(conflict);
-    const after = await this.#obtain(cidr, async (signal) => {
-      return await attachOperations.expose([subnetArgument(cidr)], { ...options, signal });
-    });
+    const after = await this.#obtain(cidr, (signal) =>
+      attachments.expose([subnetArgument(cidr)], { ...options, signal }),
+    );
     if (after !== null) names?.copyNames(cidr, after);
-    await attachOperations.hide([cidr]);
+    await attachments.hide([cidr]);
     return after;
   }
 
@@ -175,22 +158,22 @@ export class WorkloadRenumberer {
     attachment: AttachedWorkload,
     cidr: string,
   ) {
-    const { attachOperations, engines, registry, names } = this.#deps;
+    const { attachments, hostDeps, workloads, names } = this.#context;
     // The name by which a container was attached may since have passed to another container.
-    const id = registry.ports().get(attachment.portName) ?? attachment.ident;
-    const isContainer = id === conflict.ident && (await engines.listNames()).has(id);
+    const id = workloads.registry.ports().get(attachment.portName) ?? attachment.ident;
+    const isContainer = id === conflict.ident && (await hostDeps.engines.listNames()).has(id);
     const target = isContainer ? id : attachment.target;
-    const spec = registry.getSpec(conflict.ident);
+    const spec = workloads.registry.getSpec(conflict.ident);
     const options = {
       multicastRoute: spec?.multicastRoute ?? false,
       names: spec?.cidrsWithoutDns.includes(cidr) === true ? null : [],
     };
     await this.#release(conflict);
-    const after = await this.#obtain(cidr, async (signal) => {
-      return await attachOperations.attach(target, [subnetArgument(cidr)], { ...options, signal });
-    });
+    const after = await this.#obtain(cidr, (signal) =>
+      attachments.attach(target, [subnetArgument(cidr)], { ...options, signal }),
+    );
     if (after !== null) names?.copyNames(cidr, after);
-    await attachOperations.detach(target, [cidr]);
+    await attachments.detach(target, [cidr]);
     return after;
   }
 
@@ -205,7 +188,7 @@ export class WorkloadRenumberer {
     } catch (error) {
       if (signal.aborted) this.#timeoutMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };
-      this.#deps.env.log.error(
+      this.#context.env.log.error(
         'failed to allocate a replacement for a conflicting workload address',
         fields,
       );
@@ -214,24 +197,27 @@ export class WorkloadRenumberer {
   }
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
-    await this.#deps.cni.discardAttachment(ident);
+    await this.#owners.cni.discardAttachment(ident);
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 
   /** Releases an address if it is still allocated to the workload that had the conflict. */
   async #release({ ident, cidr }: AddressInPeerRangeStatus): Promise<void> {
-    await this.#deps.ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
+    await this.#context.ipam?.client.freeIfOwnedBy(ident, formatIpv4(cidr.address));
   }
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {
-    return (await this.#deps.engines.listNames()).get(ident) ?? target;
+    return (await this.#context.hostDeps.engines.listNames()).get(ident) ?? target;
   }
 
   #record(workload: string, before: string, after: string | null): void {
-    const { clock, log } = this.#deps.env;
-    this.#history = [...this.#history, { workload, before, after, atMs: clock.nowMs() }].slice(
-      -MAX_SHOWN,
-    );
+    const { clock, log } = this.#context.env;
+    const outcome =
+      after === null
+        ? 'none (another host uses this address, and no replacement was assigned); restart the workload'
+        : stripPrefixLength(after);
+    const text = `${workload}: ${stripPrefixLength(before)} -> ${outcome}`;
+    this.#history = [...this.#history, { text, atMs: clock.nowMs() }].slice(-MAX_SHOWN);
     const fields = { workload, before, after: after ?? 'none' };
     log.warn('renumbered a workload whose address conflicted with another host', fields);
   }
@@ -239,14 +225,3 @@ export class WorkloadRenumberer {
 
 /** Returns the `net:` argument that requests an address in the same subnet. */
 const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
-
-/** Formats a workload's old and new addresses for `weave status`. */
-export const formatRenumberedWorkload = ({
-  workload,
-  before,
-  after,
-}: RenumberedWorkload): string => {
-  return after === null
-    ? `${workload}: ${stripPrefixLength(before)} -> none (another host uses this address, and no replacement was assigned); restart the workload`
-    : `${workload}: ${stripPrefixLength(before)} -> ${stripPrefixLength(after)}`;
-};

@@ -3,11 +3,11 @@
  * records are persistent, so a dead host's containers stay listed until that host is removed. A
  * stopped container stays listed until it is removed.
  */
+
+import type { MeshContext } from '../../host/context.js';
 import { equalBytes } from '../../lib/core/bytes.js';
 import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import {
   type ContainerSummary,
@@ -29,30 +29,22 @@ export interface ListedContainer extends ContainerSummary {
   readonly isDown: boolean;
 }
 
-export interface ContainerDirectoryDeps {
-  readonly localPeer: PeerName;
-  readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
-  readonly mesh: Pick<Mesh, 'peerState' | 'msSinceStateChange' | 'nextHops'>;
-  /** Has a host probed for a while, so that it loses its route within seconds if it dies. */
-  readonly watchHost: (host: PeerName) => void;
-}
-
 export class ContainerDirectory {
-  readonly #deps: ContainerDirectoryDeps;
+  readonly #context: MeshContext;
   /** The summaries by host and container ID. The record store limits the number of hosts. */
   readonly #summariesByHost = new Map<PeerName, ReadonlyMap<string, ContainerSummary>>();
   /** The contents of this host's records, by record number. */
   #localRecords: readonly Uint8Array[] = [];
 
   /** Subscribes to the records, so the mesh must not have started yet. */
-  constructor(deps: ContainerDirectoryDeps) {
-    this.#deps = deps;
-    deps.records.subscribe(HOST_RECORD_TYPE.containers, {
+  constructor(context: MeshContext) {
+    this.#context = context;
+    context.mesh.records.subscribe(HOST_RECORD_TYPE.containers, {
       decode: (content, { number }) =>
         number < MAX_SUMMARY_RECORDS ? decodeContainerSummaries(content) : [],
       onRecords: (host, lists) => {
         // Peers send back the records of this router's previous run, which may need withdrawing.
-        if (host === deps.localPeer) this.#publishChangedRecords();
+        if (host === context.localPeer) this.#publishChangedRecords();
         else this.#store(host, lists.flat());
       },
     });
@@ -68,7 +60,7 @@ export class ContainerDirectory {
       .sort(([a], [b]) => a - b)
       .flatMap(([origin, summaries]) => {
         const isDown = !this.#hasRoute(origin);
-        if (isDown && ['left', 'removed'].includes(this.#deps.mesh.peerState(origin))) return [];
+        if (isDown && ['left', 'removed'].includes(this.#context.mesh.peerState(origin))) return [];
         return [...summaries.values()].map((summary) => ({ ...summary, origin, isDown }));
       });
   }
@@ -76,7 +68,7 @@ export class ContainerDirectory {
   /** Returns whether another reachable host runs a replica of a Compose service. */
   runsElsewhere({ project, service }: ComposeReplica): boolean {
     for (const [host, summaries] of this.#summariesByHost) {
-      if (host === this.#deps.localPeer || !this.#hasRoute(host)) continue;
+      if (host === this.#context.localPeer || !this.#hasRoute(host)) continue;
       for (const { replica, health } of summaries.values()) {
         if (health === 'stopped') continue;
         if (replica?.project === project && replica.service === service && replica.number !== null)
@@ -91,7 +83,7 @@ export class ContainerDirectory {
    * starts watching the host, which keeps later results current.
    */
   checkReachable(host: PeerName): boolean {
-    const { localPeer, mesh, watchHost } = this.#deps;
+    const { localPeer, mesh, watchHost } = this.#context;
     if (host !== localPeer) watchHost(host);
     return this.#hasRoute(host) || mesh.msSinceStateChange(host) < RESTART_GRACE_MS;
   }
@@ -103,21 +95,21 @@ export class ContainerDirectory {
       return encodeContainerSummaries(summaries.slice(start, start + MAX_SUMMARIES_PER_RECORD));
     });
     // Decoding gives this host the same sanitised text as its peers.
-    this.#store(this.#deps.localPeer, this.#localRecords.flatMap(decodeContainerSummaries));
+    this.#store(this.#context.localPeer, this.#localRecords.flatMap(decodeContainerSummaries));
     this.#publishChangedRecords();
   }
 
   #hasRoute(host: PeerName): boolean {
-    return host === this.#deps.localPeer || this.#deps.mesh.nextHops.has(host);
+    return host === this.#context.localPeer || this.#context.mesh.nextHops.has(host);
   }
 
   #publishChangedRecords(): void {
-    const { localPeer, records } = this.#deps;
-    const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.containers);
+    const { localPeer, mesh } = this.#context;
+    const published = mesh.records.recordsFrom(localPeer, HOST_RECORD_TYPE.containers);
     for (const [number, content] of this.#localRecords.entries()) {
       const before = published.find((record) => record.number === number)?.content;
       if (!equalBytes(content, before ?? new Uint8Array(0)))
-        records.publish(HOST_RECORD_TYPE.containers, number, content);
+        mesh.records.publish(HOST_RECORD_TYPE.containers, number, content);
     }
   }
 

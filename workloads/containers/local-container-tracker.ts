@@ -4,10 +4,9 @@
  * missed events share one code path.
  */
 
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import type { DnsNameTable } from '../../dns/name-table.js';
 import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId } from '../../lib/core/container-types.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
@@ -15,7 +14,7 @@ import { SerialQueue } from '../../lib/core/serial-queue.js';
 import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';
-import type { WorkloadListener, WorkloadRegistryRunner } from '../registry/registry-runner.js';
+import type { RegistryContext, WorkloadListener } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import type { ContainerDirectory } from './container-directory.js';
 
@@ -26,26 +25,10 @@ const ADDRESS_SCAN_INTERVAL_MS = 60_000;
 /** The label that marks a Compose service as meant to have a separate volume on each host. */
 const REPLICATED_LABEL = 'works.weave.replicated';
 
-export interface LocalContainerTrackerDeps {
-  readonly env: Pick<Env, 'log' | 'clock' | 'health'>;
-  readonly directory: Pick<ContainerDirectory, 'publish' | 'runsElsewhere'>;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'containerState'> & {
-    readonly registry: Pick<
-      WorkloadRegistryRunner['registry'],
-      'attachedWorkloads' | 'isAttached' | 'ports'
-    >;
-  };
-  readonly host: {
-    attachments(): Promise<
-      readonly Pick<AttachedWorkload, 'target' | 'ident' | 'portName' | 'cidrs'>[]
-    >;
-  };
-  readonly workloadStore: Pick<WorkloadStore, 'registerProvider' | 'markDirty'> & {
-    readonly loaded: Pick<WorkloadStore['loaded'], 'containers'>;
-  };
-  /** The label that `--hostname-from-label` names, or null. */
-  readonly nameLabel: string | null;
-  readonly hasNames: (id: string) => boolean;
+interface TrackerContext extends RegistryContext {
+  readonly containers: ContainerDirectory;
+  /** The DNS names, unless DNS is disabled. */
+  readonly nameTable: DnsNameTable | undefined;
   /** Inspects a container, or returns null if no running engine knows it. */
   readonly inspect: (id: string) => Promise<InspectedContainer | null>;
 }
@@ -53,7 +36,7 @@ export interface LocalContainerTrackerDeps {
 type LocalSummary = WorkloadStore['loaded']['containers'][number];
 
 export class LocalContainerTracker implements WorkloadListener {
-  readonly #deps: LocalContainerTrackerDeps;
+  readonly #context: TrackerContext;
   /** The summaries by container ID. The size is limited by the number of containers. */
   readonly #summaries = new Map<string, LocalSummary>();
   /** The IPv4 addresses by container ID, as of the last scan of the bridge's ports. */
@@ -76,12 +59,12 @@ export class LocalContainerTracker implements WorkloadListener {
    * Publishes the stored summaries. Without them, an unhealthy container would look healthy from
    * the moment its names are restored until its engine has been queried.
    */
-  constructor(deps: LocalContainerTrackerDeps) {
-    const { workloads, workloadStore } = deps;
-    this.#deps = deps;
-    this.#log = new RateLimitedLog(deps.env);
-    deps.env.health.watch(() => this.#findSplitServices());
-    deps.env.health.watch(() => [...this.#summaries.values()].flatMap(describeAmbiguity));
+  constructor(context: TrackerContext) {
+    const { workloads, workloadStore } = context;
+    this.#context = context;
+    this.#log = new RateLimitedLog(context.env);
+    context.env.health.watch(() => this.#findSplitServices());
+    context.env.health.watch(() => [...this.#summaries.values()].flatMap(describeAmbiguity));
     for (const summary of workloadStore.loaded.containers) {
       const isAttached = workloads.registry.isAttached(summary.id);
       this.#summaries.set(summary.id, isAttached ? summary : toStopped(summary));
@@ -106,21 +89,22 @@ export class LocalContainerTracker implements WorkloadListener {
     try {
       await this.#queue.run(id, async () => {
         if (event?.kind === 'started') this.#stoppingUntilMs.delete(id);
-        this.#update(id, await this.#deps.inspect(id), event?.signal);
+        this.#update(id, await this.#context.inspect(id), event?.signal);
       });
       return true;
     } catch (error) {
       this.#upToDate.delete(id);
       const text = 'failed to get the health of a container; retrying';
       const fields = { container: id.slice(0, 12), error: errorText(error) };
-      this.#log.warn('inspect', text, fields, this.#deps.env.clock.nowMs());
+      this.#log.warn('inspect', text, fields, this.#context.env.clock.nowMs());
       return false;
     }
   }
 
   #isAttached(id: string): boolean {
+    const [name] = this.#context.nameTable?.entriesOfContainer(id) ?? [];
     // The registry knows only one port, so a container may have left it and kept another.
-    return this.#deps.workloads.registry.isAttached(id) || this.#deps.hasNames(id);
+    return this.#context.workloads.registry.isAttached(id) || name !== undefined;
   }
 
   #isStopped(id: string): boolean {
@@ -150,7 +134,7 @@ export class LocalContainerTracker implements WorkloadListener {
 
   /** Adds and removes the containers that were attached or detached. Call this every second. */
   async check(): Promise<void> {
-    const { workloads, env } = this.#deps;
+    const { workloads, env } = this.#context;
     for (const id of new Set([...this.#summaries.keys(), ...this.#upToDate])) {
       if (this.#isAttached(id) || this.#isStopped(id)) continue;
       // An exit can remove the port before the engine reports it, so ask the engine which it was.
@@ -178,18 +162,18 @@ export class LocalContainerTracker implements WorkloadListener {
   #findSplitServices(): Problem[] {
     return [...this.#summaries.values()].flatMap(({ id, name, replica }) => {
       if (!this.#stateful.has(id) || replica === null || replica.number === null) return [];
-      if (!this.#deps.directory.runsElsewhere(replica)) return [];
+      if (!this.#context.containers.runsElsewhere(replica)) return [];
       const service = `${replica.service}.${replica.project}`;
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
-        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-deps to Compose`,
+        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-context to Compose`,
       );
     });
   }
 
   async #scanAddresses(): Promise<void> {
-    const { host, workloads, env } = this.#deps;
+    const { host, workloads, env } = this.#context;
     this.#nextScanMs = env.clock.nowMs() + ADDRESS_SCAN_INTERVAL_MS;
     // If the scan fails, unknown addresses are better than outdated ones.
     const attachments = await host.attachments().catch(() => []);
@@ -211,7 +195,7 @@ export class LocalContainerTracker implements WorkloadListener {
       const { name, labels, stopSignal, stopTimeoutMs } = container;
       if (container.hasWritableVolume && !(REPLICATED_LABEL in labels)) this.#stateful.add(id);
       if (signal === stopSignal)
-        this.#stoppingUntilMs.set(id, this.#deps.env.clock.nowMs() + stopTimeoutMs + KILL_MS);
+        this.#stoppingUntilMs.set(id, this.#context.env.clock.nowMs() + stopTimeoutMs + KILL_MS);
       const health = this.#stoppingUntilMs.has(id) ? 'stopping' : container.health;
       // The names are not registered again if an unreadable image becomes readable.
       const ambiguousLabel =
@@ -220,7 +204,7 @@ export class LocalContainerTracker implements WorkloadListener {
       return;
     }
     const known = this.#summaries.get(id);
-    if (this.#deps.workloads.containerState(id) === 'gone') {
+    if (this.#context.workloads.containerState(id) === 'gone') {
       if (this.#summaries.delete(id)) this.#saveAndPublish();
       return;
     }
@@ -237,7 +221,7 @@ export class LocalContainerTracker implements WorkloadListener {
   }
 
   #findAmbiguousLabel({ labels, claimedLabels }: InspectedContainer): string | undefined {
-    const { nameLabel } = this.#deps;
+    const nameLabel = this.#context.config.dns?.naming.label;
     if (parseComposeReplica(claimedLabels) && !parseComposeReplica(labels))
       return 'com.docker.compose.project';
     return nameLabel && claimedLabels[nameLabel] && !labels[nameLabel] ? nameLabel : undefined;
@@ -252,12 +236,12 @@ export class LocalContainerTracker implements WorkloadListener {
 
   #saveAndPublish(): void {
     this.#publish();
-    this.#deps.workloadStore.markDirty();
+    this.#context.workloadStore.markDirty();
   }
 
   #publish(): void {
     // The directory drops the summaries beyond its limit, so the running containers come first.
-    this.#deps.directory.publish(
+    this.#context.containers.publish(
       [...this.#summaries]
         .sort(([a], [b]) => Number(this.#isStopped(a)) - Number(this.#isStopped(b)))
         .map(([id, each]) => ({ ...each, cidrs: this.#cidrs.get(id) ?? [] })),

@@ -1,44 +1,21 @@
-/**
- * Makes the overlay's names resolve on this host. The names of hosts go to /etc/hosts, and
- * systemd-resolved sends queries for the overlay's domain to the router's DNS server.
- */
-
-import type { HostNetwork } from '../../host/host-network.js';
-import type { Env } from '../../lib/core/env.js';
-import { formatHostsLine } from '../../lib/core/etc-hosts/host-entries.js';
+import { statSync } from 'node:fs';
+import {
+  formatHostsLine,
+  HOSTS_FILE,
+  replaceManagedHostsLines,
+} from '../../lib/core/etc-hosts/host-entries.js';
+import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.js';
+import { editFile } from '../../lib/core/io/edit-file.js';
+import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.js';
 import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDnsNameEntry } from './dns-report.js';
 import type { HostDnsNameRegistrar } from './host-name-registrar.js';
-import { HostsFile } from './hosts-file.js';
-import type { NameServer } from './name-server.js';
-import type { DnsConfig } from './options.js';
-import { SplitDns, type SystemResolver } from './split-dns.js';
-
-export interface HostDnsConfiguratorOptions {
-  readonly config: Pick<DnsConfig, 'domain'>;
-  readonly localPeer: PeerName;
-  readonly bridge: string;
-  /**
-   * The root directory under which `etc/hosts` is located. The router writes the names of the
-   * overlay's hosts to that file. If this is null, no file is written.
-   */
-  readonly hostsRoot: string | null;
-  /** The resolver in which to configure split DNS, or null to leave the host's resolver alone. */
-  readonly systemResolver: SystemResolver | null;
-}
-
-interface HostResolverDeps {
-  readonly env: Env;
-  readonly host: Pick<HostNetwork, 'exposures'>;
-  readonly server: Pick<NameServer, 'addressForHostResolver'>;
-  /** The source of the hosts' names, or null if this host has no DNS name (`--no-expose`). */
-  readonly hostNames: Pick<HostDnsNameRegistrar, 'list'> | null;
-}
+import type { NameContext, NameServer } from './name-server.js';
+import { SplitDns, systemdResolved } from './split-dns.js';
 
 export class HostDnsConfigurator {
-  readonly #localPeer: PeerName;
-  readonly #deps: HostResolverDeps;
+  readonly #context: NameContext;
   readonly #hostsFile: HostsFile | null;
   readonly #splitDns: SplitDns | null;
   #stopTimer: () => void = () => {};
@@ -46,23 +23,36 @@ export class HostDnsConfigurator {
   #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
     null;
 
-  constructor(options: HostDnsConfiguratorOptions, deps: HostResolverDeps) {
-    const { config, bridge, hostsRoot, systemResolver } = options;
-    this.#localPeer = options.localPeer;
-    this.#deps = deps;
-    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, deps.env.health);
+  constructor(context: NameContext) {
+    const { config, dns, env } = context;
+    this.#context = context;
+    // This is null in a separate network namespace. The host's programs cannot reach the overlay
+    // addresses there, and systemd-resolved does not know its interfaces.
+    const ownRoot = findHostRootForNetns(statSync('/proc/self/ns/net').ino);
+    const hostsRoot = config.hostRoot || ownRoot;
+    this.#hostsFile = hostsRoot === null ? null : new HostsFile(hostsRoot, env.health);
     this.#splitDns =
-      systemResolver && new SplitDns({ bridge, domain: config.domain }, systemResolver, deps.env);
+      ownRoot === null
+        ? null
+        : new SplitDns({ bridge: config.bridge, domain: dns.domain }, systemdResolved, env);
   }
 
-  start(): void {
-    const { env, hostNames } = this.#deps;
+  /**
+   * Keeps the host's settings up to date. They stay in place for the next router afterwards.
+   * @param hostNames The source of the hosts' names, or null with `--no-expose`.
+   */
+  start(server: NameServer, hostNames: HostDnsNameRegistrar | null): void {
+    const { env, scope } = this.#context;
     // Remove any /etc/hosts entries that the router added before it restarted with `--no-expose`.
     let needsCleanup = hostNames === null && this.#hostsFile?.write([]) === false;
     this.#stopTimer = env.scheduler.every(500, "the host's resolver", () => {
-      this.#updateSplitDns();
+      this.#updateSplitDns(server);
       if (hostNames !== null) this.#updateHostsFile(hostNames.list());
       if (needsCleanup) needsCleanup = this.#hostsFile?.write([]) === false;
+    });
+    scope.add("the host's resolver", () => {
+      this.#stopTimer();
+      return this.#splitDns?.settled();
     });
   }
 
@@ -76,22 +66,16 @@ export class HostDnsConfigurator {
     this.#hostsFile?.write([]);
   }
 
-  /** Stops updating the host's settings, and leaves them in place for the next router. */
-  async stop(): Promise<void> {
-    this.#stopTimer();
-    await this.#splitDns?.settled();
-  }
-
-  #updateSplitDns(): void {
+  #updateSplitDns(server: NameServer): void {
     if (this.#splitDns === null) return;
-    const address = this.#deps.server.addressForHostResolver();
+    const address = server.addressForHostResolver();
     if (address !== null) void this.#splitDns.check(address);
   }
 
   #updateHostsFile(hosts: readonly HostDnsNameEntry[]): void {
     if (this.#hostsFile === null) return;
-    const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
-    const isNamed = hosts.some(({ peer }) => peer === this.#localPeer);
+    const exposed = this.#context.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
+    const isNamed = hosts.some(({ peer }) => peer === this.#context.localPeer);
     // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
     // restart, the list of hosts is still incomplete.
     if (exposed.length > 0 && !isNamed) return;
@@ -103,5 +87,60 @@ export class HostDnsConfigurator {
       this.#hostsLines = { hosts, networks, lines };
     }
     this.#hostsFile.write(this.#hostsLines.lines);
+  }
+}
+
+// Writes the names of the overlay's hosts to this host's /etc/hosts. Using /etc/hosts works with
+// any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
+// names are not affected.
+
+/** Returns a string that changes whenever the file is modified. */
+function versionOf(path: string): string {
+  const stat = statSync(path, { throwIfNoEntry: false });
+  return `${stat?.ino} ${stat?.size} ${stat?.ctimeMs}`;
+}
+
+class HostsFile {
+  readonly #root: string;
+  readonly #writing: WatchedOperation;
+  /**
+   * The file's metadata and the overlay's entries at the time of the last write. The next write is
+   * skipped if neither has changed.
+   */
+  #lastWriteKey = '';
+
+  constructor(root: string, health: HealthTracker) {
+    this.#root = root;
+    this.#writing = health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        `names/${HOSTS_FILE}`,
+        `the overlay's host names in ${HOSTS_FILE} are out of date, because it cannot be written: ${reason}`,
+      ),
+    );
+  }
+
+  /**
+   * Replaces the overlay's entries in /etc/hosts if they have changed or another program has
+   * rewritten the file. Returns whether the file is up to date.
+   */
+  write(lines: readonly string[]): boolean {
+    return this.#writing.attempt(() => this.#write(lines)) ?? false;
+  }
+
+  #write(lines: readonly string[]): true {
+    try {
+      const path = resolveHostPath(this.#root, HOSTS_FILE);
+      const state = (): string => [versionOf(path), ...lines].join('\n');
+      if (state() !== this.#lastWriteKey) {
+        editFile(path, (text) => replaceManagedHostsLines(text, lines), {
+          createIfMissing: lines.length > 0,
+          encoding: 'latin1',
+        });
+        this.#lastWriteKey = state();
+      }
+    } catch (error) {
+      if (lines.length > 0 || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
+    }
+    return true;
   }
 }

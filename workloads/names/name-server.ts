@@ -7,81 +7,57 @@ import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
 import { type Cidr, formatCidr, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import type { ContainerDirectory } from '../containers/container-directory.js';
+import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
 import { preferring, selectReplicas } from '../containers/select-replicas.js';
+import type { RegistryContext } from '../registry/registry-runner.js';
 import { createQueryDurationHistogram } from './dns-metrics.js';
 import type { DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
 
-export interface NameServerOptions {
-  readonly config: DnsConfig;
-  readonly bridge: string;
-  /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges: readonly string[];
-  /** The allocation range, or null if IPAM is disabled. */
-  readonly allocationRange: Cidr | null;
-}
-
-export interface NameServerDeps {
-  readonly env: Env;
-  readonly host: HostNetwork;
+/** The context of the name service's components, which exist only if DNS is enabled. */
+export interface NameContext extends RegistryContext {
+  readonly dns: DnsConfig;
+  readonly nameRegistry: DnsNameRegistry;
   readonly containers: ContainerDirectory;
-  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping'>;
+  readonly localContainers: LocalContainerTracker;
 }
 
 export class NameServer {
   readonly queryDurations = createQueryDurationHistogram();
   readonly selectReplicas: ReplicaSelector = (entries) =>
-    selectReplicas(entries, this.#deps.containers);
-  readonly #options: NameServerOptions;
-  readonly #deps: NameServerDeps;
-  readonly #names: DnsNameRegistry;
+    selectReplicas(entries, this.#context.containers);
+  readonly #context: NameContext;
   readonly #server: DnsServer;
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
   #networks: readonly Cidr[] = [];
   #isAvoided: (address: Ip) => boolean = () => false;
 
-  constructor(names: DnsNameRegistry, options: NameServerOptions, deps: NameServerDeps) {
-    const { config, bridge, dockerBridges } = options;
-    const { clock, random, log } = deps.env;
-    this.#options = options;
-    this.#deps = deps;
-    this.#names = names;
-    const {
-      listen,
-      ttlSeconds,
-      upstreamTimeoutMs,
-      resolvConfPath,
-      allowed: allowedClientCidrs,
-    } = config;
+  constructor(context: NameContext) {
+    const { config, dns, env, nameRegistry, scope } = context;
+    this.#context = context;
+    const listen = { ...dns.listen, bridges: [config.bridge, ...config.dockerBridges] };
     this.#server = new DnsServer(
+      { ...dns, listen, allowedClientCidrs: dns.allowed },
       {
-        domain: names.domain,
-        listen: { ...listen, bridges: [bridge, ...dockerBridges] },
-        ttlSeconds,
-        upstreamTimeoutMs,
-        resolvConfPath,
-        allowedClientCidrs,
-      },
-      {
-        nameTable: names.table,
+        ...env,
+        nameTable: nameRegistry.table,
         selectReplicas: (entries) =>
           this.selectReplicas(preferring(entries, ({ data }) => !this.#isAvoided(data as Ip))),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
-        clock,
-        random,
-        log,
         onListenAddressesChanged: (addresses) => void this.#redirectClients(addresses),
       },
     );
+    scope.add('DNS server', async () => {
+      await this.#server.close();
+      // Remove the redirect, so that another DNS server can use port 53.
+      await this.#redirectClients([]);
+    });
   }
 
   /**
@@ -93,14 +69,8 @@ export class NameServer {
     await this.#redirectClients(this.#server.status().addresses);
   }
 
-  async stop(): Promise<void> {
-    await this.#server.close();
-    // Remove the redirect, so that another DNS server can use port 53.
-    await this.#redirectClients([]);
-  }
-
   get ttlSeconds(): number {
-    return this.#options.config.ttlSeconds;
+    return this.#context.dns.ttlSeconds;
   }
 
   /**
@@ -113,7 +83,7 @@ export class NameServer {
 
   /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */
   createZone(select: ReplicaSelector): LocalDnsZone {
-    const { domain, table: nameTable } = this.#names;
+    const { domain, table: nameTable } = this.#context.nameRegistry;
     return new LocalDnsZone(
       { domain, ttlSeconds: this.ttlSeconds, hidesDerivedIpv6: true },
       { nameTable, overlayNetworks: () => this.#networks, selectReplicas: select },
@@ -132,7 +102,7 @@ export class NameServer {
 
   report(): Pick<DnsReportInput, 'ttlSeconds' | 'address' | 'server'> {
     return {
-      ttlSeconds: this.#options.config.ttlSeconds,
+      ttlSeconds: this.#context.dns.ttlSeconds,
       address: this.#withPort(this.#servedAddress() ?? '0.0.0.0'),
       server: this.#server.status(),
     };
@@ -156,13 +126,13 @@ export class NameServer {
    * bridge or the Weave bridge. Returns null if the server has no suitable address.
    */
   #servedAddress(): string | null {
-    const { host } = this.#options.config.listen;
+    const { host } = this.#context.dns.listen;
     const { addresses } = this.#server.status();
     if (isSpecificAddress(host)) return host;
     const served = listHostInterfaceAddresses().filter(({ address }) =>
       addresses.includes(address),
     );
-    const { bridge, dockerBridges } = this.#options;
+    const { bridge, dockerBridges } = this.#context.config;
     const bridgeAddresses = [...dockerBridges, 'docker0', bridge].flatMap((name) =>
       served.filter(({ interfaceName, isIpv4 }) => isIpv4 && interfaceName === name),
     );
@@ -176,11 +146,11 @@ export class NameServer {
    * @param gateway This host's address in the workload's subnet.
    */
   resolverForGateway(gateway: string): ResolvConfSettings | null {
-    const { host, clientPort } = this.#options.config.listen;
+    const { host, clientPort } = this.#context.dns.listen;
     const address = isSpecificAddress(host) ? host : gateway;
     const isServed = this.#server.status().addresses.includes(address);
     return clientPort === 53 && isServed
-      ? { nameserver: address, searchDomain: this.#names.domain }
+      ? { nameserver: address, searchDomain: this.#context.nameRegistry.domain }
       : null;
   }
 
@@ -189,7 +159,7 @@ export class NameServer {
    * @throws {RequestError} `dns-not-served` if there is no usable address.
    */
   addressAndPort(): string {
-    const { port, clientPort } = this.#options.config.listen;
+    const { port, clientPort } = this.#context.dns.listen;
     // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
     // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
@@ -200,7 +170,7 @@ export class NameServer {
    */
   addressForHostResolver(): string | null {
     if (this.#server.status().addresses.length === 0) return null;
-    const { host } = this.#options.config.listen;
+    const { host } = this.#context.dns.listen;
     return isSpecificAddress(host) ? this.#withPort(host) : `127.0.0.1:${this.#server.port}`;
   }
 
@@ -217,16 +187,16 @@ export class NameServer {
 
   /** Rebuilds the list of overlay subnets from the bridge and its workloads. */
   async reloadNetworks(): Promise<void> {
-    const { host } = this.#deps;
+    const { host } = this.#context;
     const before = this.#networks;
     const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
     const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
-    const { allocationRange } = this.#options;
+    const { ipam } = this.#context.config;
     // Keep any subnets that were added during the `await` above. They belong to newly attached
     // workloads, which may be missing from `workloads`.
     const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#deps.hostDeps.ipv6Mapping.withDerived(
-      allocationRange === null ? [] : [allocationRange],
+    const shared = this.#context.hostDeps.ipv6Mapping.withDerived(
+      ipam === null ? [] : [ipam.universe],
     );
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
@@ -238,16 +208,16 @@ export class NameServer {
   }
 
   #withPort(address: string): string {
-    const { clientPort } = this.#options.config.listen;
+    const { clientPort } = this.#context.dns.listen;
     return `${address.includes(':') ? `[${address}]` : address}:${clientPort}`;
   }
 
   /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
   async #redirectClients(addresses: readonly string[]): Promise<void> {
-    const { port, clientPort } = this.#options.config.listen;
+    const { port, clientPort } = this.#context.dns.listen;
     if (port === clientPort) return;
-    const { host } = this.#deps;
-    const { log } = this.#deps.env;
+    const { host } = this.#context;
+    const { log } = this.#context.env;
     try {
       await host.setDnsRedirect({ addresses, port: this.#server.port, clientPort });
     } catch (error) {

@@ -15,7 +15,6 @@ import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
 import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limits.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { ComposeReplica } from '../../lib/core/compose-labels.js';
@@ -35,18 +34,16 @@ import {
 } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
 import { inspectContainer } from '../registry/container-inspector.js';
-import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { StoredDnsName, WorkloadStore } from '../registry/workload-store.js';
+import type { RegistryContext } from '../registry/registry-runner.js';
+import type { StoredDnsName } from '../registry/workload-store.js';
 import type { AddDnsNameOptions, DnsNameOperations } from './dns-name-operations.js';
 import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
 import { explainDnsProblems } from './explain-dns-problems.js';
-import { HostDnsConfigurator, type HostDnsConfiguratorOptions } from './host-dns-configurator.js';
+import { HostDnsConfigurator } from './host-dns-configurator.js';
 import { HostDnsNameRegistrar } from './host-name-registrar.js';
-import { NameServer, type NameServerDeps, type NameServerOptions } from './name-server.js';
+import type { NameContext } from './name-server.js';
+import { NameServer } from './name-server.js';
 import type { DnsConfig } from './options.js';
 import { VmDnsNameRegistrar } from './vm-name-registrar.js';
 import {
@@ -60,23 +57,28 @@ import {
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
-export interface NameServiceOptions extends NameServerOptions, HostDnsConfiguratorOptions {
-  readonly config: DnsConfig;
-  readonly engineSockets: readonly string[];
-  /** Whether to register this host's nickname as a DNS name. */
-  readonly registersHostName: boolean;
-}
-
-export interface NameServiceDeps extends NameServerDeps {
-  readonly hostDeps: Pick<HostDeps, 'ipv6Mapping' | 'netns' | 'nft'>;
-  readonly mesh: Mesh;
-  /** The network's members, or null if it has no password. */
-  readonly members: NetworkMembership | null;
-  readonly workloads: WorkloadRegistryRunner;
-  readonly workloadStore: WorkloadStore;
-  readonly localContainers: Pick<LocalContainerTracker, 'refresh'>;
-  /** Returns the number of peers that this router is configured to connect to. */
-  readonly dialTargetCount: () => number;
+/** Creates the empty registry of DNS names, which `NameService` fills. */
+export function createNameRegistry(
+  { env, localPeer, mesh, members, workloadStore }: RegistryContext,
+  { domain }: DnsConfig,
+): DnsNameRegistry {
+  const { clock, log } = env;
+  const limited = new RateLimitedLog({ log });
+  const names = new DnsNameRegistry(
+    { localPeer, domain },
+    {
+      clock,
+      guard: members && new HostNameGuard(domain, () => members.hostNames),
+      // A refused member must not pass for a Weave Net 2 host, whose names are unsigned.
+      isKnownPeer: (name) =>
+        mesh.findPeer(name) !== undefined &&
+        members?.store.holderOf(name) === members?.store.acceptedKeyOf(name),
+      warn: (kind, text, fields) => limited.warn(kind, text, fields, clock.nowMs()),
+    },
+  );
+  members?.subscribe(() => names.table.handleHostNamesChanged());
+  names.onLocalEntriesChanged = () => workloadStore.markDirty();
+  return names;
 }
 
 export class NameService implements DnsNameOperations {
@@ -93,64 +95,40 @@ export class NameService implements DnsNameOperations {
   /** Returns the name that a VM must keep because allow rules protect it, or else null. */
   pinnedVmLabel: (id: string) => string | null = () => null;
   readonly server: NameServer;
+  readonly vms: VmDnsNameRegistrar;
   readonly hostResolver: HostDnsConfigurator;
-  readonly #options: NameServiceOptions;
-  readonly #deps: NameServiceDeps;
+  readonly #context: NameContext;
   readonly #names: DnsNameRegistry;
   readonly #workloadRegistrar: WorkloadDnsNameRegistrar;
   readonly #hostRegistrar: HostDnsNameRegistrar | null;
-  #stopTableTimer: () => void = () => {};
-  #stopHostsTimer: () => void = () => {};
   #lastOwnAddresses = { inputs: '', addresses: [] as readonly string[] };
   readonly #startedMs: number;
 
-  constructor(options: NameServiceOptions, deps: NameServiceDeps) {
-    const { config, localPeer, engineSockets, registersHostName } = options;
-    const { mesh, members, workloads, workloadStore } = deps;
-    const { clock, log } = deps.env;
-    this.#options = options;
-    this.#deps = deps;
-    const limited = new RateLimitedLog({ log });
-    this.#names = new DnsNameRegistry(
-      { localPeer, domain: config.domain },
-      {
-        clock,
-        guard: members && new HostNameGuard(config.domain, () => members.hostNames),
-        // A refused member must not pass for a Weave Net 2 host, whose names are unsigned.
-        isKnownPeer: (name) =>
-          mesh.findPeer(name) !== undefined &&
-          members?.store.holderOf(name) === members?.store.acceptedKeyOf(name),
-        warn: (kind, text, fields) => limited.warn(kind, text, fields, clock.nowMs()),
-      },
-    );
-    members?.subscribe(() => this.table.handleHostNamesChanged());
-    this.#names.onLocalEntriesChanged = () => workloadStore.markDirty();
-    this.server = new NameServer(this.#names, options, deps);
-    this.#workloadRegistrar = new WorkloadDnsNameRegistrar(config.naming, {
+  constructor(context: NameContext) {
+    const { config, dns, localPeer, mesh, nameRegistry, workloads } = context;
+    const { clock, log } = context.env;
+    this.#context = context;
+    this.#names = nameRegistry;
+    this.server = new NameServer(context);
+    this.#workloadRegistrar = new WorkloadDnsNameRegistrar(dns.naming, {
       names: this.#names,
-      inspect: (target) => inspectContainer(engineSockets, target),
+      inspect: (target) => inspectContainer(config.engineSockets, target),
       registry: workloads.registry,
-      ipv6Mapping: deps.hostDeps.ipv6Mapping,
+      ipv6Mapping: context.hostDeps.ipv6Mapping,
       log,
     });
     this.#startedMs = clock.nowMs();
-    const others = {
-      nickname: () => mesh.topology.self.nickname,
-      addresses: () => this.#ownAddresses(),
-      isSynced: () => this.#hasPeerNames(),
-    };
-    this.#hostRegistrar = registersHostName
-      ? new HostDnsNameRegistrar(localPeer, { names: this.#names, log, ...others })
+    this.#hostRegistrar = config.exposesItself
+      ? new HostDnsNameRegistrar(localPeer, {
+          names: nameRegistry,
+          log,
+          nickname: () => mesh.topology.self.nickname,
+          addresses: () => this.#ownAddresses(),
+          isSynced: () => this.#hasPeerNames(),
+        })
       : null;
-    this.hostResolver = new HostDnsConfigurator(options, {
-      ...deps,
-      server: this.server,
-      hostNames: this.#hostRegistrar,
-    });
-  }
-
-  get vms(): VmDnsNameRegistrar {
-    return new VmDnsNameRegistrar(this.#names, (id) => this.pinnedVmLabel(id));
+    this.hostResolver = new HostDnsConfigurator(context);
+    this.vms = new VmDnsNameRegistrar(nameRegistry, (id) => this.pinnedVmLabel(id));
   }
 
   get table(): DnsNameTable {
@@ -166,8 +144,8 @@ export class NameService implements DnsNameOperations {
    * the mesh starts.
    */
   async start(): Promise<void> {
-    const { mesh, members, workloads, workloadStore } = this.#deps;
-    const { clock, scheduler } = this.#deps.env;
+    const { mesh, members, scope, workloads, workloadStore } = this.#context;
+    const { clock, scheduler } = this.#context.env;
     const names = this.#names;
     await this.server.reloadNetworks();
     this.#restore();
@@ -176,15 +154,17 @@ export class NameService implements DnsNameOperations {
     workloads.setActionHandlers({ names });
     registerDnsReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
-    this.#stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
+    const stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
       if (names.nextTimeoutMs() <= nowMs) names.handleTimeout(nowMs);
       if (members !== null) names.table.forgetDroppedPeers((peer) => members.isRevoked(peer));
     });
-    this.#stopHostsTimer = scheduler.every(500, 'host name registration', () =>
+    const stopHostsTimer = scheduler.every(500, 'host name registration', () =>
       this.#hostRegistrar?.check(),
     );
-    this.hostResolver.start();
+    this.hostResolver.start(this.server, this.#hostRegistrar);
+    scope.add('DNS table maintenance', stopTableTimer);
+    scope.add('host name registration', stopHostsTimer);
     workloads.subscribe({
       handlePortsChanged: () => this.server.reloadNetworks(),
       handleContainersListed: () => this.#nameWorkloads(true),
@@ -202,32 +182,25 @@ export class NameService implements DnsNameOperations {
    * reach it.
    */
   #ownAddresses(): readonly string[] {
-    const { allocationRange } = this.#options;
-    const exposed = this.#deps.host.exposures().map(({ cidr }) => cidr);
+    const { ipam } = this.#context.config;
+    const exposed = this.#context.host.exposures().map(({ cidr }) => cidr);
     // This runs twice a second, and deriving an IPv6 address is slow.
-    const inputs = `${exposed} ${this.#deps.host.hasLostIpv6}`;
+    const inputs = `${exposed} ${this.#context.host.hasLostIpv6}`;
     if (inputs === this.#lastOwnAddresses.inputs) return this.#lastOwnAddresses.addresses;
     const isShared = (cidr: string): boolean =>
-      allocationRange !== null && cidrContains(allocationRange, parseCidr(cidr).address);
+      ipam !== null && cidrContains(ipam.universe, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
     if (chosen === undefined) return [];
-    const all = this.#deps.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
+    const all = this.#context.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
     this.#lastOwnAddresses = { inputs, addresses: all.map(stripPrefixLength) };
     return this.#lastOwnAddresses.addresses;
   }
 
   #hasPeerNames(): boolean {
-    const { mesh, dialTargetCount } = this.#deps;
-    const { clock } = this.#deps.env;
-    if (dialTargetCount() === 0 || mesh.topology.peers.size > 1) return true;
+    const { mesh, peers } = this.#context;
+    const { clock } = this.#context.env;
+    if (peers.targetCount() === 0 || mesh.topology.peers.size > 1) return true;
     return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
-  }
-
-  async stop(): Promise<void> {
-    this.#stopHostsTimer();
-    this.#stopTableTimer();
-    await this.hostResolver.stop();
-    await this.server.stop();
   }
 
   report(): DnsReportInput {
@@ -254,8 +227,8 @@ export class NameService implements DnsNameOperations {
         .listLocalEntries()
         .filter(isHidden)
         .map(({ hostname }) => hostname),
-      throttledClients: listThrottledDnsClients(this.#deps.hostDeps),
-      clockSkewS: this.#names.clockSkewSeconds(this.#deps.env.clock.nowMs()),
+      throttledClients: listThrottledDnsClients(this.#context.hostDeps),
+      clockSkewS: this.#names.clockSkewSeconds(this.#context.env.clock.nowMs()),
     });
   }
 
@@ -269,7 +242,7 @@ export class NameService implements DnsNameOperations {
 
   /** Returns the name, without the domain, of the service or container that has a record. */
   mainNameOf({ origin, containerId }: DnsNameEntry): string | null {
-    const container = this.#deps.containers.find(origin, containerId);
+    const container = this.#context.containers.find(origin, containerId);
     if (container === null) return null;
     const { name, replica } = container;
     return (replica ? `${replica.service}.${replica.project}` : name).toLowerCase();
@@ -286,7 +259,7 @@ export class NameService implements DnsNameOperations {
    */
   assertNotReserved(name: string, containerId = ''): void {
     const hostname = isSingleLabel(name) ? `${name}${this.domain}` : name;
-    const origin = this.#options.localPeer;
+    const origin = this.#context.localPeer;
     if (this.table.guard?.allows({ hostname, origin, containerId }) !== false) return;
     const text = `cannot register ${hostname.replace(/\.$/, '')} because it is the name of a host; choose another name, or run 'weave rename' on an admin`;
     throw new RequestError('name-reserved', text, 409);
@@ -298,7 +271,7 @@ export class NameService implements DnsNameOperations {
     name: string | null,
     { checkAlive }: AddDnsNameOptions,
   ): Promise<boolean> {
-    const { workloads, workloadStore } = this.#deps;
+    const { workloads, workloadStore } = this.#context;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
     const hostname =
       name ?? (checkAlive ? await this.#workloadRegistrar.nameOf(containerId) : null);
@@ -313,7 +286,7 @@ export class NameService implements DnsNameOperations {
       throw new RequestError('name-foreign', text);
     }
     this.assertNotReserved(hostname, id);
-    const exposed = this.#deps.host
+    const exposed = this.#context.host
       .exposures()
       .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
     const records =
@@ -353,7 +326,7 @@ export class NameService implements DnsNameOperations {
   }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
-    return this.#deps.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
+    return this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
   }
 
   /** Registers the DNS names of a newly attached workload, and returns whether any changed. */
@@ -364,7 +337,7 @@ export class NameService implements DnsNameOperations {
     former: PreviousContainerNames | null = null,
     endpoint?: ComposeReplica,
   ): Promise<boolean> {
-    await this.#deps.localContainers.refresh(id);
+    await this.#context.localContainers.refresh(id);
     const changed = await this.#workloadRegistrar.handleAttached(
       id,
       cidrs,
@@ -410,7 +383,9 @@ export class NameService implements DnsNameOperations {
   }
 
   async #isDead(target: string): Promise<boolean> {
-    const container = await inspectContainer(this.#options.engineSockets, target).catch(() => null);
+    const container = await inspectContainer(this.#context.config.engineSockets, target).catch(
+      () => null,
+    );
     return container !== null && !container.isRunning;
   }
 
@@ -419,15 +394,15 @@ export class NameService implements DnsNameOperations {
    * unchanged if no such workload is found.
    */
   async #identify(target: string): Promise<string> {
-    const { workloads } = this.#deps;
+    const { workloads } = this.#context;
     const known = await workloads.identify(target).catch(() => null);
     if (known !== null) return known.id;
-    const { engineSockets } = this.#options;
+    const { engineSockets } = this.#context.config;
     return (await inspectContainer(engineSockets, target).catch(() => null))?.id ?? target;
   }
 
   #storedNames(): StoredDnsName[] {
-    const { registry: workloadRegistry } = this.#deps.workloads;
+    const { registry: workloadRegistry } = this.#context.workloads;
     return this.#names
       .listLocalEntries()
       .map(({ hostname, containerId, type, data, isAutomatic }) => {
@@ -450,14 +425,14 @@ export class NameService implements DnsNameOperations {
     return (
       address !== null &&
       isIpv6(address) &&
-      this.#deps.hostDeps.ipv6Mapping.toIpv4(address) !== null
+      this.#context.hostDeps.ipv6Mapping.toIpv4(address) !== null
     );
   }
 
   /** Re-registers the stored names, except those of workloads that have since exited. */
   #restore(): void {
-    const { host, workloads, workloadStore } = this.#deps;
-    const { log } = this.#deps.env;
+    const { host, workloads, workloadStore } = this.#context;
+    const { log } = this.#context.env;
     const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(
       stripPrefixLength,
     );
@@ -495,7 +470,7 @@ export class NameService implements DnsNameOperations {
    *   Containers can only be processed while their engine is reachable.
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
-    const { host, workloads } = this.#deps;
+    const { host, workloads } = this.#context;
     const ports = workloads.registry.ports();
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
@@ -508,7 +483,7 @@ export class NameService implements DnsNameOperations {
       // be floating IPs, for example from keepalived.
       const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
       const assignedCidrs = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
-      await this.#deps.localContainers.refresh(id);
+      await this.#context.localContainers.refresh(id);
       await this.#workloadRegistrar.handleAttached(id, assignedCidrs, spec?.names ?? []);
     }
   }

@@ -6,25 +6,27 @@ import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/contain
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { WORKLOAD_SETTINGS_LOST } from '../problems.js';
-import type { StoredWorkload, WorkloadRegistry } from './workload-registry.js';
+import type { RegistryContext } from './registry-runner.js';
+import type { StoredWorkload } from './workload-registry.js';
 
 /**
- * Finds the workloads whose settings are lost, and returns a function that lists the IDs of those
+ * Warns of workloads whose settings are lost, and returns a function that lists the IDs of those
  * that have not been attached again. Call this at startup, when no attach is in progress.
  */
-export function trackLostSettings(
-  registry: Pick<WorkloadRegistry, 'attachedWorkloads' | 'isAttached' | 'getSpec'>,
-): () => readonly string[] {
+export function trackLostSettings({ env, workloads }: RegistryContext): () => readonly string[] {
+  const { registry } = workloads;
   let ids = registry
     .attachedWorkloads()
     .flatMap((workload) => (hasLostSettings(workload) ? workload.id : []));
-  return () => {
+  const list = () => {
     ids = ids.filter((id) => registry.isAttached(id) && registry.getSpec(id) === null);
     return ids;
   };
+  env.health.watch(() => list().map(describeLostSettings));
+  return list;
 }
 
-export const describeLostSettings = (id: string): Problem =>
+const describeLostSettings = (id: string): Problem =>
   WORKLOAD_SETTINGS_LOST.create(
     `workloads/${id}`,
     `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state, so access rules may block it`,

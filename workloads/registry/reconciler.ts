@@ -6,20 +6,18 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import type { HostNetwork } from '../../host/host-network.js';
 import {
   hasFlapped,
   readCarrierChanges,
   readInterfaceIndex,
 } from '../../host/linux/carrier-changes.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { isContainerId } from '../../lib/core/container-types.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
+import { findWritableHostRoot, writeNetnsResolvConf } from '../../lib/core/io/netns-resolv-conf.js';
 import {
   type Cidr,
   cidrContains,
@@ -28,10 +26,10 @@ import {
   parseCidr,
   parseIp,
 } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { NameService } from '../names/name-service.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
 import {
   computeDesiredNetworkConfig,
@@ -39,42 +37,12 @@ import {
   type HostGatewayState,
   type WorkloadNetworkConfig,
 } from './desired-network-config.js';
-import type { WorkloadRegistryRunner } from './registry-runner.js';
-import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
+import type { RegistryContext } from './registry-runner.js';
+import { MULTICAST_ROUTE } from './workload-connector.js';
 import type { StoredWorkload } from './workload-registry.js';
-import type { WorkloadStore } from './workload-store.js';
 import { openTargetNetns } from './workload-target.js';
 
-export interface ReconcilerDeps {
-  readonly workloadStore: Pick<WorkloadStore, 'loaded'>;
-  readonly env: Env;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'registry' | 'setRoutes'>;
-  readonly host: Pick<
-    HostNetwork,
-    'attachments' | 'exposures' | 'expose' | 'forwardsIpv4' | 'ipv6Forwarding'
-  >;
-  readonly hostDeps: Pick<HostDeps, 'netns' | 'engines'>;
-  readonly connector: Pick<
-    WorkloadConnector,
-    'find' | 'addRoutes' | 'moveRoutes' | 'syncDerivedIpv6'
-  >;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  /**
-   * The IPAM allocation range, or null if IPAM is disabled. The warning about a missing gateway is
-   * only raised for workloads in this range.
-   */
-  readonly allocationRange: Cidr | null;
-  /**
-   * Returns the resolv.conf settings for a workload that uses the given gateway, or null if the
-   * workload cannot use this host's DNS server.
-   */
-  readonly resolverForGateway: HostGatewayState['resolverForGateway'];
-  /**
-   * Writes or removes a named namespace's resolv.conf. Returns an error message, or null on
-   * success.
-   */
-  readonly setResolver: (name: string, resolver: ResolvConfSettings | null) => string | null;
-}
+type ReconcilerContext = RegistryContext & { readonly names: NameService | null };
 
 interface DesiredState {
   readonly entry: StoredWorkload;
@@ -88,7 +56,7 @@ interface DesiredState {
 }
 
 export class WorkloadReconciler {
-  readonly #deps: ReconcilerDeps;
+  readonly #context: ReconcilerContext;
   readonly #queue = new SerialQueue();
   /**
    * The configuration that was last applied to each workload, serialised as JSON and keyed by
@@ -108,11 +76,13 @@ export class WorkloadReconciler {
   /** The workloads that used this host as their gateway at the last check, or before the start. */
   #gatewayUsers: ReadonlySet<string>;
 
-  constructor(deps: ReconcilerDeps) {
-    this.#deps = deps;
-    this.#gatewayUsers = listGatewayUsers(deps.workloadStore.loaded.workloads);
-    deps.env.health.watch(() => this.#findMissingGateway());
-    deps.env.health.watch(() => this.#desired.flatMap(({ entry }) => this.#explainFailure(entry)));
+  constructor(context: ReconcilerContext) {
+    this.#context = context;
+    this.#gatewayUsers = listGatewayUsers(context.workloadStore.loaded.workloads);
+    context.env.health.watch(() => this.#findMissingGateway());
+    context.env.health.watch(() =>
+      this.#desired.flatMap(({ entry }) => this.#explainFailure(entry)),
+    );
   }
 
   #explainFailure(entry: StoredWorkload): Problem | [] {
@@ -137,7 +107,7 @@ export class WorkloadReconciler {
    * has no address in the workload's subnet.
    */
   gatewayOf(id: string): string | null {
-    const entry = this.#deps.workloads.registry
+    const entry = this.#context.workloads.registry
       .attachedWorkloads()
       .find((workload) => workload.id === id);
     if (entry === undefined) return null;
@@ -158,7 +128,7 @@ export class WorkloadReconciler {
       [cidr],
       this.#hostGatewayState(),
     );
-    return this.#deps.host.forwardsIpv4 ? wanted : { ...wanted, routes: [] };
+    return this.#context.host.forwardsIpv4 ? wanted : { ...wanted, routes: [] };
   }
 
   /** Returns the same settings once this host is ready to be the VM's gateway. */
@@ -169,7 +139,7 @@ export class WorkloadReconciler {
   }
 
   async #check(): Promise<Problem | null> {
-    const { workloads, host } = this.#deps;
+    const { workloads, host } = this.#context;
     const state = this.#hostGatewayState();
     const all = workloads.registry
       .attachedWorkloads()
@@ -202,12 +172,23 @@ export class WorkloadReconciler {
   /** Keeps a later namespace with the same name from inheriting a resolv.conf. */
   #removeUnusedResolvers(attached: readonly StoredWorkload[]): void {
     const users = listGatewayUsers(attached);
-    for (const id of this.#gatewayUsers) if (!users.has(id)) this.#deps.setResolver(id, null);
+    for (const id of this.#gatewayUsers) if (!users.has(id)) this.#setResolver(id, null);
     this.#gatewayUsers = users;
   }
 
+  /** Writes or removes a named namespace's resolv.conf. Returns an error message, or null. */
+  #setResolver(name: string, resolver: ResolvConfSettings | null): string | null {
+    return writeNetnsResolvConf(
+      name,
+      resolver,
+      this.#context.config.hostRoot || findWritableHostRoot(),
+    );
+  }
+
   #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
-    const cidrs = this.#deps.ipv6Mapping.withDerived((entry.spec?.cidrs ?? []).map(parseCidr));
+    const cidrs = this.#context.hostDeps.ipv6Mapping.withDerived(
+      (entry.spec?.cidrs ?? []).map(parseCidr),
+    );
     // For pods, always assume that IPv6 forwarding is enabled. A pod's routes were reported to the
     // container runtime, so they must not be removed if forwarding is disabled later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
@@ -220,12 +201,12 @@ export class WorkloadReconciler {
   }
 
   #hostGatewayState(): HostGatewayState {
-    const { host, ipv6Mapping, resolverForGateway } = this.#deps;
+    const { host, hostDeps, names } = this.#context;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
-      addresses: exposed.flatMap((cidr) => ipv6Mapping.withDerived([cidr])),
+      addresses: exposed.flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
       forwardsIpv6: host.ipv6Forwarding.isEnabled,
-      resolverForGateway,
+      resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
     };
   }
 
@@ -235,10 +216,10 @@ export class WorkloadReconciler {
    * marked as automatic.
    */
   async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
-    const { host, ipv6Mapping } = this.#deps;
+    const { host, hostDeps } = this.#context;
     const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
     for (const { cidr, automatic } of host.exposures()) {
-      const isUsed = ipv6Mapping
+      const isUsed = hostDeps.ipv6Mapping
         .withDerived([parseCidr(cidr)])
         .some(({ address }) => used.has(address));
       if (!automatic || !isUsed) continue;
@@ -253,7 +234,7 @@ export class WorkloadReconciler {
     { entry, wanted, carrierChanges }: DesiredState,
     attachments: readonly AttachedWorkload[],
   ): Promise<void> {
-    const { hostDeps, connector, setResolver } = this.#deps;
+    const { hostDeps, connector } = this.#context;
     const { id, port, spec, routes } = entry;
     const place = attachments.find(({ portName }) => portName === port);
     if (place === undefined && !isNamespace(entry)) return;
@@ -283,15 +264,15 @@ export class WorkloadReconciler {
     } finally {
       netns.close();
     }
-    const failure = routes.length > 0 ? setResolver(id, wanted.resolver) : null;
+    const failure = routes.length > 0 ? this.#setResolver(id, wanted.resolver) : null;
     if (failure !== null) throw new Error(failure);
   }
 
   #findMissingGateway(): Problem | null {
-    const { allocationRange } = this.#deps;
+    const { ipam } = this.#context.config;
     const isInRange = ({ spec }: StoredWorkload): boolean =>
       (spec?.cidrs ?? []).some(
-        (cidr) => allocationRange && cidrContains(allocationRange, parseCidr(cidr).address),
+        (cidr) => ipam && cidrContains(ipam.universe, parseCidr(cidr).address),
       );
     const cut = this.#desired.filter(
       ({ entry, wanted: { routes } }) =>

@@ -8,16 +8,19 @@
  */
 
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import type { HostNetwork } from '../../host/host-network.js';
+import type { MeshContext } from '../../host/context.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import type { ContainerState } from '../../lib/core/container-types.js';
 import { isContainerId } from '../../lib/core/container-types.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import type { Scope } from '../../lib/core/scope.js';
+import type { WorkloadsConfig } from '../options.js';
+import type { WorkloadsState } from '../state.js';
 import { listBridgePortNames } from './bridge-port-names.js';
 import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';
+import type { WorkloadConnector } from './workload-connector.js';
 import type { WorkloadIdentity, WorkloadInterfaceManager } from './workload-interface-manager.js';
 import {
   type AttachSpec,
@@ -26,6 +29,7 @@ import {
   type WorkloadRegistryAction,
 } from './workload-registry.js';
 import type { WorkloadStore } from './workload-store.js';
+import { targetNetnsExists } from './workload-target.js';
 
 /**
  * The interval between checks of whether each workload is still running. Polling is needed because
@@ -64,32 +68,22 @@ export interface RegistryActionHandlers {
   ) => Promise<readonly string[]>;
 }
 
-export interface WorkloadRegistryRunnerOptions {
-  readonly bridge: string;
-  /** The paths of Unix sockets that serve the Docker API. */
-  readonly engineSockets: readonly string[];
+interface InterfaceContext extends MeshContext<WorkloadsConfig, WorkloadsState> {
+  readonly workloadStore: WorkloadStore;
+  readonly connector: WorkloadConnector;
+  readonly interfaceManager: WorkloadInterfaceManager;
 }
 
-export interface WorkloadRegistryRunnerDeps {
-  readonly env: Env;
-  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'registerProvider' | 'markDirty'>;
-  readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
-  readonly interfaceManager: Pick<WorkloadInterfaceManager, 'identify'>;
-  /** Returns whether a namespace name, path or PID refers to an existing network namespace. */
-  readonly namespaceExists: (target: string) => boolean;
-  /**
-   * Returns the sorted names of the bridge's ports, or null if there is no bridge. Defaults to
-   * reading sysfs.
-   */
-  readonly bridgePortNames?: (bridge: string) => readonly string[] | null;
+/** The context of the services that start after the registry. */
+export interface RegistryContext extends InterfaceContext {
+  readonly workloads: WorkloadRegistryRunner;
 }
 
 export class WorkloadRegistryRunner {
-  readonly #bridge: string;
-  readonly #deps: WorkloadRegistryRunnerDeps;
+  readonly #readPorts: () => string | null;
+  readonly #context: InterfaceContext;
   readonly #registry: WorkloadRegistry;
   readonly #engineWatcher: ContainerEngineWatcher;
-  #stopChecks: () => void = () => {};
   #actionHandlers: Partial<RegistryActionHandlers> = {};
   /** The registered listeners. The size is limited by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
@@ -100,30 +94,26 @@ export class WorkloadRegistryRunner {
    * Creates the runner and records the bridge's current ports. Create it before other services list
    * the workloads, so that those services are notified of every later change.
    */
-  constructor(
-    { bridge, engineSockets }: WorkloadRegistryRunnerOptions,
-    deps: WorkloadRegistryRunnerDeps,
-  ) {
-    const { workloadStore, namespaceExists } = deps;
-    const { log } = deps.env;
-    this.#bridge = bridge;
-    this.#deps = deps;
+  constructor(context: InterfaceContext, listPorts = listBridgePortNames) {
+    const { config, env, hostDeps, workloadStore } = context;
+    this.#readPorts = () => listPorts(config.bridge)?.join(' ') ?? null;
+    this.#context = context;
     this.#lastPortsKey = this.#readPorts() ?? '';
     this.#engineWatcher = new ContainerEngineWatcher(
-      engineSockets,
+      config.engineSockets,
       {
         onEvent: (event) => this.#handleContainer(event),
         onListed: () => void this.handleListed(),
       },
-      log,
+      env.log,
     );
     this.#registry = new WorkloadRegistry(workloadStore.loaded.workloads, {
       containerState: (id, engine) => this.containerState(id, engine),
       engineOf: (id) => this.#engineWatcher.engineOf(id),
-      namespaceExists,
+      namespaceExists: (target) => targetNetnsExists(target, hostDeps.netns),
     });
     workloadStore.registerProvider('workloads', () => [...this.#registry.list()]);
-    deps.env.health.watch(() => this.#registry.warnings());
+    env.health.watch(() => this.#registry.warnings());
   }
 
   /** A read-only view of the registry. All changes must go through this class. */
@@ -156,21 +146,19 @@ export class WorkloadRegistryRunner {
    *   by workload ID.
    */
   async begin(addressOwners: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
-    const interfaces = await this.#deps.host.interfaceNames();
+    const interfaces = await this.#context.host.interfaceNames();
     this.#drive((nowMs) => this.#registry.begin(addressOwners, interfaces, nowMs));
   }
 
-  /** Starts watching ports and engines. Call this after all listeners have subscribed. */
-  start(): void {
-    const { scheduler } = this.#deps.env;
-    this.#stopChecks = scheduler.every(1000, 'workload check', () => this.check());
+  /** Watches ports and engines until `scope` stops. Call this after subscribing to changes. */
+  start(scope: Scope): void {
+    const { scheduler } = this.#context.env;
+    scope.add(
+      'workload check',
+      scheduler.every(1000, 'workload check', () => this.check()),
+    );
     this.#engineWatcher.start();
-  }
-
-  /** Stops watching ports and engines. Idempotent. */
-  stop(): void {
-    this.#stopChecks();
-    this.#engineWatcher.stop();
+    scope.add('container engine watcher', () => this.#engineWatcher.stop());
   }
 
   /** Reconnects soon to the engines that are unreachable. Call this on a sign that one is back. */
@@ -193,7 +181,7 @@ export class WorkloadRegistryRunner {
    * @throws {RequestError} If the target is not a workload, or if its ID belongs to another one.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
-    const found = await this.#deps.interfaceManager.identify(target);
+    const found = await this.#context.interfaceManager.identify(target);
     const { addresses } = this.#actionHandlers;
     // An address alone proves nothing, because a workload can put any address on its interface. A
     // port name alone is not enough either, because the kernel reuses namespace inode numbers.
@@ -214,12 +202,12 @@ export class WorkloadRegistryRunner {
   async #assertNameNotReused({ ident, portName }: WorkloadIdentity): Promise<void> {
     const port = this.#registry.list().find(({ id }) => id === ident)?.port ?? portName;
     if (port === portName || isContainerId(ident)) return;
-    const former = (await this.#deps.host.attachments()).find(
+    const former = (await this.#context.host.attachments()).find(
       (attachment) => attachment.portName === port,
     );
     if (former === undefined) return;
     // The port may belong to another interface of the same namespace.
-    const other = await this.#deps.interfaceManager.identify(former.netnsPath).catch(() => null);
+    const other = await this.#context.interfaceManager.identify(former.netnsPath).catch(() => null);
     if (other === null || other.portName === portName) return;
     const text = `the name "${ident}" belongs to an earlier network namespace that is still attached; stop its processes, or run "weave detach ${former.netnsPath}"`;
     throw new RequestError('name-in-use', text, 409);
@@ -263,19 +251,14 @@ export class WorkloadRegistryRunner {
     // If the bridge is missing, keep using the last known ports.
     const ports = this.#readPorts() ?? this.#lastPortsKey;
     const isChanged = ports !== this.#lastPortsKey;
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
-    const interfaces = await this.#deps.host.interfaceNames();
+    const interfaces = await this.#context.host.interfaceNames();
     this.#lastCheckMs = clock.nowMs();
     this.#drive((nowMs) => this.#registry.handleLivenessCheck(interfaces, nowMs));
     if (!isChanged) return;
     for (const listener of this.#listeners) await listener.handlePortsChanged?.();
     this.#lastPortsKey = ports;
-  }
-
-  #readPorts(): string | null {
-    const { bridgePortNames = listBridgePortNames } = this.#deps;
-    return bridgePortNames(this.#bridge)?.join(' ') ?? null;
   }
 
   #handleContainer(event: ContainerEvent): void {
@@ -296,7 +279,7 @@ export class WorkloadRegistryRunner {
       try {
         await match();
       } catch (error) {
-        this.#deps.env.log.warn('failed to synchronise workloads with the container engine', {
+        this.#context.env.log.warn('failed to synchronise workloads with the container engine', {
           code: errorCode(error),
           error: errorText(error),
         });
@@ -305,13 +288,13 @@ export class WorkloadRegistryRunner {
   }
 
   async #matchListed(): Promise<void> {
-    const attachments = await this.#deps.host.attachments();
+    const attachments = await this.#context.host.attachments();
     const present = new Map(attachments.map(({ portName, cidrs }) => [portName, cidrs]));
     this.#drive((nowMs) => this.#registry.handleListed(present, nowMs));
   }
 
   #drive(input: (nowMs: number) => void): void {
-    input(this.#deps.env.clock.nowMs());
+    input(this.#context.env.clock.nowMs());
     for (
       let action = this.#registry.pollAction();
       action !== null;
@@ -339,7 +322,7 @@ export class WorkloadRegistryRunner {
         addresses?.handleWorkloadRemoved(action.id);
         return;
       case 'save':
-        this.#deps.workloadStore.markDirty();
+        this.#context.workloadStore.markDirty();
         return;
       case 'attach':
         void this.#attach(action);
@@ -351,7 +334,7 @@ export class WorkloadRegistryRunner {
     addresses,
     spec,
   }: WorkloadRegistryAction & { type: 'attach' }): Promise<void> {
-    const { log } = this.#deps.env;
+    const { log } = this.#context.env;
     const fields = { container: id.slice(0, 12), before: spec.cidrs.join(' ') };
     try {
       const { attach } = this.#actionHandlers;

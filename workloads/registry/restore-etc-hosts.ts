@@ -2,12 +2,13 @@
  * Restores the entries that were added to a container's /etc/hosts, which the engine regenerates on
  * every start.
  */
+
+import type { BaseContext } from '../../lib/api/router-context.js';
 import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { addHostsFileEntries } from '../../lib/core/etc-hosts/container-entries.js';
 import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
 import { stripPrefixLength } from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
 import { sendContainerEngineRequest } from './container-engine-api.js';
 
 /**
@@ -18,10 +19,10 @@ export async function restoreContainerEtcHosts(
   container: string,
   cidrs: readonly string[],
   { own, others }: EtcHostsSpec,
-  { engineSockets, log }: { readonly engineSockets: readonly string[]; readonly log: Logger },
+  { config, env }: BaseContext,
 ): Promise<void> {
   try {
-    const hosts = await findContainerHostsFile(container, engineSockets, (socket, path) =>
+    const hosts = await findContainerHostsFile(container, config.engineSockets, (socket, path) =>
       sendContainerEngineRequest(socket, { path }),
     );
     const addresses = own ? cidrs.map(stripPrefixLength) : [];
@@ -29,7 +30,7 @@ export async function restoreContainerEtcHosts(
       addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses, extraLines: others }),
     );
   } catch (error) {
-    log.warn('failed to restore /etc/hosts entries in a restarted container', {
+    env.log.warn('failed to restore /etc/hosts entries in a restarted container', {
       container: container.slice(0, 12),
       code: errorCode(error),
       error: errorText(error),

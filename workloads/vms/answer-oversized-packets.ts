@@ -1,3 +1,15 @@
+import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
+import type { HostContext } from '../../host/context.js';
+import { isVmBridgePort } from '../../host/linux/interface-names.js';
+import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
+import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
+import { PortFrameReader } from './port-frame-reader.js';
+
+const POLL_MS = 500;
+/** Maximum number of errors per poll. Sending one blocks the router for about 15 ms. */
+const MAX_ERRORS = 4;
+
 /**
  * Tells VMs the bridge's MTU through path MTU discovery. Some DHCP clients, such as
  * systemd-networkd, ignore the MTU option, and a bridge drops oversized frames without an error.
@@ -5,32 +17,10 @@
  * The error is sent even if the packet lacks the DF bit, because a bridge does not fragment either.
  * TCP needs none of this, because its MSS is clamped.
  */
-
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
-import { isVmBridgePort } from '../../host/linux/interface-names.js';
-import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
-import type { Env } from '../../lib/core/env.js';
-import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
-import { PortFrameReader } from './port-frame-reader.js';
-
-export interface OversizedPacketDeps {
-  readonly env: Env;
-  readonly host: Pick<HostNetwork, 'portSecurity'>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-}
-
-const POLL_MS = 500;
-/** Maximum number of errors per poll. Sending one blocks the router for about 15 ms. */
-const MAX_ERRORS = 4;
-
-/** Starts answering oversized packets with ICMP errors. Returns a function that stops it. */
-export function answerOversizedPackets({ env, host, hostDeps }: OversizedPacketDeps): () => void {
+export function answerOversizedPackets({ env, host, hostDeps, scope }: HostContext): void {
   const reader = new PortFrameReader(OVERSIZED_NFLOG_GROUP);
   const error = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
-  const stopPolling = env.scheduler.every(POLL_MS, 'path MTU discovery for VMs', () => {
+  env.scheduler.every(POLL_MS, 'path MTU discovery for VMs', () => {
     const { externalPorts, mtu } = host.portSecurity.bridge;
     if (externalPorts.length === 0) return;
     let sent = 0;
@@ -42,8 +32,5 @@ export function answerOversizedPackets({ env, host, hostDeps }: OversizedPacketD
       if (++sent === MAX_ERRORS) return;
     }
   });
-  return () => {
-    stopPolling();
-    reader.close();
-  };
+  scope.add('path MTU discovery for VMs', () => reader.close());
 }

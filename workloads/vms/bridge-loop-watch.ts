@@ -1,15 +1,8 @@
-/**
- * Detects bridge loops, which occur when two hosts attach the same LAN to their bridges. Ethernet
- * frames have no TTL, so they would circulate forever.
- *
- * This host periodically sends a multicast probe frame into the overlay. If the probe returns
- * through one of the host's own bridge ports, nftables drops the probe and rate-limits that port.
- */
+/** Watches the bridge ports that Weave Net did not create, which lead to VMs or to a LAN. */
 
+import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
-import type { HostNetwork } from '../../host/host-network.js';
 import { ByteWriter } from '../../lib/core/bytes.js';
-import type { Env } from '../../lib/core/env.js';
 import { parseMac } from '../../lib/core/mac.js';
 import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
 
@@ -19,12 +12,6 @@ import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
  */
 export interface BridgeLoopListener {
   publish(loopedPorts: readonly string[]): void;
-}
-
-export interface BridgeLoopWatchDeps {
-  readonly env: Env;
-  readonly host: Pick<HostNetwork, 'portSecurity'>;
-  readonly listener: BridgeLoopListener;
 }
 
 const TICK_MS = 1000;
@@ -39,9 +26,16 @@ const VM_PROBE_INTERVAL_MS = 60_000;
 const ETHER_TYPE = 0x88b6;
 const MIN_PAYLOAD_BYTES = 46;
 
+/**
+ * Detects bridge loops, which occur when two hosts attach the same LAN to their bridges. Ethernet
+ * frames have no TTL, so they would circulate forever.
+ *
+ * This host periodically sends a multicast probe frame into the overlay. If the probe returns
+ * through one of the host's own bridge ports, nftables drops the probe and rate-limits that port.
+ */
 export function watchForBridgeLoops(
-  name: string,
-  { host, listener, env }: BridgeLoopWatchDeps,
+  { config, host, env }: HostContext,
+  listener: BridgeLoopListener,
 ): void {
   const { clock, scheduler } = env;
   let known = '';
@@ -62,6 +56,9 @@ export function watchForBridgeLoops(
       clock.nowMs() +
       (hasPhysicalNetworks || looped.length > 0 ? BRIDGE_LOOP_PROBE.everyMs : VM_PROBE_INTERVAL_MS);
     const head = new ByteWriter().u48be(parseMac(BRIDGE_LOOP_PROBE.to)).u48be(parseMac(mac));
-    sendFrame(name, head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish());
+    sendFrame(
+      config.bridge,
+      head.u16be(ETHER_TYPE).bytes(new Uint8Array(MIN_PAYLOAD_BYTES)).finish(),
+    );
   });
 }

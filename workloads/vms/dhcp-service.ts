@@ -11,12 +11,8 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { FairQueue } from '../../lib/core/io/fair-queue.js';
 import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
@@ -27,9 +23,8 @@ import { fixByRunning, formatProblem, type Problem } from '../../lib/core/proble
 import { randomIntBelow } from '../../lib/core/random.js';
 import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
-import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
+import type { AttachService } from '../attach-service.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
-import type { WorkloadReconciler } from '../registry/reconciler.js';
 import {
   buildDhcpPortProbe,
   buildDhcpReply,
@@ -44,24 +39,13 @@ import { type DhcpAction, DhcpServer } from './dhcp-server.js';
 import { PortFrameReader } from './port-frame-reader.js';
 import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
-import type { VmService } from './vm-service.js';
+import type { VmContext, VmService } from './vm-service.js';
 
-export interface DhcpServiceOptions {
-  readonly bridge: string;
-  /** The allocation range. */
-  readonly allocationRange: Cidr;
-}
-
-export interface DhcpServiceDeps {
-  readonly env: Env;
+interface DhcpContext extends VmContext {
   readonly vms: VmService;
+  readonly attachments: AttachService;
   /** Applies a VM's access rules. This is called before the VM receives its address. */
-  readonly applyAllowRules: (id: string) => Promise<void>;
-  readonly ipam: IpamClient;
-  readonly mesh: Pick<MeshRunner, 'status'>;
-  readonly host: Pick<HostNetwork, 'exposures'>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-  readonly reconciler: Pick<WorkloadReconciler, 'leaseSettingsFor' | 'prepareLease'>;
+  readonly rules: { admitWorkload(id: string): Promise<void> };
 }
 
 const READ_MS = 200;
@@ -100,8 +84,7 @@ const INTRODUCTIONS: readonly number[] = [
 ];
 
 export class DhcpService {
-  readonly #options: DhcpServiceOptions;
-  readonly #deps: DhcpServiceDeps;
+  readonly #context: DhcpContext;
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
   #serverProbe = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '' };
@@ -112,7 +95,7 @@ export class DhcpService {
   #otherServer: { readonly address: Ip; readonly search: number } | null = null;
   /** The number of consecutive probes that no other DHCP server has answered. */
   #unansweredProbeCount = 0;
-  readonly #startedMs: number;
+  #startedMs = 0;
   readonly #requestReader = new PortFrameReader(DHCP_NFLOG_GROUP);
   /** The transaction ID of each client's last DHCPREQUEST for an address that was unavailable. */
   readonly #failedRequests = new LRUCache<Mac, number>({ max: MAX_REMEMBERED });
@@ -122,22 +105,28 @@ export class DhcpService {
   readonly #portProbes = new Set<number>();
   readonly #queue = new FairQueue();
   #isUsed = false;
-  #malformedCount = 0;
 
-  constructor(options: DhcpServiceOptions, deps: DhcpServiceDeps) {
-    this.#options = options;
-    this.#deps = deps;
-    this.#startedMs = deps.env.clock.nowMs();
+  constructor(context: DhcpContext) {
+    this.#context = context;
     this.#server = new DhcpServer({
       serverAddress: () => this.#serverAddress(),
-      allocatedAddresses: (clientMac) =>
-        this.#allocatedAddresses(vmIdForMac(clientMac)).map(({ address }) => address),
+      allocatedAddresses: (clientMac) => context.vms.addressesOf(clientMac),
       isAddressLost: (address) => this.#isAddressLost(address),
     });
-    const isNeeded = (): boolean => deps.vms.isNeeded || this.#portProbes.size > 0;
-    deps.env.scheduler.afterHostChanges(READ_MS, 'DHCP server', () => this.#poll(), isNeeded);
-    deps.env.health.watch(() => this.#findOutdatedLeases());
-    deps.env.health.watch(() => {
+  }
+
+  /** Starts answering requests. Call this once the router has dialled its peers. */
+  start(): void {
+    const { env, scope, vms } = this.#context;
+    this.#startedMs = env.clock.nowMs();
+    scope.add('DHCP', () => {
+      this.#requestReader.close();
+      this.#closeSocket();
+    });
+    const isNeeded = (): boolean => vms.isNeeded || this.#portProbes.size > 0;
+    env.scheduler.afterHostChanges(READ_MS, 'DHCP server', () => this.#poll(), isNeeded);
+    env.health.watch(() => this.#findOutdatedLeases());
+    env.health.watch(() => {
       if (this.#otherServer === null) return null;
       const text = `another DHCP server answers at ${this.#otherServer.address}, so VMs may get their settings from either server`;
       return OTHER_DHCP_SERVER.create('DHCP', text);
@@ -165,11 +154,7 @@ export class DhcpService {
 
   get #receiveError(): string | null {
     const { error } = this.#requestReader;
-    return error !== null && this.#deps.vms.isNeeded ? error : null;
-  }
-
-  get counters(): Readonly<Record<string, number>> {
-    return { 'dhcp-malformed': this.#malformedCount };
+    return error !== null && this.#context.vms.isNeeded ? error : null;
   }
 
   /** Returns the MAC address of another VM that a bridge port last tried to use, or null. */
@@ -182,7 +167,7 @@ export class DhcpService {
    * @throws {SysError} If the kernel does not allow the injection, as in an unprivileged container.
    */
   async probePort(name: string): Promise<boolean> {
-    const transaction = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
+    const transaction = 1 + randomIntBelow(this.#context.env.random, 0xffff_fffe);
     injectIngressFrame(name, buildDhcpPortProbe(parseMac(this.#bridge().mac), transaction));
     this.#portProbes.add(transaction);
     for (let reads = 0; reads < PORT_PROBE_READS && this.#portProbes.has(transaction); reads++) {
@@ -191,18 +176,13 @@ export class DhcpService {
     return !this.#portProbes.delete(transaction);
   }
 
-  close(): void {
-    this.#requestReader.close();
-    this.#closeSocket();
-  }
-
   #closeSocket(): void {
     this.#socket?.close();
     this.#socket = null;
   }
 
   #poll(): void {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     const nowMs = clock.nowMs();
     this.#readMessages(nowMs);
     if (this.#server.nextTimeoutMs() !== Infinity && this.#mayAllocate(nowMs)) {
@@ -214,7 +194,7 @@ export class DhcpService {
       action = this.#server.pollAction()
     ) {
       void this.#perform(action).catch((error: unknown) => {
-        this.#deps.env.log.info('failed to assign a DHCP address to a VM', {
+        this.#context.env.log.info('failed to assign a DHCP address to a VM', {
           error: errorText(error),
         });
       });
@@ -224,7 +204,7 @@ export class DhcpService {
 
   /** Probes for other DHCP servers while this host has VMs. */
   #watchOtherServers(nowMs: number): void {
-    const { vms } = this.#deps;
+    const { vms } = this.#context;
     if (!vms.isNeeded) this.#otherServer = null;
     const { atMs, number, ports } = this.#serverProbe;
     if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;
@@ -248,7 +228,7 @@ export class DhcpService {
   #mayAllocate(nowMs: number): boolean {
     const uptimeMs = nowMs - this.#startedMs;
     if (uptimeMs >= SETTLING_MS) return true;
-    const { connections } = this.#deps.mesh.status();
+    const { connections } = this.#context.runner.status();
     return uptimeMs >= CONNECT_MS && connections.every(({ state }) => state !== 'pending');
   }
 
@@ -258,7 +238,7 @@ export class DhcpService {
     const bridgeFrames = this.#receive();
     const portFrames = this.#requestReader.receive();
     if (bridgeFrames.length + portFrames.length === 0) return;
-    const ports = [...this.#deps.vms.refreshPorts().values()];
+    const ports = [...this.#context.vms.refreshPorts().values()];
     const vmPorts = new Set(ports.flatMap(({ index, isVm }) => (isVm ? index : [])));
     const vmFrames = portFrames.filter(
       ({ portIndex, frame }) =>
@@ -286,14 +266,13 @@ export class DhcpService {
     try {
       return parseDhcp(frame);
     } catch {
-      this.#malformedCount += 1;
       return null;
     }
   }
 
   /** Handles a request that arrived on the VM port with the interface index `port`. */
   #handleLocal(message: DhcpMessage, port: number, nowMs: number): void {
-    const { vms } = this.#deps;
+    const { vms } = this.#context;
     const { clientMac, type, hostName } = message;
     this.#isUsed = true;
     if (!vms.mayUsePort(clientMac, port)) {
@@ -311,7 +290,7 @@ export class DhcpService {
       this.#otherServer = { address: serverId, search: this.#serverProbe.number };
     }
     if (clientMac === DHCP_PROBE_MAC || isReply || sourceMac !== clientMac) return;
-    if (this.#deps.vms.isRunning(clientMac)) return;
+    if (this.#context.vms.isRunning(clientMac)) return;
     this.#server.handleMessage(message, false, nowMs);
   }
 
@@ -321,7 +300,7 @@ export class DhcpService {
    */
   #receive(): readonly Uint8Array[] {
     try {
-      this.#socket ??= new DhcpSocket(this.#options.bridge);
+      this.#socket ??= new DhcpSocket(this.#context.config.bridge);
       return this.#socket.receive();
     } catch (error) {
       this.#closeSocket();
@@ -330,15 +309,15 @@ export class DhcpService {
   }
 
   #probeForServers(nowMs: number): void {
-    const number = 1 + randomIntBelow(this.#deps.env.random, 0xffff_fffe);
-    this.#serverProbe = { number, atMs: nowMs, ports: this.#deps.vms.externalPortNames };
+    const number = 1 + randomIntBelow(this.#context.env.random, 0xffff_fffe);
+    this.#serverProbe = { number, atMs: nowMs, ports: this.#context.vms.externalPortNames };
     this.#socket?.send(buildDhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
-    const { ipam, vms } = this.#deps;
+    const { ipam, vms } = this.#context;
     if (action.type === 'declined') {
-      await ipam.free(vmIdForMac(action.clientMac), action.address);
+      await ipam.client.free(vmIdForMac(action.clientMac), action.address);
       return;
     }
     if (action.type === 'released') {
@@ -352,7 +331,7 @@ export class DhcpService {
     if (address === 'no reply') return;
     if (address !== null && vms.isRunning(clientMac)) {
       if (type !== DhcpMessageType.inform) vms.handleLeased(clientMac);
-      await this.#deps.applyAllowRules(vmIdForMac(clientMac));
+      await this.#context.rules.admitWorkload(vmIdForMac(clientMac));
     }
     await this.#reply(message, address);
   }
@@ -362,14 +341,14 @@ export class DhcpService {
     message,
     wanted,
   }: DhcpAction & { type: 'obtain' }): Promise<Ip | null | 'no reply'> {
-    const { ipam, vms } = this.#deps;
+    const { ipam, vms } = this.#context;
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
     if (!vms.isRunning(clientMac)) return 'no reply';
     for (const { address } of this.#allocatedAddresses(ident)) {
       // The VM may have started to use an address from its previous host during the delay.
       if (address === wanted && !this.#isAddressLost(address)) return address;
-      await ipam.free(ident, address);
+      await ipam.client.free(ident, address);
     }
     const signal = AbortSignal.timeout(OBTAIN_MS);
     const preferred = wanted ?? vms.releasedAddressOf(clientMac);
@@ -380,7 +359,7 @@ export class DhcpService {
         : 'no reply';
     }
     const request = { ident, subnet: null, watched: false };
-    return (await ipam.allocate(request, { signal })).cidr.address;
+    return (await ipam.client.allocate(request, { signal })).cidr.address;
   }
 
   /**
@@ -389,8 +368,8 @@ export class DhcpService {
    * In that case, the NAK is only sent if the client repeats its request.
    */
   #shouldNak({ clientMac, transactionId }: DhcpMessage, address: Ip): boolean {
-    if (!cidrContains(this.#options.allocationRange, address)) return true;
-    if (this.#deps.ipam.findOwner(address) !== null) return true;
+    if (!cidrContains(this.#context.ipam.universe, address)) return true;
+    if (this.#context.ipam.client.findOwner(address) !== null) return true;
     const isRepeated = this.#failedRequests.get(clientMac) === transactionId;
     this.#failedRequests.set(clientMac, transactionId);
     return isRepeated;
@@ -401,22 +380,22 @@ export class DhcpService {
    * No ARP probe is sent, because the client would mistake the probe for an address conflict.
    */
   async #claim(ident: string, address: Ip, signal: AbortSignal): Promise<boolean> {
-    const { allocationRange } = this.#options;
-    if (!cidrContains(allocationRange, address)) return false;
-    const cidr = this.#deps.vms.cidrOf(address);
+    const { universe } = this.#context.ipam;
+    if (!cidrContains(universe, address)) return false;
+    const cidr = this.#context.vms.cidrOf(address);
     // The claim is optimistic so that a VM keeps its address when it is restarted here after its
     // previous host has failed.
     const claimRequest = { ident, cidr, watched: false, optimistic: true };
-    return await this.#deps.ipam.claim(claimRequest, { signal }).then(
+    return await this.#context.ipam.client.claim(claimRequest, { signal }).then(
       () => true,
       () => false,
     );
   }
 
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
-    const { reconciler, vms } = this.#deps;
+    const { attachments, vms } = this.#context;
     const hostAddress = this.#serverAddress();
-    const { allocationRange } = this.#options;
+    const { universe } = this.#context.ipam;
     const held = this.#allocatedAddresses(vmIdForMac(message.clientMac)).find(
       (cidr) => cidr.address === address,
     );
@@ -424,10 +403,10 @@ export class DhcpService {
     const isStatic =
       message.type === DhcpMessageType.inform &&
       address !== null &&
-      cidrContains(allocationRange, address);
-    const cidr = held ?? (isStatic ? this.#deps.vms.cidrOf(address) : undefined);
+      cidrContains(universe, address);
+    const cidr = held ?? (isStatic ? this.#context.vms.cidrOf(address) : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
-    const config = cidr ? await reconciler.prepareLease(cidr) : EMPTY_CONFIGURATION;
+    const config = cidr ? await attachments.reconciler.prepareLease(cidr) : EMPTY_CONFIGURATION;
     const servers = serversOf(config);
     const { mac, mtu } = this.#bridge();
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
@@ -443,11 +422,11 @@ export class DhcpService {
 
   /** Finds the VMs that a renewal would help. A DHCP server cannot make its clients renew. */
   #findOutdatedLeases(): Problem[] {
-    const { reconciler, vms } = this.#deps;
+    const { attachments, vms } = this.#context;
     return vms.listRunning().flatMap(({ id, label, lease }) => {
       const [cidr] = this.#allocatedAddresses(id);
       if (lease === null || cidr === undefined) return [];
-      const { gateway, nameServer } = serversOf(reconciler.leaseSettingsFor(cidr));
+      const { gateway, nameServer } = serversOf(attachments.reconciler.leaseSettingsFor(cidr));
       const lacks = (setting: string): Problem =>
         VM_LEASE_OUTDATED.create(
           `DHCP/${cidr.address}`,
@@ -462,26 +441,27 @@ export class DhcpService {
   }
 
   #allocatedAddresses(ident: string): readonly Cidr[] {
-    return this.#deps.ipam.lookup(ident, this.#options.allocationRange);
+    return this.#context.ipam.client.lookup(ident, this.#context.ipam.universe);
   }
 
   /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isAddressLost(address: Ip): boolean {
-    const { stranded, duplicates } = this.#deps.ipam.localConflicts();
+    const { stranded, duplicates } = this.#context.ipam.client.localConflicts();
     const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
       formatIpv4(cidr.address as Ipv4) === address;
     return stranded.some(isIt) && duplicates.some(isIt);
   }
 
   #serverAddress(): Ip | null {
-    const exposed = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
-    return exposed.find((address) => cidrContains(this.#options.allocationRange, address)) ?? null;
+    const exposed = this.#context.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
+    return exposed.find((address) => cidrContains(this.#context.ipam.universe, address)) ?? null;
   }
 
   #bridge() {
-    const { ip, netns } = this.#deps.hostDeps;
-    const bridge = ip.link(netns.host, this.#options.bridge);
-    if (bridge === null) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
+    const { ip, netns } = this.#context.hostDeps;
+    const bridge = ip.link(netns.host, this.#context.config.bridge);
+    if (bridge === null)
+      throw new Error(`the bridge ${this.#context.config.bridge} does not exist`);
     return bridge;
   }
 }

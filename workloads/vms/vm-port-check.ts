@@ -3,7 +3,6 @@
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
 
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { errorText } from '../../lib/core/errors.js';
 import { formatMac } from '../../lib/core/mac.js';
@@ -13,7 +12,7 @@ import {
   fixByCommand,
   type Problem,
 } from '../../lib/core/problem.js';
-import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
+import type { AddressContext } from '../addresses/address-service.js';
 import type { DhcpService } from './dhcp-service.js';
 import {
   DUPLICATE_VM_MAC,
@@ -23,15 +22,10 @@ import {
 } from './problems.js';
 import type { VmService } from './vm-service.js';
 
-export interface VmPortCheckDeps {
-  readonly vms: Pick<
-    VmService,
-    'refreshPorts' | 'runningVmsOnPort' | 'addressesOf' | 'releasedAddressOf' | 'mayUsePort'
-  >;
+interface PortCheckContext extends AddressContext {
+  readonly vms: VmService;
   /** The DHCP server, or null if it is disabled. */
-  readonly dhcp: Pick<DhcpService, 'state' | 'obstacle' | 'probePort' | 'rejectedMacOn'> | null;
-  readonly arpProber: Pick<ArpAddressProber, 'ping'>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  readonly dhcp: DhcpService | null;
 }
 
 /**
@@ -41,10 +35,10 @@ export interface VmPortCheckDeps {
 const MAX_PROBED_ADDRESSES = 4;
 
 /** Reads the ports of the running VMs, and checks the DHCP server if there are any. */
-function inspectPorts(bridge: string, { vms, dhcp, hostDeps }: VmPortCheckDeps) {
+function inspectPorts({ config, vms, dhcp, hostDeps }: PortCheckContext) {
   const ports = vms.refreshPorts();
   const links = ports.size === 0 ? [] : hostDeps.ip.links(hostDeps.netns.host);
-  const bridgeMtu = links.find(({ name }) => name === bridge)?.mtu ?? 0;
+  const bridgeMtu = links.find(({ name }) => name === config.bridge)?.mtu ?? 0;
   // A port that is up but has no carrier belongs to a VM that is shut down.
   const active = links.filter(({ name, up, carrier }) => ports.get(name)?.isVm && (carrier || !up));
   const obstacle = active.length === 0 ? null : (dhcp?.obstacle ?? null);
@@ -57,8 +51,8 @@ function inspectPorts(bridge: string, { vms, dhcp, hostDeps }: VmPortCheckDeps) 
 }
 
 /** Returns the problems of running VMs that are known without sending a probe. */
-export function findVmPortProblems(bridge: string, deps: VmPortCheckDeps): Problem[] {
-  const { active, bridgeMtu, server } = inspectPorts(bridge, deps);
+export function findVmPortProblems(context: PortCheckContext): Problem[] {
+  const { active, bridgeMtu, server } = inspectPorts(context);
   return [
     ...(server?.severity === 'fault' ? [server] : []),
     ...active.flatMap((link) => checkPortSettings(link, bridgeMtu) ?? []),
@@ -66,10 +60,10 @@ export function findVmPortProblems(bridge: string, deps: VmPortCheckDeps): Probl
 }
 
 /** Checks and probes the ports of all running VMs. Returns no results if there are none. */
-export async function checkVmPorts(bridge: string, deps: VmPortCheckDeps): Promise<Problem[]> {
-  const { active, bridgeMtu, server } = inspectPorts(bridge, deps);
-  const portDeps = { ...deps, dhcp: server === null ? deps.dhcp : null };
-  const results = await Promise.all(active.map((link) => checkPort(link, bridgeMtu, portDeps)));
+export async function checkVmPorts(context: PortCheckContext): Promise<Problem[]> {
+  const { active, bridgeMtu, server } = inspectPorts(context);
+  const portContext = { ...context, dhcp: server === null ? context.dhcp : null };
+  const results = await Promise.all(active.map((link) => checkPort(link, bridgeMtu, portContext)));
   return [...(server === null ? [] : [server]), ...results];
 }
 
@@ -78,10 +72,10 @@ const subjectOfPort = (name: string): string => `VM port ${name}`;
 async function checkPort(
   link: LinkState,
   bridgeMtu: number,
-  deps: VmPortCheckDeps,
+  context: PortCheckContext,
 ): Promise<Problem> {
   const { name, index } = link;
-  const { vms, dhcp, arpProber } = deps;
+  const { vms, dhcp, arpProber } = context;
   const subject = subjectOfPort(name);
   const misconfigured = checkPortSettings(link, bridgeMtu);
   if (misconfigured !== null) return misconfigured;

@@ -5,22 +5,17 @@
  *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import type { Env } from '../../lib/core/env.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { Problem } from '../../lib/core/problem.js';
-import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
-import type { VmDnsNameRegistrar } from '../names/vm-name-registrar.js';
+import type { AddressContext, AddressService } from '../addresses/address-service.js';
+import type { NameService } from '../names/name-service.js';
 import { listBridgePortNames } from '../registry/bridge-port-names.js';
-import type { WorkloadStore } from '../registry/workload-store.js';
 import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.js';
 import {
   type ExternalBridgePort,
@@ -33,25 +28,10 @@ import {
   vmIdForMac,
 } from './vm-registry.js';
 
-export interface VmServiceOptions {
-  readonly bridge: string;
-  /** The allocation range. */
-  readonly allocationRange: Cidr;
-  readonly subnet: Cidr;
-}
-
-export interface VmServiceDeps {
-  readonly env: Env;
-  readonly ipam: IpamClient;
-  readonly arpProber: Pick<ArpAddressProber, 'findAllOwners'>;
-  readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
-  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
-  /** Registers the VMs' hostnames in DNS. It is null if DNS is disabled. */
-  readonly names: VmDnsNameRegistrar | null;
-  readonly workloadStore: Pick<
-    WorkloadStore,
-    'loaded' | 'registerProvider' | 'markDirty' | 'flush'
-  >;
+/** The context of the services for VMs, which exist only if IPAM is enabled. */
+export interface VmContext extends AddressContext {
+  readonly ipam: AddressService;
+  readonly names: NameService | null;
 }
 
 /**
@@ -79,8 +59,7 @@ const NAME_HANDOVER_MS = 20_000;
 const NAME_SYNC_MS = 5_000;
 
 export class VmService {
-  readonly #options: VmServiceOptions;
-  readonly #deps: VmServiceDeps;
+  readonly #context: VmContext;
   readonly #registry: VmRegistry;
   readonly #bootId = readKernelBootId();
   readonly #startedMs: number;
@@ -107,18 +86,17 @@ export class VmService {
   #refusedPorts = new Set<number>();
 
   /** Creates the service. The allocator must already be running. */
-  constructor(options: VmServiceOptions, deps: VmServiceDeps) {
-    this.#options = options;
-    this.#deps = deps;
-    const { ipam, workloadStore } = deps;
-    const { clock, scheduler, health } = deps.env;
+  constructor(context: VmContext) {
+    this.#context = context;
+    const { ipam, workloadStore } = context;
+    const { clock, scheduler, health } = context.env;
     this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
-      options.allocationRange,
+      ipam.universe,
       workloadStore.loaded.vms,
-      ipam.list().map(({ ident }) => ident),
+      ipam.client.list().map(({ ident }) => ident),
       {
-        findOwner: (address) => ipam.findOwner(address),
+        findOwner: (address) => ipam.client.findOwner(address),
         countOf: (id) => this.#allocatedAddresses(id).length,
       },
       clock.wallMs(),
@@ -182,15 +160,15 @@ export class VmService {
     this.#perform(this.#registry.release(id));
     // The operator has freed the name, so a VM that asked for it gets it even if rules protect it.
     for (const vm of this.#registry.list()) if (vm.label === label) this.#updateName(vm, true);
-    await this.#deps.ipam.flush();
-    await this.#deps.workloadStore.flush();
+    await this.#context.ipam.client.flush();
+    await this.#context.workloadStore.flush();
     return found.cidrs;
   }
 
   /** Reads the bridge ports that Weave Net did not create, and updates which VMs are running. */
   refreshPorts(): ReadonlyMap<string, ExternalBridgePort> {
     const ports = this.#ports();
-    this.#registry.updatePorts(ports, this.#deps.env.clock.wallMs());
+    this.#registry.updatePorts(ports, this.#context.env.clock.wallMs());
     return ports;
   }
 
@@ -220,7 +198,7 @@ export class VmService {
     // A VM that migrates here gets a new bridge port. If the MAC address of a VM on another host
     // appears on a port that a local VM is already using, treat it as spoofed.
     const isPortInUse = this.#registry.runningVmsOnPort(port).length > 0;
-    return !isPortInUse || this.#deps.names?.isRegistered(id) !== true;
+    return !isPortInUse || this.#context.names?.vms.isRegistered(id) !== true;
   }
 
   /**
@@ -230,7 +208,7 @@ export class VmService {
    */
   admit(nicMac: Mac, port: number, label: string | null): boolean {
     const id = vmIdForMac(nicMac);
-    const actions = this.#registry.admit(id, port, this.#deps.env.clock.wallMs());
+    const actions = this.#registry.admit(id, port, this.#context.env.clock.wallMs());
     for (const action of actions) this.#perform(action);
     if (label !== null) this.#registry.updateEntry(id, { label });
     return this.#registry.has(id);
@@ -258,10 +236,10 @@ export class VmService {
     const id = vmIdForMac(nicMac);
     // Do not free the address of a VM that access rules protect. Its DNS record is kept, and would
     // point to another workload if the address were reused.
-    if (this.#deps.names?.isPinned(id)) return;
-    const released = { address, atMs: this.#deps.env.clock.wallMs() };
+    if (this.#context.names?.vms.isPinned(id)) return;
+    const released = { address, atMs: this.#context.env.clock.wallMs() };
     this.#registry.updateEntry(id, { usesDhcp: true, released });
-    await this.#deps.ipam.free(id, address);
+    await this.#context.ipam.client.free(id, address);
   }
 
   /** Returns the address that a VM gave up with DHCPRELEASE, or null. */
@@ -271,8 +249,8 @@ export class VmService {
 
   /** Adds the prefix length to an address that a VM has chosen from the allocation range. */
   cidrOf(address: Ip): Cidr {
-    const { subnet, allocationRange } = this.#options;
-    const { prefixLength } = cidrContains(subnet, address) ? subnet : allocationRange;
+    const { defaultSubnet, universe } = this.#context.ipam;
+    const { prefixLength } = cidrContains(defaultSubnet, address) ? defaultSubnet : universe;
     return { address, prefixLength };
   }
 
@@ -300,15 +278,15 @@ export class VmService {
    */
   #localVmPorts(): ReadonlyMap<Mac, number> {
     const indexes = [...this.#ports().values()].flatMap(({ isVm, index }) => (isVm ? index : []));
-    const nics = indexes.length === 0 ? [] : this.#deps.host.portSecurity.observedNics();
+    const nics = indexes.length === 0 ? [] : this.#context.host.portSecurity.observedNics();
     return new Map(
       nics.flatMap(({ portIndex, mac }) => (indexes.includes(portIndex) ? [[mac, portIndex]] : [])),
     );
   }
 
   async #poll(): Promise<void> {
-    const { host, names } = this.#deps;
-    const { clock } = this.#deps.env;
+    const { host, names } = this.#context;
+    const { clock } = this.#context.env;
     const present = [...this.#ports().keys()].join(' ');
     // If a VM's bridge port was added or removed, update the firewall immediately. The rate limits
     // only apply to ports that are listed in the nftables rules.
@@ -325,10 +303,10 @@ export class VmService {
     for (const vm of this.#registry.list()) {
       const isNew = this.#registry.uptimeMsOf(vm.id, clock.wallMs()) < NAME_HANDOVER_MS;
       // A protected name may be missing only because its owner's host is restarting.
-      this.#updateName(vm, isNew && names?.isPinned(vm.id) === false);
+      this.#updateName(vm, isNew && names?.vms.isPinned(vm.id) === false);
     }
     const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, lastSeenMs: 0 })));
-    if (state !== this.#storedState) this.#deps.workloadStore.markDirty();
+    if (state !== this.#storedState) this.#context.workloadStore.markDirty();
     this.#storedState = state;
     await this.#detectMigrations();
   }
@@ -338,11 +316,11 @@ export class VmService {
    * is repeated, because that host's DNS record can arrive later than the VM.
    */
   #inheritLabels(): void {
-    const { names, env } = this.#deps;
+    const { names, env } = this.#context;
     for (const { id, label, usesDhcp } of this.#registry.list()) {
       const isNew = this.#registry.uptimeMsOf(id, env.clock.wallMs()) < MIGRATION_WINDOW_MS;
       if (isNew && label === null && !usesDhcp)
-        this.#registry.updateEntry(id, { label: names?.labelOf(id) ?? null });
+        this.#registry.updateEntry(id, { label: names?.vms.labelOf(id) ?? null });
     }
   }
 
@@ -351,18 +329,18 @@ export class VmService {
    * they renew their leases.
    */
   #restoreLabels(): void {
-    const { names, env } = this.#deps;
+    const { names, env } = this.#context;
     if (names === null || env.clock.nowMs() - this.#startedMs < NAME_SYNC_MS) return;
     for (const { id, label } of this.#registry.list())
-      if (label === null) this.#registry.updateEntry(id, { label: names.pinnedLabelOf(id) });
+      if (label === null) this.#registry.updateEntry(id, { label: names.vms.pinnedLabelOf(id) });
   }
 
   #updateName({ id, label, dnsLabel, lastSeenMs }: StoredVm, mayDropSuffix: boolean): void {
-    const { names, env } = this.#deps;
+    const { names, env } = this.#context;
     if (names === null) return;
     const isThere = this.#registry.isRunning(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
     const addresses = isThere ? this.#allocatedAddresses(id).map(({ address }) => address) : [];
-    const registered = names.set(id, label, addresses, dnsLabel, mayDropSuffix);
+    const registered = names.vms.set(id, label, addresses, dnsLabel, mayDropSuffix);
     this.#registry.updateEntry(id, { dnsLabel: registered });
   }
 
@@ -389,8 +367,8 @@ export class VmService {
   }
 
   #ports(): ReadonlyMap<string, ExternalBridgePort> {
-    const { bridge } = this.#options;
-    const { ip, netns } = this.#deps.hostDeps;
+    const { bridge } = this.#context.config;
+    const { ip, netns } = this.#context.hostDeps;
     // Return early if the bridge only has ports that Weave Net created, which is true on most
     // hosts. Checking this in sysfs is much faster than listing all interfaces.
     if (listBridgePortNames(bridge)?.every(isWeaveBridgePort) !== false) return new Map();
@@ -407,20 +385,20 @@ export class VmService {
   }
 
   #perform(action: VmAction): void {
-    const { ipam, names } = this.#deps;
+    const { ipam, names } = this.#context;
     switch (action.type) {
       case 'hold':
-        ipam.adopt(action.id, this.cidrOf(action.address));
+        ipam.client.adopt(action.id, this.cidrOf(action.address));
         return;
       case 'contest':
-        ipam.recordUnmanaged(action);
+        ipam.client.recordUnmanaged(action);
         return;
       case 'refuse':
         this.#refusedPorts.add(action.port);
         return;
       case 'release':
-        names?.set(action.id, null, []);
-        void ipam.release(action.id);
+        names?.vms.set(action.id, null, []);
+        void ipam.client.release(action.id);
     }
   }
 
@@ -430,8 +408,8 @@ export class VmService {
    * happened, this host releases the address.
    */
   async #detectMigrations(): Promise<void> {
-    const { ipam, arpProber } = this.#deps;
-    const { clock } = this.#deps.env;
+    const { ipam, arpProber } = this.#context;
+    const { clock } = this.#context.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, lastSeenMs }: StoredVm): boolean =>
       !this.#registry.isRunning(id) &&
@@ -456,14 +434,15 @@ export class VmService {
    * local VM no longer uses it. It also finds running VMs that share a MAC address.
    */
   async #checkConflicts(): Promise<void> {
-    const { ipam, arpProber } = this.#deps;
-    const { moved, duplicates } = ipam.localConflicts();
+    const { ipam, arpProber } = this.#context;
+    const { moved, duplicates } = ipam.client.localConflicts();
     const macs = moved.flatMap(({ ident }) =>
       this.#registry.isRunning(ident) ? macFromVmId(ident) : [],
     );
     this.#duplicateMacs = new Map(macs.map((mac) => [mac, this.#duplicateMacs.has(mac)]));
     const left = moved.filter(({ ident }) => !this.#registry.isRunning(ident));
-    for (const { ident, cidr } of left) await ipam.freeIfOwnedBy(ident, formatIpv4(cidr.address));
+    for (const { ident, cidr } of left)
+      await ipam.client.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     for (const { ident, cidr } of duplicates.filter((duplicate) =>
       this.#registry.isRunning(duplicate.ident),
     )) {
@@ -471,14 +450,14 @@ export class VmService {
       // Check whether the VM still uses the duplicate address, because it may since have obtained a
       // different address over DHCP.
       const isUsed = (await arpProber.findAllOwners(address)).includes(macFromVmId(ident));
-      if (!isUsed) await ipam.freeIfOwnedBy(ident, address);
+      if (!isUsed) await ipam.client.freeIfOwnedBy(ident, address);
     }
   }
 
   #allocatedAddresses(id: string): readonly Cidr[] {
-    return this.#deps.ipam.lookup(id, this.#options.allocationRange);
+    return this.#context.ipam.client.lookup(id, this.#context.ipam.universe);
   }
 }
 
-const isShared = (ipam: IpamClient, address: Ip): boolean =>
-  ipam.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);
+const isShared = (ipam: AddressService, address: Ip): boolean =>
+  ipam.client.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);

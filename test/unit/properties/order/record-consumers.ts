@@ -154,12 +154,9 @@ function startNames(replica: Replica) {
     { clock: env.clock, isKnownPeer: isPresent, warn: () => {} },
   );
   new DnsNameReplicator(names, records);
-  const containers = new ContainerDirectory({
-    localPeer: SELF,
-    records,
-    mesh,
-    watchHost: () => {},
-  });
+  const containers = new ContainerDirectory(
+    testContext({ localPeer: SELF, mesh, watchHost: () => {} }),
+  );
   return { names, containers };
 }
 

@@ -4,40 +4,37 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Cidr, parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import {
-  AddressAssigner,
-  type AddressAssignerDeps,
-} from '../../../../workloads/addresses/address-assigner.js';
-import { testEnv } from '../../../support/env.js';
+import { AddressAssigner } from '../../../../workloads/addresses/address-assigner.js';
+import { testContext } from '../../../support/context.js';
 
 test('a workload keeps its interface when one address is attached while another is detached', async () => {
   let present = ['10.2.1.1/24'];
   let finish = (): void => {};
-  const addressing = new AddressAssigner({
-    ipam: null,
-    host: { routes: { describeConflicts: () => [] } },
-    arpProber: { expectUnused: async () => {} },
-    env: testEnv(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: {
-      expectWorkload: () => {},
-      forgetPredecessor: () => {},
-      identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),
-    },
-    interfaceManager: {
-      attach: async (_target: string, cidrs: readonly string[]) => {
-        await new Promise<void>((resolve) => {
-          finish = resolve;
-        });
-        present = [...present, ...cidrs];
-        return { cidrs };
+  const addressing = new AddressAssigner(
+    testContext({
+      host: { routes: { describeConflicts: () => [] } },
+      arpProber: { expectUnused: async () => {} },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      workloads: {
+        expectWorkload: () => {},
+        forgetPredecessor: () => {},
+        identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),
       },
-      detach: async (_target: string, cidrs: readonly string[]) => {
-        present = present.filter((cidr) => !cidrs.includes(cidr));
-        return cidrs;
+      interfaceManager: {
+        attach: async (_target: string, cidrs: readonly string[]) => {
+          await new Promise<void>((resolve) => {
+            finish = resolve;
+          });
+          present = [...present, ...cidrs];
+          return { cidrs };
+        },
+        detach: async (_target: string, cidrs: readonly string[]) => {
+          present = present.filter((cidr) => !cidrs.includes(cidr));
+          return cidrs;
+        },
       },
-    },
-  } as unknown as AddressAssignerDeps);
+    }),
+  );
   const attaching = addressing.attach('blue', ['10.2.1.2/24'], { multicastRoute: false });
   await new Promise(setImmediate);
   const detaching = addressing.detach('blue', ['10.2.1.1/24']);
@@ -59,41 +56,47 @@ function rigWithAllocator() {
   const owners = new Map<string, string>();
   const configured: string[] = [];
   const waiting: ((error: Error) => void)[] = [];
-  const assigner = new AddressAssigner({
-    ipam: {
-      client: {
-        allocate: () => new Promise((_resolve, reject) => waiting.push(reject)),
-        claim: async ({ ident, cidr }: { ident: string; cidr: Cidr }) => {
-          const isFresh = !owners.has(cidr.address);
-          owners.set(cidr.address, ident);
-          return isFresh;
+  const assigner = new AddressAssigner(
+    testContext({
+      ipam: {
+        client: {
+          allocate: () => new Promise((_resolve, reject) => waiting.push(reject)),
+          claim: async ({ ident, cidr }: { ident: string; cidr: Cidr }) => {
+            const isFresh = !owners.has(cidr.address);
+            owners.set(cidr.address, ident);
+            return isFresh;
+          },
+          findOwner: (address: string) => owners.get(address) ?? null,
+          rollBack: (_ident: string, { address }: Cidr) => owners.delete(address),
         },
-        findOwner: (address: string) => owners.get(address) ?? null,
-        rollBack: (_ident: string, { address }: Cidr) => owners.delete(address),
       },
-    },
-    host: {
-      routes: { describeConflicts: () => [] },
-      exposures: () => configured.map((cidr) => ({ cidr })),
-      expose: async (cidr: string) => {
-        if (cidr === '10.2.2.1/24') throw new Error('network taken');
-        configured.push(cidr);
+      host: {
+        routes: { describeConflicts: () => [] },
+        exposures: () => configured.map((cidr) => ({ cidr })),
+        expose: async (cidr: string) => {
+          if (cidr === '10.2.2.1/24') throw new Error('network taken');
+          configured.push(cidr);
+          return true;
+        },
       },
-    },
-    env: testEnv(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: {
-      expectWorkload: () => {},
-      forgetPredecessor: () => {},
-      identify: async () => ({ id: 'blue', portName: 'p1', addresses: configured.map(parseCidr) }),
-    },
-    interfaceManager: {
-      attach: async (_target: string, cidrs: readonly string[]) => {
-        configured.push(...cidrs);
-        return { cidrs };
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      workloads: {
+        expectWorkload: () => {},
+        forgetPredecessor: () => {},
+        identify: async () => ({
+          id: 'blue',
+          portName: 'p1',
+          addresses: configured.map(parseCidr),
+        }),
       },
-    },
-  } as unknown as AddressAssignerDeps);
+      interfaceManager: {
+        attach: async (_target: string, cidrs: readonly string[]) => {
+          configured.push(...cidrs);
+          return { cidrs };
+        },
+      },
+    }),
+  );
   return { assigner, owners, waiting };
 }
 
@@ -117,42 +120,50 @@ test('a failed attach does not release an address that a concurrent attach has c
 
 test('a workload cannot prevent its detachment by configuring an IPv6 address with a short prefix', async () => {
   const addresses = ['10.32.0.1/12', 'fd00::a20:9/64'].map(parseCidr);
-  const assigner = new AddressAssigner({
-    ipam: {
-      defaultSubnet: parseCidr('10.32.0.0/12'),
-      client: { findOwner: () => 'blue', lookup: () => [], freeIfOwnedBy: async () => {} },
-    },
-    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
-    workloads: { identify: async () => ({ id: 'blue', addresses }) },
-    interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
-  } as unknown as AddressAssignerDeps);
+  const assigner = new AddressAssigner(
+    testContext({
+      ipam: {
+        defaultSubnet: parseCidr('10.32.0.0/12'),
+        client: { findOwner: () => 'blue', lookup: () => [], freeIfOwnedBy: async () => {} },
+      },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')) },
+      workloads: { identify: async () => ({ id: 'blue', addresses }) },
+      interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    }),
+  );
   assert.deepEqual((await assigner.detach('blue', [])).cidrs, ['10.32.0.1/12']);
 });
 
 test("an address is not given to a container that took the target's name during the allocation", async () => {
   let named = { id: 'old', portName: 'p1', addresses: [] };
   const done: string[] = [];
-  const assigner = new AddressAssigner({
-    ipam: {
-      client: {
-        allocate: async () => {
-          named = { id: 'new', portName: 'p2', addresses: [] };
-          return { cidr: parseCidr('10.32.0.1/12'), fresh: true };
+  const assigner = new AddressAssigner(
+    testContext({
+      ipam: {
+        client: {
+          allocate: async () => {
+            named = { id: 'new', portName: 'p2', addresses: [] };
+            return { cidr: parseCidr('10.32.0.1/12'), fresh: true };
+          },
+          findOwner: () => 'old',
+          rollBack: (ident: string, { address }: Cidr) => done.push(`free ${address} of ${ident}`),
         },
-        findOwner: () => 'old',
-        rollBack: (ident: string, { address }: Cidr) => done.push(`free ${address} of ${ident}`),
       },
-    },
-    host: { routes: { describeConflicts: () => [] } },
-    env: testEnv(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: {
-      expectWorkload: () => {},
-      forgetPredecessor: () => {},
-      identify: async () => named,
-    },
-    interfaceManager: { attach: async () => done.push(`attach ${named.id}`) },
-  } as unknown as AddressAssignerDeps);
+      host: { routes: { describeConflicts: () => [] } },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      workloads: {
+        expectWorkload: () => {},
+        forgetPredecessor: () => {},
+        identify: async () => named,
+      },
+      interfaceManager: {
+        attach: async () => {
+          done.push(`attach ${named.id}`);
+          return {};
+        },
+      },
+    }),
+  );
   await assert.rejects(assigner.attach('web', [], { multicastRoute: false }), {
     code: 'name-in-use',
   });
@@ -164,31 +175,33 @@ test("a waiting detach does not detach a container that took the target's name",
     { id: 'old', portName: 'p1', addresses: [parseCidr('10.2.1.1/24')] },
     { id: 'new', portName: 'p2', addresses: [parseCidr('10.2.1.2/24')] },
   ];
-  const assigner = new AddressAssigner({
-    ipam: null,
-    env: testEnv(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: { identify: async () => named.shift() },
-    interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
-  } as unknown as AddressAssignerDeps);
+  const assigner = new AddressAssigner(
+    testContext({
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      workloads: { identify: async () => named.shift() ?? {} },
+      interfaceManager: { detach: async (_target: string, cidrs: readonly string[]) => cidrs },
+    }),
+  );
   await assert.rejects(assigner.detach('web', ['10.2.1.2/24']), { code: 'name-in-use' });
 });
 
 test("only a restarted container's anycast addresses skip the conflict check", async () => {
   const probed: string[] = [];
-  const assigner = new AddressAssigner({
-    ipam: null,
-    host: { routes: { describeConflicts: () => [] } },
-    arpProber: { expectUnused: async ({ address }: Cidr) => probed.push(address) },
-    env: testEnv(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    workloads: {
-      expectWorkload: () => {},
-      forgetPredecessor: () => {},
-      identify: async () => ({ id: 'blue', addresses: [] }),
-    },
-    interfaceManager: { attach: async (_target: string, cidrs: readonly string[]) => ({ cidrs }) },
-  } as unknown as AddressAssignerDeps);
+  const assigner = new AddressAssigner(
+    testContext({
+      host: { routes: { describeConflicts: () => [] } },
+      arpProber: { expectUnused: async ({ address }: Cidr) => void probed.push(address) },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      workloads: {
+        expectWorkload: () => {},
+        forgetPredecessor: () => {},
+        identify: async () => ({ id: 'blue', addresses: [] }),
+      },
+      interfaceManager: {
+        attach: async (_target: string, cidrs: readonly string[]) => ({ cidrs }),
+      },
+    }),
+  );
   const spec = { multicastRoute: false, anycastCidrs: ['10.99.0.7/24'] };
   await assigner.attach('blue', ['10.2.1.1/24', '10.99.0.7/24'], spec);
   assert.deepEqual(probed, ['10.2.1.1']);

@@ -13,6 +13,7 @@ import {
   getStoredAddressOwners,
   type HostAddressInspector,
 } from '../../../../workloads/addresses/addresses-in-use.js';
+import { fake } from '../../../support/context.js';
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
 
@@ -88,9 +89,7 @@ test("rebuilding IPAM state does not move an address allocated by Docker's IPAM 
   };
   assert.deepEqual(claims.slice(1), [leased]);
   const owned = [{ ident: 'c1', watched: true, cidrs: [[leased.cidr.address, 12]] }];
-  const filed = getStoredAddressOwners({ owned } as unknown as IpamSnapshot, [
-    { cidr: '10.32.0.7/12' },
-  ]);
+  const filed = getStoredAddressOwners(fake<IpamSnapshot>({ owned }), [{ cidr: '10.32.0.7/12' }]);
   assert.equal(
     filed.get(formatIpv4(leased.cidr.address))?.ident,
     'c1',

@@ -14,6 +14,7 @@ import {
   ArpAddressProber,
   type ArpProbeTransport,
 } from '../../../../workloads/addresses/arp-address-prober.js';
+import { testContext } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { nextIp } from '../../../support/next-ip.js';
 
@@ -47,17 +48,16 @@ function rig() {
   const warnings: string[] = [];
   const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
   const scheduler = new Scheduler(health);
-  const probes = new ArpAddressProber('weave', {
+  const context = testContext({
     host: {
       routes: {
         describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host (interface "eth0")' : null),
       },
     },
     env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health, scheduler }),
-    openTransport,
-    sleep: async (ms) => {
-      clock.ms += ms;
-    },
+  });
+  const probes = new ArpAddressProber(context, openTransport, async (ms) => {
+    clock.ms += Math.max(ms, 1);
   });
   const late = (answer: ArpReply): void => {
     answers = [answer];
@@ -96,7 +96,7 @@ test('during a burst of IP allocations, each address is probed once with ARP, an
 test('an ARP reply that arrives after the timeout is reported only if its address was probed', async () => {
   const { state, probes, late } = rig();
   const lateReplies: ArpReply[] = [];
-  probes.onLateReply = (answer) => lateReplies.push(answer);
+  probes.onLateReply((answer) => lateReplies.push(answer));
   state.used.add(FIRST);
   assert.equal(await probes.findOwner(FIRST), MAC);
   const second = nextIp(FIRST, 1);
@@ -146,7 +146,7 @@ test('a workload cannot request an underlay address of the host', async () => {
 test('a workload that answers two overlapping pings is not reported as a duplicate of itself', async () => {
   const { probes, late } = rig();
   const lateReplies: ArpReply[] = [];
-  probes.onLateReply = (answer) => lateReplies.push(answer);
+  probes.onLateReply((answer) => lateReplies.push(answer));
   assert.equal(await probes.findOwner(FIRST), null);
   const pings = [probes.ping(FIRST), probes.ping(FIRST)];
   for (const ping of pings) {

@@ -2,14 +2,16 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { ExposedAddressRecord } from '../../../../host/routes/exposed-address-manager.js';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { AddressService } from '../../../../workloads/addresses/address-service.js';
 import {
   decideHostAddressAssignment,
   HostAddressAssigner,
-  type HostAddressDeps,
   type MeshPeerCounts,
 } from '../../../../workloads/addresses/host-address-assigner.js';
-import { testEnv } from '../../../support/env.js';
+import { fake, testContext } from '../../../support/context.js';
 import { problemLines } from '../../../support/problems.js';
 
 const ipam = (range: string, subnet = range) => ({
@@ -17,6 +19,28 @@ const ipam = (range: string, subnet = range) => ({
   defaultSubnet: parseIpv4Cidr(subnet),
 });
 const ALONE: MeshPeerCounts = { dialTargetCount: 0, hostCount: 1, hasLegacyPeers: false };
+
+/** Creates the assigner of a host that talks to 10.32.0.9 on the underlay. */
+function createAssigner({ hostCount, hasLegacyPeers }: MeshPeerCounts) {
+  const status = {
+    targets: [],
+    peers: Array(hostCount),
+    connections: [{ isLegacy: hasLegacyPeers }],
+  };
+  const context = testContext({
+    runner: { status: () => status },
+    peers: { hostnameResolver: { texts: [] } },
+  });
+  const range = ipam('10.32.0.0/24');
+  const service = fake<AddressService>({
+    defaultSubnet: fromNumericIpv4Cidr(range.defaultSubnet),
+    client: { status: () => range },
+  });
+  const assigner = new HostAddressAssigner({ ...context, ipam: service }, () => [
+    parseIp('10.32.0.9'),
+  ]);
+  return { ...context, assigner };
+}
 
 test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
   const kind = (facts: Partial<MeshPeerCounts>, range = '10.32.0.0/12', subnet = range): string =>
@@ -42,12 +66,8 @@ test('a host gets no automatic overlay address if it has saved settings from wea
 
 test('the assigner says why it withholds an address, unless the user has run weave hide', async () => {
   const explain = async (facts: Partial<MeshPeerCounts>, exposures: [] | null = null) => {
-    const assigner = new HostAddressAssigner({
-      env: testEnv(),
-      exposures: () => exposures,
-      ipam: () => ipam('10.32.0.0/24'),
-      mesh: () => ({ ...ALONE, ...facts }),
-    } as unknown as HostAddressDeps);
+    const { assigner, store } = createAssigner({ ...ALONE, ...facts });
+    store.update({ exposures });
     await assigner.check();
     return assigner.warning;
   };
@@ -57,21 +77,10 @@ test('the assigner says why it withholds an address, unless the user has run wea
 });
 
 test('the warning about an overlap with the underlay ends when the host gets an address', async () => {
-  const env = testEnv();
-  let exposures: object[] | null = null;
-  const assigner = new HostAddressAssigner({
-    env,
-    exposures: () => exposures,
-    ipam: () => ipam('10.32.0.0/24'),
-    mesh: () => ALONE,
-    activeRemoteAddresses: () => ['10.32.0.9'],
-    disable: () => {
-      exposures = [];
-    },
-  } as unknown as HostAddressDeps);
+  const { assigner, env, store } = createAssigner(ALONE);
   await assigner.check();
   assert.match(problemLines(env.health).join(), /10\.32\.0\.9 is in use on the underlay/);
   assert.deepEqual(problemLines(env.health), [assigner.warning]);
-  exposures = [{ cidr: '10.40.0.1/24' }];
+  store.update({ exposures: [fake<ExposedAddressRecord>({ cidr: '10.40.0.1/24' })] });
   assert.deepEqual([problemLines(env.health), assigner.warning], [[], null]);
 });

@@ -8,12 +8,9 @@ import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../lib/core/i
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
-import {
-  formatRenumberedWorkload,
-  WorkloadRenumberer,
-  type WorkloadRenumbererDeps,
-} from '../../../../workloads/addresses/workload-renumberer.js';
+import { WorkloadRenumberer } from '../../../../workloads/addresses/workload-renumberer.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
+import { testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 
 const CONTAINER = 'c'.repeat(64);
@@ -38,8 +35,8 @@ async function replace(given: Case) {
     return ['10.40.0.3/12'];
   };
   const attachment = { ident: given.ident, target: 'blue', cidrs: ['10.32.0.5/12'] };
-  const deps: WorkloadRenumbererDeps = {
-    attachOperations: {
+  const context = testContext({
+    attachments: {
       attach: async (target, addresses, { names }) => {
         note(`attach ${target} ${addresses.join(' ')} ${names === null ? 'nameless' : ''}`.trim());
         return { changed: true, addresses: await answer() };
@@ -59,9 +56,7 @@ async function replace(given: Case) {
     },
     host: {
       attachments: async () =>
-        given.attachment === undefined
-          ? []
-          : [{ ...attachment, ...given.attachment } as unknown as AttachedWorkload],
+        given.attachment === undefined ? [] : [{ ...attachment, ...given.attachment }],
       exposures: () => [
         { cidr: '10.32.0.1/12', masquerade: true, automatic: false, open: false },
         ...(given.isExposed === true
@@ -69,34 +64,41 @@ async function replace(given: Case) {
           : []),
       ],
     },
-    engines: { listNames: async () => new Map([[CONTAINER, 'web']]) },
-    ipam: {
-      freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
+    hostDeps: {
+      engines: { listNames: async () => new Map([[CONTAINER, 'web']]) },
+      ipv6Mapping: new Ipv4ToIpv6Mapping(parseIpv6('fd00::/96')),
     },
+    ipam: {
+      client: {
+        freeIfOwnedBy: async (ident, address: Ip) => note(`free ${ident.slice(0, 5)} ${address}`),
+      },
+    },
+    workloads: {
+      registry: {
+        ports: () => new Map([['port-of-web', CONTAINER]]),
+        getSpec: (id) =>
+          id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
+      },
+    },
+    names: { copyNames: (before, after) => note(`follow ${before} ${after}`) },
+    env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
+  });
+  const renumbering = new WorkloadRenumberer(context, {
     docker: {
       renumber: async () => {
         if (given.byEngine instanceof Error) throw given.byEngine;
         return given.byEngine ?? null;
       },
     },
-    registry: {
-      ports: () => new Map([['port-of-web', CONTAINER]]),
-      getSpec: (id) =>
-        id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, cidrsWithoutDns: ['10.32.0.5/12'] } : null,
-    },
-    names: { copyNames: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discardAttachment: async (ident) => note(`discard ${ident}`) },
-    ipv6Mapping: new Ipv4ToIpv6Mapping(parseIpv6('fd00::/96')),
-    env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
-  };
-  const renumbering = new WorkloadRenumberer(deps);
+  });
   const { ident, count = 1 } = given;
   const taken = new Set(given.isTaken === false ? [] : [parseIp('10.32.0.5')]);
   await renumbering.replaceAddresses(
     Array(count).fill({ ident, cidr, owner: 7 as PeerName }),
     taken,
   );
-  return { done, said: renumbering.recentlyRenumbered.map(formatRenumberedWorkload) };
+  return { done, said: renumbering.recentlyRenumbered };
 }
 
 test('renumbering a workload adds the new address and updates its DNS names before removing the old address', async () => {

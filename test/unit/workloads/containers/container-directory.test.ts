@@ -21,6 +21,7 @@ import {
 import { LocalContainerTracker } from '../../../../workloads/containers/local-container-tracker.js';
 import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
 import type { InspectedContainer } from '../../../../workloads/registry/container-inspector.js';
+import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 
 const [H1, H2, H3] = [1, 2, 3] as [PeerName, PeerName, PeerName];
@@ -51,16 +52,18 @@ function createHost(localPeer: PeerName, wallMs = 1) {
   const view = { state: 'here' as PeerPresence, sinceRestartMs: 60_000 };
   const unicast = new Map([H1, H2, H3].map((peer) => [peer, peer]));
   const watched = new Set<PeerName>();
-  const directory = new ContainerDirectory({
-    localPeer,
-    records,
-    mesh: {
-      nextHops: unicast,
-      peerState: () => view.state,
-      msSinceStateChange: () => view.sinceRestartMs,
-    },
-    watchHost: (host) => void watched.add(host),
-  });
+  const directory = new ContainerDirectory(
+    testContext({
+      localPeer,
+      mesh: {
+        records,
+        nextHops: unicast,
+        peerState: () => view.state,
+        msSinceStateChange: () => view.sinceRestartMs,
+      },
+      watchHost: (host) => void watched.add(host),
+    }),
+  );
   const receiveFrom = (other: { records: RecordStore }): void => {
     for (const payload of other.records.completeState()?.encode() ?? [])
       records.onGossip(payload, H3, 0);
@@ -241,9 +244,9 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
   const ports = [{ target: '7', ident: '7', portName: 'veth', cidrs }];
   const latest = { cidrs: [] as readonly string[] };
   const env = testEnv({ clock: { nowMs: () => host.nowMs, wallMs: () => 0 } });
-  const tracker = new LocalContainerTracker({
+  const context = testContext({
     env,
-    directory: {
+    containers: {
       runsElsewhere: (replica) => directory.runsElsewhere(replica),
       publish: ([first]) => {
         const health = first?.health ?? 'absent';
@@ -266,8 +269,12 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
       registerProvider: () => {},
       markDirty: () => {},
     },
-    nameLabel: null,
-    hasNames: () => host.hasNames,
+  });
+  const tracker = new LocalContainerTracker({
+    ...context,
+    nameTable: fake<DnsNameTable>({
+      entriesOfContainer: () => (host.hasNames ? [fake<DnsNameEntry>({})] : []),
+    }),
     inspect: async () => {
       if (host.isFailing) throw new Error('no response');
       return host.state === null || host.state === 'gone' ? null : container;

@@ -4,8 +4,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { HostDnsConfigurator } from '../../../../workloads/names/host-dns-configurator.js';
+import type { NameContext } from '../../../../workloads/names/name-server.js';
+import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 
@@ -16,16 +17,11 @@ test('a host without a name retries a failed cleanup of /etc/hosts', (t) => {
   mkdirSync(path, { recursive: true });
   const env = testEnv();
   const every = t.mock.method(env.scheduler, 'every', () => () => {});
-  const identity = { config: { domain: 'weave.local.' }, localPeer: 1 as PeerName };
-  new HostDnsConfigurator(
-    { ...identity, bridge: 'weave', hostsRoot, systemResolver: null },
-    {
-      env,
-      host: { exposures: () => [] },
-      server: { addressForHostResolver: () => null },
-      hostNames: null,
-    },
-  ).start();
+  const context = testContext({ env, config: { hostRoot: hostsRoot } });
+  const configurator = new HostDnsConfigurator(
+    fake<NameContext>({ ...context, dns: { domain: 'weave.local.' } }),
+  );
+  configurator.start(fake({ addressForHostResolver: () => null }), null);
   assert.match(problemLines(env.health).join(), /cannot be written/);
   rmSync(path, { recursive: true });
   writeFileSync(path, '127.0.0.1 localhost\n');

@@ -3,24 +3,16 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsServer } from '../../../../dns/io/dns-server.js';
-import type { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import {
-  NameServer,
-  type NameServerDeps,
-  type NameServerOptions,
-} from '../../../../workloads/names/name-server.js';
-import { testEnv } from '../../../support/env.js';
+import type { NameContext } from '../../../../workloads/names/name-server.js';
+import { NameServer } from '../../../../workloads/names/name-server.js';
+import { fake, testContext } from '../../../support/context.js';
 
 test('a workload uses its gateway as its DNS server unless the server listens on one address', (t) => {
   t.mock.method(DnsServer.prototype, 'status', () => ({ addresses: ['10.2.0.1', '172.17.0.1'] }));
   const resolverFor = (host: string | null): string | undefined => {
     const listen = { host, port: 53, clientPort: 53 };
-    const config = { listen, resolvConfPath: null, allowed: [] };
-    const server = new NameServer(
-      { domain: 'weave.local.' } as DnsNameRegistry,
-      { config, bridge: 'weave', dockerBridges: [] } as unknown as NameServerOptions,
-      { env: testEnv() } as NameServerDeps,
-    );
+    const dns = { domain: 'weave.local.', listen, resolvConfPath: null, allowed: [] };
+    const server = new NameServer(fake<NameContext>({ ...testContext(), dns, nameRegistry: {} }));
     return server.resolverForGateway('10.2.0.1')?.nameserver;
   };
   for (const host of [null, '0.0.0.0', '::']) assert.equal(resolverFor(host), '10.2.0.1');

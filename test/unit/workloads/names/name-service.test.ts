@@ -3,8 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
+import { createNameRegistry, NameService } from '../../../../workloads/names/name-service.js';
+import { testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 
 test("registering a new workload's DNS names does not require listing all attached workloads", async () => {
@@ -14,6 +14,7 @@ test("registering a new workload's DNS names does not require listing all attach
       lists += 1;
       return [];
     },
+    setDnsRedirect: async () => {},
     bridgeState: async () => ({ cidrs: [] }),
   };
   const clock = { nowMs: () => 0, wallMs: () => 0 };
@@ -21,41 +22,25 @@ test("registering a new workload's DNS names does not require listing all attach
   const workloadStore = { markDirty: () => {} };
   const hostDeps = { ipv6Mapping: new Ipv4ToIpv6Mapping(null) };
   const localContainers = { refresh: async () => {} };
-  const given = {
+  const context = testContext({
     localContainers,
     host,
     hostDeps,
     workloads,
     workloadStore,
     env: testEnv({ clock }),
-  };
-  const deps = given as unknown as NameServiceDeps;
-  const service = new NameService(
-    {
-      config: {
-        domain: 'weave.local.',
-        listen: { host: null, port: 53, clientPort: 53 },
-        ttlSeconds: 1,
-        upstreamTimeoutMs: 1000,
-        resolvConfPath: null,
-        allowed: [],
-        naming: { label: null, match: '(.*)', replacement: '$1' },
-      },
-      localPeer: 1 as PeerName,
-      bridge: 'weave',
-      allocationRange: null,
-      engineSockets: [],
-      dockerBridges: [],
-      registersHostName: false,
-      hostsRoot: null,
-      systemResolver: null,
-    },
-    deps,
-  );
+  });
+  const { dns } = context.config;
+  assert.ok(dns);
+  const service = new NameService({
+    ...context,
+    dns,
+    nameRegistry: createNameRegistry(context, dns),
+  });
   for (let n = 1; n <= 9; n++) {
     await service.handleWorkloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);
   }
-  await service.stop();
+  await context.scope.stop();
   assert.equal(service.list().length, 9);
   assert.equal(lists, 0);
 });

@@ -6,11 +6,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import {
-  WorkloadRegistryRunner,
-  type WorkloadRegistryRunnerDeps,
-} from '../../../../workloads/registry/registry-runner.js';
+import { WorkloadRegistryRunner } from '../../../../workloads/registry/registry-runner.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
+import { testContext } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 
@@ -19,21 +17,21 @@ const ID = 'ab'.repeat(32);
 function rig(first: readonly string[] | null) {
   const health = newHealth();
   const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
-  const deps = {
+  const context = testContext({
+    config: { engineSockets: [] },
     workloadStore: {
       loaded: { workloads: [] },
       registerProvider: () => {},
       markDirty: () => void state.saves++,
     },
     host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
-    namespaceExists: () => false,
+    hostDeps: { netns: { findNamed: () => null } },
     env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
-    bridgePortNames: () => state.ports,
-  } as unknown as WorkloadRegistryRunnerDeps;
+  });
   return {
     state,
     health,
-    workloads: new WorkloadRegistryRunner({ bridge: 'weave', engineSockets: [] }, deps),
+    workloads: new WorkloadRegistryRunner(context, () => state.ports),
   };
 }
 

@@ -13,6 +13,7 @@ import {
   WorkloadConnector,
   type WorkloadConnectorDeps,
 } from '../../../../workloads/registry/workload-connector.js';
+import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
@@ -31,7 +32,7 @@ function connector(inside: LinkState | null, port: LinkState | null): WorkloadCo
     netns: { host: HOST, idOf: () => 1 },
     env: testEnv(),
   };
-  return new WorkloadConnector('weave', deps as unknown as WorkloadConnectorDeps);
+  return new WorkloadConnector('weave', fake<WorkloadConnectorDeps>(deps));
 }
 
 const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
@@ -90,10 +91,10 @@ test('each workload is attached in a separate event loop iteration', async () =>
       throw new Error('it has ended');
     },
   };
-  const connector = new WorkloadConnector('weave', {
-    ip,
-    env: testEnv(),
-  } as unknown as WorkloadConnectorDeps);
+  const connector = new WorkloadConnector(
+    'weave',
+    fake<WorkloadConnectorDeps>({ ip, env: testEnv() }),
+  );
   const plan = {
     netns: WORKLOAD,
     interfaceName: 'eth0',

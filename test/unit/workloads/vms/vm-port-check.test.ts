@@ -2,28 +2,33 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseMac } from '../../../../lib/core/mac.js';
-import { checkVmPorts, type VmPortCheckDeps } from '../../../../workloads/vms/vm-port-check.js';
+import { checkVmPorts } from '../../../../workloads/vms/vm-port-check.js';
+import { fake } from '../../../support/context.js';
 
 async function check(settings: object, { isMacTaken = false } = {}) {
   const port = { name: 'tap1', index: 7, up: true, carrier: true, mtu: 1376, ...settings };
   const ip = { links: () => [{ name: 'weave', mtu: 1376 }, port] };
-  const [finding] = await checkVmPorts('weave', {
-    hostDeps: { ip, netns: {} } as unknown as VmPortCheckDeps['hostDeps'],
-    arpProber: { ping: async () => null },
-    vms: {
-      refreshPorts: () => new Map([['tap1', { index: 7, key: '', hasCarrier: true, isVm: true }]]),
-      runningVmsOnPort: () => [],
-      addressesOf: () => [],
-      releasedAddressOf: () => null,
-      mayUsePort: () => !isMacTaken,
-    },
-    dhcp: {
-      state: 'on',
-      obstacle: null,
-      probePort: async () => true,
-      rejectedMacOn: () => parseMac('52:54:00:00:00:01'),
-    },
-  });
+  const [finding] = await checkVmPorts(
+    fake({
+      config: { bridge: 'weave' },
+      hostDeps: { ip, netns: {} },
+      arpProber: { ping: async () => null },
+      vms: {
+        refreshPorts: () =>
+          new Map([['tap1', { index: 7, key: '', hasCarrier: true, isVm: true }]]),
+        runningVmsOnPort: () => [],
+        addressesOf: () => [],
+        releasedAddressOf: () => null,
+        mayUsePort: () => !isMacTaken,
+      },
+      dhcp: {
+        state: 'on',
+        obstacle: null,
+        probePort: async () => true,
+        rejectedMacOn: () => parseMac('52:54:00:00:00:01'),
+      },
+    }),
+  );
   return [finding?.code, finding?.fix?.command];
 }
 
