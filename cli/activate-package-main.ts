@@ -38,8 +38,8 @@ async function upgradeService(): Promise<boolean> {
     // No router responds for a moment during the take-over.
     if (report === null) continue;
     if (report.Version !== version) {
-      if (report.WeaveNet?.Installation?.IsReplacing !== true) return false;
-    } else if (showUnit('MainPID') === `${report.WeaveNet?.Process.Pid}`) return true;
+      if (report.WeaveNet?.installation?.isReplacing !== true) return false;
+    } else if (showUnit('MainPID') === `${report.WeaveNet?.pid}`) return true;
   }
   return false;
 }
@@ -58,11 +58,11 @@ async function activate(): Promise<boolean> {
   if (unit === null || unit.state === 'foreign') return true;
   const report = await fetchReport();
   const state = showUnit('ActiveState');
-  const isService = report !== null && showUnit('MainPID') === `${report.WeaveNet?.Process.Pid}`;
+  const isService = report !== null && showUnit('MainPID') === `${report.WeaveNet?.pid}`;
   const mayReplace =
     unit.state !== 'masked' &&
     !unit.overridesPackage &&
-    (report === null || isService || report.WeaveNet?.Installation?.IsAdoptable === true);
+    (report === null || isService || report.WeaveNet?.installation?.isAdoptable === true);
   if (!mayReplace) {
     if (report !== null && (!isService || report.Version !== version))
       console.log("Warning: the running router was not replaced; run 'weave doctor' to see why.");

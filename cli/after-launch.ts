@@ -31,11 +31,11 @@ export async function waitForFirstPeerConnection(
     });
     const established = report && listConnections(report).find(isEstablished);
     if (report && established) {
-      const name = established.NickName || established.Address;
+      const name = established.nickname || established.address;
       const how = isConnectionOverTcp(established) ? ', over TCP because UDP is blocked' : '';
-      const plain = isUnencryptedConnection(established.Attrs, report.Router.Encryption);
+      const plain = isUnencryptedConnection(established.attributes, report.Router.Encryption);
       printNote(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
-      const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
+      const renumbered = report.WeaveNet?.ipam?.renumbered ?? [];
       if (renumbered.length > 0) {
         printNote(
           'These workloads were given new addresses, because their old addresses were in use on other hosts:',
@@ -76,12 +76,12 @@ export async function waitAndDescribeOverlayAddress({
   const startedMs = host.nowMs();
   for (;;) {
     const { Router: mesh, WeaveNet: extras, DNS: dns } = await router.report();
-    const { Address: address = null, IsPending: isPending = false } = extras?.OwnAddress ?? {};
+    const { address = null, isPending = false } = extras?.ownAddress ?? {};
     if (address === null && !isPending) {
-      return extras?.OwnAddress?.Error?.replace(/^this/, 'This') ?? null;
+      return extras?.ownAddress?.error?.replace(/^this/, 'This') ?? null;
     }
-    const hosts = extras?.Hosts ?? [];
-    const localHost = hosts.find(({ Peer }) => Peer === mesh.Name);
+    const hosts = extras?.hosts ?? [];
+    const localHost = hosts.find(({ peer }) => peer === mesh.Name);
     const other = hosts.find((entry) => entry !== localHost);
     const waitedMs = host.nowMs() - startedMs;
     const isAlone = (mesh.Connections ?? []).every(({ State }) => State !== 'established');
@@ -93,11 +93,11 @@ export async function waitAndDescribeOverlayAddress({
       if (other === undefined) return text;
       // Suggest pinging the other host by name only if the name resolves on this host. Otherwise
       // fall back to its IP address.
-      if ((await host.resolveIpv4(dnsName(other))) === other.Address) {
+      if ((await host.resolveIpv4(dnsName(other))) === other.address) {
         return `${text} Try: ping ${dnsName(other)}`;
       }
       if (isOver) {
-        return `${text} The names of other hosts do not resolve to their overlay addresses here. Try: ping ${other.Address}`;
+        return `${text} The names of other hosts do not resolve to their overlay addresses here. Try: ping ${other.address}`;
       }
     }
     if (isOver) {
@@ -109,7 +109,7 @@ export async function waitAndDescribeOverlayAddress({
   }
 }
 
-const dnsName = ({ Hostname: name }: { readonly Hostname: string }): string =>
+const dnsName = ({ hostname: name }: { readonly hostname: string }): string =>
   name.replace(/\.$/, '');
 
 // Warns the user who is about to add hosts if this host's firewall would turn them away.

@@ -5,6 +5,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 7.
  */
 
+import type { LinkSummary } from '../lib/api/network-overview.js';
 import { PING_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
 import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
@@ -17,9 +18,8 @@ import {
   type Replica,
   type ResolvedEndpoint,
 } from '../lib/health/find-endpoint.js';
-import { isUnencryptedConnection } from '../lib/health/host-health.js';
+import { summarizeLink } from '../lib/health/host-health.js';
 import { listConnections } from '../lib/health/list-connections.js';
-import { lossPercentOf } from '../lib/health/packet-loss.js';
 import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 
 /** One hop between two adjacent hosts. */
@@ -30,18 +30,9 @@ interface PathHop {
   readonly details: LinkDetails | null;
 }
 
-interface LinkDetails {
-  /**
-   * How frames are carried: `fastdp` (forwarded by the kernel) or `sleeve` (forwarded by the router
-   * process).
-   */
-  readonly overlay: string;
+export interface LinkDetails extends LinkSummary {
   /** Whether the link has fallen back to TCP. Defaults to false. */
   readonly isOverTcp?: boolean;
-  readonly encrypted: boolean;
-  readonly mtu: number | null;
-  readonly milliseconds: number | null;
-  readonly lossPercent: number | null;
 }
 
 /**
@@ -52,7 +43,7 @@ const THROUGH_NAT: LinkDetails = {
   overlay: 'sleeve',
   encrypted: true,
   mtu: null,
-  milliseconds: null,
+  roundTripMs: null,
   lossPercent: null,
 };
 
@@ -125,19 +116,14 @@ export function buildPathHops(hops: readonly string[], report: RouterStatusRepor
 export function getLinkDetails(neighbour: string, report: RouterStatusReport): LinkDetails | null {
   const { Router } = report;
   const connection = listConnections(report).find(
-    ({ Peer, State }) => Peer === neighbour && State === 'established',
+    ({ peer, state }) => peer === neighbour && state === 'established',
   );
   const route = Router.UnicastRoutes?.find(({ Dest }) => Dest === neighbour);
   if (connection === undefined) return route?.Via === neighbour ? THROUGH_NAT : null;
-  if (connection.Attrs === null) return null;
-  const { name, mtu } = connection.Attrs;
+  if (connection.attributes === null) return null;
   return {
-    overlay: String(name),
+    ...summarizeLink(connection, Router.Encryption),
     ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),
-    encrypted: !isUnencryptedConnection(connection.Attrs, Router.Encryption),
-    mtu: typeof mtu === 'number' ? mtu : null,
-    milliseconds: connection.RoundTrip?.Milliseconds ?? null,
-    lossPercent: lossPercentOf(connection),
   };
 }
 
@@ -152,9 +138,9 @@ export function getLinkDetails(neighbour: string, report: RouterStatusReport): L
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));
   if (relays.length === 0) return null;
-  const members = report.WeaveNet?.Members ?? null;
+  const members = report.WeaveNet?.members ?? null;
   const ends = [hops[0], hops.at(-1)] as [string, string];
-  const keyless = ends.find((end) => members?.Hosts.every(({ Peer }) => Peer !== end) ?? true);
+  const keyless = ends.find((end) => members?.hosts.every(({ peer }) => peer !== end) ?? true);
   const by = `relayed by ${relays.join(' and ')}`;
   if (keyless === undefined)
     return `${by}, encrypted end to end to ${formatHostLabel(ends[1], report)}`;
@@ -167,7 +153,7 @@ export function describeRelays(hops: readonly string[], report: RouterStatusRepo
  */
 export function describeLink(details: LinkDetails | null): string {
   if (details === null) return 'details not available on this host';
-  const { overlay, encrypted, mtu, milliseconds: ms, lossPercent: loss } = details;
+  const { overlay, encrypted, mtu, roundTripMs: ms, lossPercent: loss } = details;
   return [
     encrypted ? 'encrypted' : 'NOT encrypted',
     `${overlay} (forwarded by the ${overlay === 'fastdp' ? 'kernel' : 'router'})`,
@@ -204,7 +190,7 @@ export async function assertOnOverlay(
   for (let probe = 0; probe < PROBE_COUNT; probe++) {
     if ((await router.call(PING_ENDPOINT, { address })).milliseconds !== null) return;
   }
-  const exit = WeaveNet?.ExitNodes?.Summary;
+  const exit = WeaveNet?.exitNodes?.summary;
   throw new CliCommandError(
     EXIT_CODES.badInput,
     `cannot probe ${label}: it is outside the overlay's subnets, and no workload answers for it; test it with 'ping' instead${exit ? `. On this host, ${exit}` : ''}`,

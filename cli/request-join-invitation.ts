@@ -54,8 +54,8 @@ export async function inviteNextHost(context: CommandContext): Promise<string> {
   const there = `run this as root ${context.host.isPackaged ? '' : 'in a clone '}on that host`;
   const { Router, WeaveNet } = await context.router.report();
   // The rotation that `weave join` suggests would revoke a token.
-  if (isPairOfAdmins(WeaveNet?.Members)) return "To add another host, run 'weave join-token'.";
-  if (WeaveNet?.Members?.Hosts.length !== 1)
+  if (isPairOfAdmins(WeaveNet?.members)) return "To add another host, run 'weave join-token'.";
+  if (WeaveNet?.members?.hosts.length !== 1)
     return await invite(`To add another host, ${there}`, false);
   if (!isBehindNat(context)) {
     const admin = await invite(
@@ -73,9 +73,9 @@ export async function inviteNextHost(context: CommandContext): Promise<string> {
 
 /** Returns whether the network consists of two admins, as it does after a server's invitation. */
 export const isPairOfAdmins = (members: MembershipReport | null | undefined): boolean =>
-  members?.Hosts.length === 2 &&
-  members.LegacyPeers.length === 0 &&
-  members.Hosts.every(({ Role }) => Role === 'admin');
+  members?.hosts.length === 2 &&
+  members.legacyPeers.length === 0 &&
+  members.hosts.every(({ role }) => role === 'admin');
 
 const isBehindNat = ({ host }: CommandContext): boolean =>
   host.underlayAddresses().slice(0, 1).map(formatTargetHost).every(isPrivateTarget);

@@ -65,7 +65,7 @@ function hostTable({ hosts }: NetworkOverview): string[] {
 
 function hostCells({ nickname, address, state, path }: HostStatusSummary): string[] {
   const isLong = nickname.length > MAX_NICKNAME_CHARS;
-  const rttMs = path?.milliseconds ?? null;
+  const rttMs = path?.roundTripMs ?? null;
   return [
     isLong ? `${nickname.slice(0, MAX_NICKNAME_CHARS - 1)}…` : nickname,
     address ?? '-',
@@ -85,15 +85,15 @@ export function formatProblemList({ problems, hosts }: NetworkOverview, limit: n
 }
 
 function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusReport): string[] {
-  const range = [IPAM?.Range, WeaveNet?.Ipam?.Summary].filter(Boolean).join(', ');
+  const range = [IPAM?.Range, WeaveNet?.ipam?.summary].filter(Boolean).join(', ');
   return [
     `Version:     ${Version}`,
     `Encryption:  ${Router.Encryption ? 'enabled' : 'disabled'}`,
-    ...(WeaveNet?.Members ? [`Role:        ${formatLocalRole(WeaveNet.Members)}`] : []),
+    ...(WeaveNet?.members ? [`Role:        ${formatLocalRole(WeaveNet.members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
     `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
-    ...(WeaveNet?.OpenAddresses ?? []).map((cidr) => `Exposed:     ${formatOpenSubnet(cidr)}`),
-    ...[WeaveNet?.LanRoutes ?? [], WeaveNet?.ExitNodes?.Summary ?? []]
+    ...(WeaveNet?.openAddresses ?? []).map((cidr) => `Exposed:     ${formatOpenSubnet(cidr)}`),
+    ...[WeaveNet?.lanRoutes ?? [], WeaveNet?.exitNodes?.summary ?? []]
       .flat()
       .map((route) => `Route:       ${route}`),
   ];

@@ -3,9 +3,9 @@
  * numbers, so they do not wrap around.
  */
 import type { PeerName } from '../lib/core/peer-name.js';
+import type { PeerTraffic } from '../lib/core/protocol-status.js';
 import type { LinkTraffic } from '../mesh/overlay-transport.js';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
-import type { PeerTraffic } from './status.js';
 
 /**
  * The first value of a byte counter, which makes V8 store the field as a double. V8 would otherwise

@@ -20,6 +20,7 @@ import type {
   MulticastSnoopingEvent,
 } from '../lib/core/multicast-group.js';
 import type { PeerName } from '../lib/core/peer-name.js';
+import type { DataPlaneStatus } from '../lib/core/protocol-status.js';
 import type { SocketAddress } from '../lib/core/socket-address.js';
 import { TokenBucket } from '../lib/core/token-bucket.js';
 import type {
@@ -63,7 +64,6 @@ import { buildMembershipQuery } from './packet/igmp-mld.js';
 import { isRunOfPieces } from './packet/pieces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
-import type { DataPlaneStatus } from './status.js';
 
 export interface DataPlaneOptions {
   readonly localPeer: PeerName;

@@ -8,6 +8,7 @@ import { errorText, WeaveError } from '../lib/core/errors.js';
 import { type Endpoint, ipFamily, parseIp } from '../lib/core/ip.js';
 import type { Logger } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import type { LinkStatus } from '../lib/core/protocol-status.js';
 import { SocketAddress } from '../lib/core/socket-address.js';
 import type {
   LinkTraffic,
@@ -35,7 +36,6 @@ import {
 } from './link/rtt-prober.js';
 import type { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
 import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
-import type { LinkStatus } from './status.js';
 
 const KEY_EXHAUSTED_REASON =
   'the encryption key reached its usage limit and the peer did not complete a rekey';

@@ -12,8 +12,8 @@
  */
 import type { Mac } from '../lib/core/mac.js';
 import type { PeerName } from '../lib/core/peer-name.js';
+import type { FlappingMac, MacTableEntryStatus } from '../lib/core/protocol-status.js';
 import { TokenBucket } from '../lib/core/token-bucket.js';
-import type { FlappingMac, MacTableEntryStatus } from './status.js';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;

@@ -95,10 +95,8 @@ export function createHostNetworkFeature(config: HostConfig, deps: HostFeatureDe
     hostDeps,
     routes: createFirewallProbeRoutes(host),
     report: () => ({
-      extendedFields: {
-        Ports: host.portSecurity.report(),
-        OpenAddresses: host.exposures().flatMap(({ cidr, open }) => (open ? [cidr] : [])),
-      },
+      ports: host.portSecurity.report(),
+      openAddresses: host.exposures().flatMap(({ cidr, open }) => (open ? [cidr] : [])),
       diagnostics: { Host: host.counters() },
     }),
     registerMetrics: registerHostMetrics,

@@ -9,14 +9,11 @@ export function registerHostMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Workload frames dropped on ingress to the bridge, by port and reason.',
     labelNames: ['port', 'reason'],
     read: ({ WeaveNet: extras }) =>
-      (extras?.Ports?.Dropped ?? []).map(({ Port: port, Reason: reason, Frames }) => [
-        { port, reason },
-        Frames,
-      ]),
+      (extras?.ports?.dropped ?? []).map(({ port, reason, frames }) => [{ port, reason }, frames]),
   });
   metrics.addGauge({
     name: 'weave_pods_closed',
     help: 'Pods isolated until their network policies are applied.',
-    read: ({ WeaveNet: extras }) => extras?.Ports?.Isolated ?? 0,
+    read: ({ WeaveNet: extras }) => extras?.ports?.isolated ?? 0,
   });
 }

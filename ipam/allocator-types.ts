@@ -15,6 +15,7 @@ import type { Mac } from '../lib/core/mac.js';
 import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
+import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
 import type { Random } from '../lib/core/random.js';
 import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
 import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
@@ -391,23 +392,6 @@ export type SnapshotRestoreOutcome =
   | 'other-peer'
   | 'other-range'
   | 'damaged';
-
-/** Summary of the ranges that one peer owns. */
-export interface RangeOwnerStatus {
-  readonly peer: PeerName;
-  readonly nickname: string;
-  readonly addresses: number;
-  /** Number of free addresses that the owner last reported. */
-  readonly free: number;
-  readonly reachable: boolean;
-  /**
-   * How long the peer has been unreachable, in milliseconds, or 0 if it is reachable. Time before
-   * the local router started is not counted.
-   */
-  readonly unreachableMs: number;
-  /** Whether the peer's absence is expected, for example after a clean shutdown. */
-  readonly isAbsenceExpected: boolean;
-}
 
 /** A range that two peers both claim to own. No addresses are allocated from it. */
 export interface RangeConflictStatus {

@@ -6,6 +6,7 @@
 import { formatMac } from '../lib/core/mac.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
+import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
 import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/pending-requests.js';
@@ -16,7 +17,6 @@ import {
   type IpamOptions,
   type IpamStatus,
   type LocalConflictStatus,
-  type RangeOwnerStatus,
   type UnmanagedAddressStatus,
   VM_OWNER_ID_PREFIX,
 } from './allocator-types.js';

@@ -84,7 +84,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 /** Returns the dashboard URL, or the reason why there is no dashboard. */
 async function describeDashboard(routerArgs: readonly string[]): Promise<string> {
-  const failure = (await context.router.report()).WeaveNet?.Problems.find(
+  const failure = (await context.router.report()).WeaveNet?.problems.find(
     ({ code, subject }) => code === 'listener-failed' && subject === 'router/status-addr',
   );
   if (failure !== undefined) return formatProblem(failure);
@@ -92,8 +92,8 @@ async function describeDashboard(routerArgs: readonly string[]): Promise<string>
 }
 
 async function joinInstructions(): Promise<string> {
-  const members = (await context.router.report()).WeaveNet?.Members;
-  if (members?.Role === 'worker') {
+  const members = (await context.router.report()).WeaveNet?.members;
+  if (members?.role === 'worker') {
     return "This host is a worker. To add a host, run 'npm start -- join-token' on an admin.";
   }
   try {

@@ -100,17 +100,17 @@ function removeRemainingFiles(): void {
 
 /** Asks before a purge harms containers or other hosts. A script gets only the warnings. */
 async function confirmPurge(): Promise<void> {
-  const { Members: members, Docker: docker } = (await context.router.report()).WeaveNet ?? {};
-  const admins = members?.Hosts.filter(({ Role }) => Role === 'admin') ?? [];
+  const { members, docker } = (await context.router.report()).WeaveNet ?? {};
+  const admins = members?.hosts.filter(({ role }) => role === 'admin') ?? [];
   const losses: string[] = [];
-  if (members?.Role === 'admin' && admins.length === 1 && members.Hosts.length > 1) {
+  if (members?.role === 'admin' && admins.length === 1 && members.hosts.length > 1) {
     losses.push(
       `this host is the only admin. Without a copy of ${DEFAULT_PASSWORD_PATH}, the other hosts can no longer change or extend their network`,
     );
   }
-  if (docker?.Containers.length) {
+  if (docker?.containers.length) {
     losses.push(
-      `these containers lose their network until you recreate them: ${docker.Containers.join(', ')}`,
+      `these containers lose their network until you recreate them: ${docker.containers.join(', ')}`,
     );
   }
   if (losses.length === 0) return;

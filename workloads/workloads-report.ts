@@ -21,7 +21,7 @@ import {
   type HostDnsNameEntry,
 } from './names/dns-report.js';
 
-type OwnAddress = NonNullable<ExtendedStatusReport['OwnAddress']>;
+type OwnAddress = NonNullable<ExtendedStatusReport['ownAddress']>;
 
 export interface WorkloadsStatus {
   /** The status of the allocator, or null if it is disabled. */
@@ -42,40 +42,26 @@ export function buildWorkloadsReport(status: WorkloadsStatus): ReportSection {
   const { ipam, dns, hosts, externalPorts, containers } = status;
   return {
     problems: status.vmProblems,
-    legacySections: {
-      IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
-      DNS: dns === null ? undefined : buildDnsReport(dns),
-    },
-    extendedFields: {
-      Dhcp: status.dhcp,
-      ...(externalPorts.length > 0 && { ExternalPorts: externalPorts }),
-      Dns: dns && buildExtendedDnsReport(dns),
-      Ipam: ipam && buildExtendedIpamReport(ipam),
-      Hosts: hosts.map(({ peer, hostname, address }) => ({
-        Peer: formatPeerName(peer),
-        Hostname: escapeUnprintable(hostname),
-        Address: address,
-      })),
-      ...(containers.length > 0 && { Containers: containers.map(describeContainer) }),
-      OwnAddress: status.ownAddress,
-    },
+    IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
+    DNS: dns === null ? undefined : buildDnsReport(dns),
+    dhcp: status.dhcp,
+    ...(externalPorts.length > 0 && { externalPorts }),
+    dns: dns && buildExtendedDnsReport(dns),
+    ipam: ipam && buildExtendedIpamReport(ipam),
+    hosts: hosts.map(({ peer, hostname, address }) => ({
+      peer: formatPeerName(peer),
+      hostname: escapeUnprintable(hostname),
+      address,
+    })),
+    ...(containers.length > 0 && { containers: containers.map(describeContainer) }),
+    ownAddress: status.ownAddress,
   };
 }
 
-function describeContainer(container: ListedContainer): ContainerReport {
-  const { origin, id, name, replica, health, cidrs, isDown } = container;
-  return {
-    Peer: formatPeerName(origin),
-    ID: id,
-    Name: name,
-    Project: replica?.project ?? null,
-    Service: replica?.service ?? null,
-    Replica: replica?.number ?? null,
-    Health: health,
-    Cidrs: cidrs,
-    IsDown: isDown,
-  };
-}
+const describeContainer = ({ origin, ...container }: ListedContainer): ContainerReport => ({
+  peer: formatPeerName(origin),
+  ...container,
+});
 
 /** Describes this host's first overlay address, or the reason why the host has no address yet. */
 export function describeHostAddress(
@@ -83,8 +69,8 @@ export function describeHostAddress(
   automatic: Pick<HostAddressAssigner, 'isPending' | 'warning'> | null,
 ): OwnAddress {
   return {
-    Address: first === undefined ? null : parseCidr(first.cidr).address,
-    IsPending: automatic?.isPending ?? false,
-    Error: automatic?.warning ?? null,
+    address: first === undefined ? null : parseCidr(first.cidr).address,
+    isPending: automatic?.isPending ?? false,
+    error: automatic?.warning ?? null,
   };
 }

@@ -22,10 +22,10 @@ export function listDifferences(
   const inKernel = new Set(ruleset.match(/\d+\.\d+\.\d+\.\d+/g));
   const hosts = members.length + 1;
   const counts = [
-    ['members', WeaveNet?.Members?.Hosts.length, hosts],
+    ['members', WeaveNet?.members?.hosts.length, hosts],
     ['peers', Router.Peers?.length, hosts],
     ['routes', Router.UnicastRoutes?.length, hosts],
-    ['router versions', WeaveNet?.Routers?.length, hosts],
+    ['router versions', WeaveNet?.routers?.length, hosts],
     ['range owners', new Set(IPAM?.Entries?.map(({ Peer }) => Peer)).size, hosts],
     ['names', learnt.size, names.length],
     [
@@ -33,7 +33,7 @@ export function listDifferences(
       names.filter((name) => learnt.has(`${name.hostname} ${name.address}`)).length,
       names.length,
     ],
-    ['rules', WeaveNet?.Rules?.Rules.length, RULES.length],
+    ['rules', WeaveNet?.rules?.rules.length, RULES.length],
     [
       'allowed sources in nftables',
       sources.filter(({ address }) => inKernel.has(address)).length,

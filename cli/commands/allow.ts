@@ -53,15 +53,15 @@ type AllowOutcome = ChangeOutcome<(typeof RESULT_FIELDS)[number]>;
 
 /** Returns the result fields for the current rules, as if no change had been requested. */
 function describeRules(report: RouterStatusReport) {
-  const section = report.WeaveNet?.Rules;
+  const section = report.WeaveNet?.rules;
   return {
     added: [],
     removed: [],
-    rules: section?.Rules ?? [],
-    origins: section?.Origins ?? {},
-    unmatched: section?.Unmatched ?? [],
-    unenforced: section?.Unenforced ?? [],
-    refused: section?.Denied ?? [],
+    rules: section?.rules ?? [],
+    origins: section?.origins ?? {},
+    unmatched: section?.unmatched ?? [],
+    unenforced: section?.unenforced ?? [],
+    refused: section?.denied ?? [],
     deniedConnections: [],
     file: null,
   };
@@ -141,10 +141,10 @@ export const allow = defineChangeCommand({
     const changed = added.length + removed.length > 0;
     const report = await fetchReportAfterChange({ ...reply, changed }, context);
     const outside = unmatched.find(
-      ({ Cause, Endpoint }) => Cause === 'unseen' && Endpoint.includes('/'),
+      ({ cause, endpoint }) => cause === 'unseen' && endpoint.includes('/'),
     );
     const heading = outside
-      ? `${outside.Reason}, so these rules do not protect it:`
+      ? `${outside.reason}, so these rules do not protect it:`
       : `${target} ${changed ? 'now' : 'already'} accepts only:`;
     const lines = [
       rules.length === 0 ? `${target} has no rules${changed ? ' now' : ''}.` : heading,
@@ -179,7 +179,7 @@ const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] =
 ];
 
 const MATCH_NOTHING = 'Rules that currently match nothing:';
-const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['Cause'], string>> = {
+const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['cause'], string>> = {
   unseen: MATCH_NOTHING,
   untrusted: MATCH_NOTHING,
   stopped: 'Rules that refer to a stopped workload:',
@@ -188,27 +188,27 @@ const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['Cause'], string>> = {
 
 const formatUnmatched = (unmatched: readonly UnmatchedRule[]): string[] =>
   [...new Set(Object.values(UNMATCHED_HEADINGS))].flatMap((heading) => {
-    const rules = unmatched.filter(({ Cause }) => UNMATCHED_HEADINGS[Cause] === heading);
-    const lines = rules.flatMap(({ Rule, Reason, Fix }) => [
-      `${Rule} (${Reason})`,
-      ...(Fix === undefined ? [] : [`  -> ${Fix}`]),
+    const rules = unmatched.filter(({ cause }) => UNMATCHED_HEADINGS[cause] === heading);
+    const lines = rules.flatMap(({ rule, reason, fix }) => [
+      `${rule} (${reason})`,
+      ...(fix === undefined ? [] : [`  -> ${fix}`]),
     ]);
     return lines.length === 0 ? [] : [heading, ...indented(lines)];
   });
 
 /** Describes the ends of a new rule that match nothing. */
 function formatUnmatchedEnds(ends: readonly UnmatchedRule[]): string[] {
-  const unseen = ends.filter(({ Cause }) => Cause === 'unseen');
-  const names = new Set(unseen.map(({ Endpoint }) => Endpoint));
+  const unseen = ends.filter(({ cause }) => cause === 'unseen');
+  const names = new Set(unseen.map(({ endpoint }) => endpoint));
   return [
-    ...ends.flatMap(({ Cause, Reason, Fix }) => {
-      if (Cause === 'unseen') return [];
-      return Fix
-        ? `Warning: these rules protect nothing, because ${Reason}; ${Fix}`
-        : `Note: ${Reason}.`;
+    ...ends.flatMap(({ cause, reason, fix }) => {
+      if (cause === 'unseen') return [];
+      return fix
+        ? `Warning: these rules protect nothing, because ${reason}; ${fix}`
+        : `Note: ${reason}.`;
     }),
     ...listed('Names that do not match any workload or host yet', [...names]),
-    ...(unseen[0]?.Fix ? [`  -> ${unseen[0].Fix}`] : []),
+    ...(unseen[0]?.fix ? [`  -> ${unseen[0].fix}`] : []),
   ];
 }
 
@@ -292,7 +292,7 @@ async function warnIfUnconfirmed(
 function enforcementGaps(report: RouterStatusReport): string[] {
   return [
     ...findRulesAcrossSubnets(report).flatMap((problem) => formatProblemLines(problem, 'Warning')),
-    ...listed('Not enforced on', report.WeaveNet?.Rules?.Unenforced ?? []),
+    ...listed('Not enforced on', report.WeaveNet?.rules?.unenforced ?? []),
     ...listed(
       'These hosts are unreachable and will keep the previous rules until they reconnect',
       listOutOfSyncHosts(report).map(({ nickname }) => nickname),
@@ -337,7 +337,7 @@ async function listRules(context: CommandContext): Promise<AllowOutcome> {
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
     ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
-    ...(report.WeaveNet?.Rules?.NameWarnings ?? []).map((text) => `Warning: ${text}`),
+    ...(report.WeaveNet?.rules?.nameWarnings ?? []).map((text) => `Warning: ${text}`),
     ...formatUnmatched(unmatched),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),

@@ -155,7 +155,7 @@ function parseRemoveAfter(text: string): number {
 
 async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
   const report = await router.report();
-  if (report.WeaveNet?.Members) {
+  if (report.WeaveNet?.members) {
     const advice =
       "to reuse its name, join without --replace, then use 'weave rename' if the new host gets a suffix";
     return findHost(query, report, advice);
@@ -210,7 +210,7 @@ export const join = defineChangeCommand({
     const notes = changed ? [] : ['This host has already joined the network; nothing was changed.'];
     if (admittedAt !== null) {
       notes.push(...explainNameSuffix(router));
-      if (isPairOfAdmins(extras?.Members) && !context.isJsonOutput) {
+      if (isPairOfAdmins(extras?.members) && !context.isJsonOutput) {
         notes.push(
           'Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes\n',
         );
@@ -220,7 +220,7 @@ export const join = defineChangeCommand({
       if (thisHost !== null) notes.push(thisHost);
     }
     const fields = {
-      role: extras?.Members?.Role ?? null,
+      role: extras?.members?.role ?? null,
       name: router.Name,
       nickname: router.NickName,
       connected: (router.Connections ?? []).some(({ State }) => State === 'established'),

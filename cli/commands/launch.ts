@@ -61,7 +61,7 @@ export interface RunningRouter {
 
 /** Returns the identity of the running router, or null if none responds. */
 async function findRouter(context: CommandContext): Promise<RunningRouter | null> {
-  const format = '{{.WeaveNet.Process.Pid}} {{.Router.Name}} {{.Router.NickName}}';
+  const format = '{{.WeaveNet.pid}} {{.Router.Name}} {{.Router.NickName}}';
   try {
     const body = await context.router.renderReport(format);
     const [pid = '', name = '', ...nickname] = body.split(' ');
@@ -174,7 +174,7 @@ async function describeNextSteps(
   if (report === null) return null;
   const { Port: port, Targets: targets } = report.Router;
   if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(port, context);
-  const isWorker = report.WeaveNet?.Members?.Role === 'worker';
+  const isWorker = report.WeaveNet?.members?.role === 'worker';
   const joinCommand = isWorker
     ? null
     : formatJoinCommand(formatJoinAddresses(report, context), context);
@@ -262,7 +262,7 @@ export async function launchRouter(
  * any of its settings. See router/upgrade/installation-feature.ts.
  */
 async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
-  const problems = (await router.report()).WeaveNet?.Problems ?? [];
+  const problems = (await router.report()).WeaveNet?.problems ?? [];
   return problems.some(
     ({ code, fix }) =>
       ['version-differs', 'upgrade-failed', 'outside-service'].includes(code) &&

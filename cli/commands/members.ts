@@ -111,8 +111,8 @@ export const rename = defineChangeCommand({
   resultFields: ['peer', 'formerNameInRules'],
   async handler({ context, HOST: host, NAME: name, force = false }) {
     const report = await context.router.report();
-    const members = report.WeaveNet?.Members;
-    const renamed = members?.Hosts.find(({ NickName }) => NickName === name)?.Peer;
+    const members = report.WeaveNet?.members;
+    const renamed = members?.hosts.find(({ nickname }) => nickname === name)?.peer;
     // If the command is repeated, no host has the former name any more. In a network without
     // members, the router's error explains how to rename a host.
     const target =
@@ -209,7 +209,7 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
   const { peer, revoked } = matchHost(query, report);
   const gone = revoked.filter(({ hasReturned }) => !hasReturned).map((host) => host.peer);
   if (peer === null && gone.length > 0) return gone;
-  const hasExpiries = report.WeaveNet?.Members?.Removed.some(({ Reason }) => Reason === 'expired');
+  const hasExpiries = report.WeaveNet?.members?.removed.some(({ reason }) => reason === 'expired');
   if (peer === null && revoked.length === 0 && hasExpiries) {
     throw fail(
       `no host ${quoteNickname(query)} in this network; 'weave status members' lists them. If it is an ephemeral host that expired a while ago, its token still works: find the token with 'weave join-token list', and run 'weave join-token revoke ID'`,
@@ -220,34 +220,34 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
 
 /** Returns the current host that matches `query`, if any, and the revoked keys that match it. */
 function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
-  const members = extras?.Members ?? null;
+  const members = extras?.members ?? null;
   if (members === null) {
     throw fail(
       'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
     );
   }
   const hosts = [
-    ...members.Hosts,
-    ...members.LegacyPeers.map((host) => ({ ...host, Fingerprint: null })),
+    ...members.hosts,
+    ...members.legacyPeers.map((host) => ({ ...host, fingerprint: null })),
   ];
   // A name or an address must never hide another host's peer name or fingerprint, even if that
   // host has already been removed.
-  const isIdentified = ({ Peer, Fingerprint }: { Peer: string; Fingerprint: string | null }) =>
-    Peer === query || Fingerprint === query;
+  const isIdentified = ({ peer, fingerprint }: { peer: string; fingerprint: string | null }) =>
+    peer === query || fingerprint === query;
   const addressed = new Set(
-    (extras?.Hosts ?? [])
-      .filter(({ Address, Hostname }) => [Address, Hostname.replace(/\.$/, '')].includes(query))
-      .map(({ Peer }) => Peer),
+    (extras?.hosts ?? [])
+      .filter(({ address, hostname }) => [address, hostname.replace(/\.$/, '')].includes(query))
+      .map(({ peer }) => peer),
   );
-  const matches = [...hosts, ...members.Removed].some(isIdentified)
+  const matches = [...hosts, ...members.removed].some(isIdentified)
     ? hosts.filter(isIdentified)
-    : hosts.filter(({ Peer, NickName }) => NickName === query || addressed.has(Peer));
-  const revoked = members.Removed.filter(
-    (host) => isIdentified(host) || host.NickName === query,
-  ).map(({ Peer }) => ({ peer: Peer, hasReturned: hosts.some((host) => host.Peer === Peer) }));
-  const peer = matches[0]?.Peer ?? null;
-  if (matches.every(({ Peer }) => Peer === peer)) return { peer, revoked };
-  const choices = matches.map(({ Peer, Fingerprint }) => `${Peer} (${Fingerprint ?? 'no key'})`);
+    : hosts.filter(({ peer, nickname }) => nickname === query || addressed.has(peer));
+  const revoked = members.removed
+    .filter((host) => isIdentified(host) || host.nickname === query)
+    .map(({ peer }) => ({ peer, hasReturned: hosts.some((host) => host.peer === peer) }));
+  const peer = matches[0]?.peer ?? null;
+  if (matches.every((match) => match.peer === peer)) return { peer, revoked };
+  const choices = matches.map(({ peer, fingerprint }) => `${peer} (${fingerprint ?? 'no key'})`);
   throw fail(
     `several hosts are named ${quoteNickname(query)}; choose one by peer name or fingerprint, which 'weave status' shows on each host: ${choices.join(', ')}`,
   );

@@ -190,7 +190,7 @@ class PingSession {
       if (!isJsonOutput)
         stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
-    const isPodNetwork = this.#report.WeaveNet?.PodNetwork != null;
+    const isPodNetwork = this.#report.WeaveNet?.podNetwork != null;
     const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);
     if (isJsonOutput) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
     else stdout(`${verdict}\n`);

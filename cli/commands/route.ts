@@ -148,11 +148,11 @@ async function listRoutes(context: CommandContext): Promise<void> {
   const routes = await router.call(LanRouteEndpoints.list, {});
   const report = await router.report();
   const checks = await checkRoutes(router, report);
-  const exitNodes = report.WeaveNet?.ExitNodes?.Offers ?? [];
+  const exitNodes = report.WeaveNet?.exitNodes?.offers ?? [];
   const lines = routes.flatMap(routeLines);
-  for (const { Name, NickName } of exitNodes) {
+  for (const { name, nickname } of exitNodes) {
     lines.push(
-      `${NickName} is an exit node. To use it from another host, run: weave route use ${Name}`,
+      `${nickname} is an exit node. To use it from another host, run: weave route use ${name}`,
     );
   }
   if (lines.length === 0) lines.push(NO_ROUTES);

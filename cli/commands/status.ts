@@ -22,8 +22,8 @@ export const REPORT_FIELD_BY_STATUS_VIEW: ReadonlyMap<string, string> = new Map(
   ['targets', '.Router.Targets'],
   ['connections', '.Router.Connections'],
   ['peers', '.Router.Peers'],
-  ['members', '.WeaveNet.Members'],
-  ['multicast', '.WeaveNet.Multicast'],
+  ['members', '.WeaveNet.members'],
+  ['multicast', '.WeaveNet.multicast'],
   ['dns', '.DNS'],
   ['ipam', '.IPAM'],
 ]);

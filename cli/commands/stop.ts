@@ -61,7 +61,7 @@ export const reset = defineChangeCommand({
       const report = await context.router.report();
       const keepsRanges =
         getMembershipState(report) === 'cut off' &&
-        !isRevokedStatus(report.WeaveNet?.Members?.Status);
+        !isRevokedStatus(report.WeaveNet?.members?.status);
       const { dbPrefix, problems: routerProblems } = await context.router.reset();
       problems.push(...routerProblems);
       await stopRouter(router, context);
@@ -146,7 +146,7 @@ function hasLeftovers({ host }: CommandContext): boolean {
  * in order to start or stop those containers.
  */
 async function warnAboutContainers(context: CommandContext): Promise<void> {
-  const containers = (await context.router.report()).WeaveNet?.Docker?.Containers ?? [];
+  const containers = (await context.router.report()).WeaveNet?.docker?.containers ?? [];
   if (containers.length === 0) return;
   const are = containers.length === 1 ? 'is' : 'are';
   context.printNote(

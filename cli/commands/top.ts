@@ -6,7 +6,6 @@ import {
   type HostStatusSummary,
   type NetworkOverview,
   OverviewEndpoints,
-  type TrafficFlowSummary,
 } from '../../lib/api/network-overview.js';
 import {
   computeThroughput,
@@ -15,6 +14,7 @@ import {
   HOST_STATE_LABELS,
   type ThroughputRates,
 } from '../../lib/api/overview-format.js';
+import type { FlowReport } from '../../lib/api/status-report.js';
 import { compareSeverities } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
 import { defineCommand } from '../command-interface.js';
@@ -133,7 +133,7 @@ function render(overview: NetworkOverview, view: TopView, rows: number): string 
 function hostCells({ nickname, address, state, path, rates }: TopHost): string[] {
   const first = [nickname, address ?? '-'];
   if (path === null) return [...first, HOST_STATE_LABELS[state]];
-  const { milliseconds: ms, lossPercent: loss } = path;
+  const { roundTripMs: ms, lossPercent: loss } = path;
   return [
     ...[...first, HOST_STATE_LABELS[state]],
     ...[ms === null ? '-' : formatLatency(ms), loss === null ? '-' : `${loss} %`],
@@ -141,7 +141,7 @@ function hostCells({ nickname, address, state, path, rates }: TopHost): string[]
   ];
 }
 
-const flowCells = ({ from, to, service, bytesPerSecond }: TrafficFlowSummary): string[] => [
+const flowCells = ({ from, to, service, bytesPerSecond }: FlowReport): string[] => [
   ...[from, to, service, formatBitRate(8 * bytesPerSecond)],
 ];
 

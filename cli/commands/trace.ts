@@ -75,7 +75,7 @@ export const trace = defineCommand({
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const hasRoutes = report.WeaveNet?.LanRoutes !== undefined;
+    const hasRoutes = report.WeaveNet?.lanRoutes !== undefined;
     const routes = hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [];
     const network = { report, attachments, routes };
     const inCluster = await explainInCluster({ from, to, port }, report, context);
@@ -132,7 +132,7 @@ async function explainInCluster(
   report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<PolicyExplanationReply | null> {
-  if (report.WeaveNet?.PodNetwork == null) return null;
+  if (report.WeaveNet?.podNetwork == null) return null;
   try {
     return await router.call(PolicyEndpoints.explain, query);
   } catch (error) {
@@ -330,14 +330,14 @@ async function explainPolicies(
   const stale = listOutOfSyncHosts(report).find(
     ({ name }) => name === source.peer || name === destination.peer,
   );
-  if (stale !== undefined && report.WeaveNet?.PodNetwork == null)
+  if (stale !== undefined && report.WeaveNet?.podNetwork == null)
     return notChecked(`${stale.nickname} has only a direct path, and uses its last known rules`);
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
-  const hasRules = report.WeaveNet?.Rules !== undefined;
+  const hasRules = report.WeaveNet?.rules !== undefined;
   const isBetweenHosts = source.address === null && destination.address === null;
   try {
-    if (hasRules && (isBetweenHosts || report.WeaveNet?.PodNetwork == null)) {
+    if (hasRules && (isBetweenHosts || report.WeaveNet?.podNetwork == null)) {
       const byRules = await router.call(AllowRuleEndpoints.explain, {
         from,
         to,

@@ -15,12 +15,12 @@ const MAX_SHOWN = 5;
 
 /** Lists the rules that are idle without being a problem, and the denied traffic. */
 export function describeRules(report: RouterStatusReport): Problem[] {
-  const { Unmatched: unmatched = [], Denied: denied = [] } = report.WeaveNet?.Rules ?? {};
+  const { unmatched = [], denied = [] } = report.WeaveNet?.rules ?? {};
   const idle = unmatched
-    .filter(({ Side, Cause }) => Side === 'source' || ['stopped', 'unreachable'].includes(Cause))
-    .map(({ Rule, Side, Reason, Fix }) => {
-      const effect = Side === 'source' ? 'restricts its target, but allows nothing' : 'is idle';
-      return `the rule ${Rule} ${effect}: ${Reason}${Fix ? `; ${Fix}` : ''}`;
+    .filter(({ side, cause }) => side === 'source' || ['stopped', 'unreachable'].includes(cause))
+    .map(({ rule, side, reason, fix }) => {
+      const effect = side === 'source' ? 'restricts its target, but allows nothing' : 'is idle';
+      return `the rule ${rule} ${effect}: ${reason}${fix ? `; ${fix}` : ''}`;
     });
   const flows = denied.map((traffic) => `denied ${formatDeniedTraffic(traffic)}`);
   return [idle, flows]
@@ -37,7 +37,7 @@ export async function checkRuleTargets(
   sources: DoctorDataSources,
   report: RouterStatusReport,
 ): Promise<Problem[]> {
-  if (report.WeaveNet?.Rules === undefined) return [];
+  if (report.WeaveNet?.rules === undefined) return [];
   const results = await sources.probeRuleTargets();
   const withOutcome = (wanted: RuleTargetProbeResult['outcome']) =>
     results.filter(({ outcome }) => outcome === wanted);

@@ -210,7 +210,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       : [createPassedCheck('addresses', 'no pending requests, no conflicts')];
   },
   async 'VM ports'(sources, { WeaveNet: extras }) {
-    return extras?.ExternalPorts === undefined ? [] : await sources.vmPorts();
+    return extras?.externalPorts === undefined ? [] : await sources.vmPorts();
   },
   async names(sources, { DNS: dns }) {
     if (dns == null) return [];
@@ -250,7 +250,7 @@ async function probeFirewall(
   const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
   // A blocked connection is no problem if other hosts relay the traffic.
   const affected = assessHostHealth(report).flatMap(({ problem, connection }) =>
-    problem === null || connection === null ? [] : `to ${parseTargetHost(connection.Address)}`,
+    problem === null || connection === null ? [] : `to ${parseTargetHost(connection.address)}`,
   );
   return diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
     const { subject, message, fix } = problem;
@@ -279,20 +279,20 @@ async function checkPeer(
   // fail even if the host is healthy.
   // A short name that does not resolve on the LAN may be the name of a member.
   const memberName = `${address.toLowerCase()}.${report?.DNS?.Domain}`;
-  const named = report?.WeaveNet?.Hosts?.find(
-    (host) => host.Address === address || host.Hostname === memberName,
+  const named = report?.WeaveNet?.hosts?.find(
+    (host) => host.address === address || host.hostname === memberName,
   );
   const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
   const hosts = report === null ? [] : assessHostHealth(report);
   const member = hosts.find((host) =>
     named === undefined
       ? host.name !== null && host.nickname === address
-      : host.name === named.Peer,
+      : host.name === named.peer,
   );
   const atAddress = hosts.find(
     ({ connection }) =>
       connection !== null &&
-      ips.includes(parseTargetHost(connection.Address)) &&
+      ips.includes(parseTargetHost(connection.address)) &&
       getPeerUdpPort(connection, port) === port,
   );
   // Repeat the router's diagnosis if it has one, so that the advice is that of `weave status`.

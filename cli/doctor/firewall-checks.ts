@@ -6,7 +6,7 @@
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
@@ -35,6 +35,7 @@ import {
 } from '../../lib/health/connection-problems.js';
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
+import type { Connection } from '../../lib/health/list-connections.js';
 import { listConnections } from '../../lib/health/list-connections.js';
 import type { HostInspector } from '../host-actions.js';
 import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from './problems.js';
@@ -198,7 +199,7 @@ function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
   const connections = listConnections(report);
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = connections.filter(isAffected).flatMap((connection) => {
-      const ip = parseEndpoint(connection.Address)?.ip;
+      const ip = parseEndpoint(connection.address)?.ip;
       return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, Port) };
     });
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
@@ -244,12 +245,12 @@ function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
  * an additional data plane thread with its own UDP port.
  */
 function blockedLanes(
-  { State, Address, Attrs }: ConnectionStatusReport,
+  { state, address, attributes }: Connection,
   meshPort: number,
 ): FirewallProbe[] {
-  const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
-  const from = parseEndpoint(Address)?.ip;
-  if (State !== 'established' || lane === undefined || from === undefined) return [];
+  const [, lane] = /^lane(\d)/.exec(`${attributes?.['blocked']}`) ?? [];
+  const from = parseEndpoint(address)?.ip;
+  if (state !== 'established' || lane === undefined || from === undefined) return [];
   const toPort = getLaneUdpPort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
   const ports = [1, MAX_LANES].map((number) => getLaneUdpPort(meshPort, number));

@@ -14,8 +14,8 @@ export async function checkRoutes(
   report: RouterStatusReport,
 ): Promise<Problem[]> {
   const [lans, exitNode] = await Promise.all([
-    report.WeaveNet?.LanRoutes ? router.call(ROUTE_CHECK_ENDPOINT, {}) : null,
-    report.WeaveNet?.ExitNodes?.Summary ? router.call(ExitNodeEndpoints.check, {}) : null,
+    report.WeaveNet?.lanRoutes ? router.call(ROUTE_CHECK_ENDPOINT, {}) : null,
+    report.WeaveNet?.exitNodes?.summary ? router.call(ExitNodeEndpoints.check, {}) : null,
   ]);
   return [...(lans?.checks ?? []), ...(exitNode?.checks ?? [])];
 }

@@ -12,6 +12,7 @@ import type {
   MulticastSnoopingEvent,
 } from '../../lib/core/multicast-group.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type {
   ForwardingTables,
   LinkTraffic,
@@ -20,7 +21,6 @@ import type {
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
-import type { DataPlaneStatus } from '../status.js';
 import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
 import type { QueueSteeringHandles } from './tap-queue-steering.js';
 

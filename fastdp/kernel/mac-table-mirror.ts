@@ -9,7 +9,7 @@
  */
 import type { Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { MacTableEntryStatus } from '../status.js';
+import type { MacTableEntryStatus } from '../../lib/core/protocol-status.js';
 
 /** The kernel's MAC address map, implemented in io/bpf-mac-address-map.ts. */
 export interface BpfMacMapOperations {

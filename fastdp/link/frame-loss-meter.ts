@@ -8,8 +8,9 @@
  * and the measurement adds no work per frame. The result never affects routing, because it includes
  * loss from congestion.
  */
+
+import type { FrameLossCounts, FrameLossStats } from '../../lib/core/protocol-status.js';
 import type { PeerTrafficCounters } from '../counters.js';
-import type { FrameLossCounts, FrameLossStats } from '../status.js';
 
 /** How long a measurement stays in the recent statistics. */
 const WINDOW_MS = 60_000;

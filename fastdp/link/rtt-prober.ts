@@ -16,11 +16,11 @@
  */
 
 import { ByteWriter } from '../../lib/core/bytes.js';
+import type { RoundTripStats } from '../../lib/core/protocol-status.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { readU32 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';
-import type { RoundTripStats } from '../status.js';
 import { ECN_PROBE_TOKEN } from './ecn-validator.js';
 import { FrameLossMeter } from './frame-loss-meter.js';
 import {

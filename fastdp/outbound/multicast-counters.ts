@@ -4,9 +4,9 @@
 
 import type { Mac } from '../../lib/core/mac.js';
 import { formatMulticastGroup, readMulticastGroup } from '../../lib/core/multicast-group.js';
+import type { MulticastStreamStats } from '../../lib/core/protocol-status.js';
 import type { Frame } from '../packet/frame.js';
 import { getFrameIpFamily, getMulticastDestinationOffset } from '../packet/igmp-mld.js';
-import type { MulticastStreamStats } from '../status.js';
 
 /** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
 const MAX_STREAMS = 1_024;

@@ -78,7 +78,7 @@ export class HistoryRecorder {
       await nextTurn();
       this.#history.addSample(snapshot, clock.nowMs());
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
-        name === null || path === null ? [] : [[name, path.milliseconds]],
+        name === null || path === null ? [] : [[name, path.roundTripMs]],
       );
       rttExchange.publish(new Map(measured), clock.nowMs());
       this.#logAndSave(this.#events.update(snapshot, clock.nowMs(), clock.wallMs()));

@@ -394,8 +394,8 @@ export class DockerService implements WorkloadListener {
     const closed = this.#coordinator.directory.claims.filter(({ kind }) => kind !== 'open');
     const subnets = new Set(closed.map(({ subnet }) => formatCidr(subnet)));
     return {
-      legacySections: { Plugin: this.#isServing ? buildPluginReport(config) : undefined },
-      extendedFields: { Docker: { Containers: [...names].sort(), ClosedSubnets: [...subnets] } },
+      Plugin: this.#isServing ? buildPluginReport(config) : undefined,
+      docker: { containers: [...names].sort(), closedSubnets: [...subnets] },
       counters: this.counters,
     };
   }

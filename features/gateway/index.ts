@@ -22,11 +22,9 @@ export async function startGateway(context: GatewayContext) {
       const { summary } = lans.plan;
       const exitNodes = exitNode.report();
       return {
-        extendedFields: {
-          ...(routes.length > 0 && { Routes: routes }),
-          ...(summary.length > 0 && { LanRoutes: summary }),
-          ...(exitNodes !== null && { ExitNodes: exitNodes }),
-        },
+        ...(routes.length > 0 && { routes }),
+        ...(summary.length > 0 && { lanRoutes: summary }),
+        ...(exitNodes !== null && { exitNodes }),
       };
     },
     takeEvents: () => (context.isSynced() ? events.poll(lans.directory.listOffers()) : []),

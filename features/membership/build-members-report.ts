@@ -12,36 +12,36 @@ export function buildMembersReport(deps: MemberDirectoryDeps): MembershipReport 
   const { members, mesh, store } = deps;
   const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
   const identify = (name: PeerName) => ({
-    Peer: formatPeerName(name),
-    NickName: escapeUnprintable(nicknameOf(name)),
+    peer: formatPeerName(name),
+    nickname: escapeUnprintable(nicknameOf(name)),
   });
   const wasAdmin = members.store.retiredCaKeys.has(store.state.adminCaKey ?? '');
   const demotedBy = wasAdmin && !members.isAdmin ? members.rotatedBy : null;
   return {
-    Fingerprint: fingerprintOf({ name: members.name, publicKey: members.hostKey.publicKey }),
-    Role: members.isAdmin ? 'admin' : 'worker',
-    Status: members.status,
-    IsEphemeral: members.isEphemeral,
-    DemotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
-    Hosts: certifiedKeys.map((key) => ({
+    fingerprint: fingerprintOf({ name: members.name, publicKey: members.hostKey.publicKey }),
+    role: members.isAdmin ? 'admin' : 'worker',
+    status: members.status,
+    isEphemeral: members.isEphemeral,
+    demotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
+    hosts: certifiedKeys.map((key) => ({
       ...identify(key.name),
-      Fingerprint: fingerprintOf(key),
-      Role: key.isAdmin ? 'admin' : 'worker',
-      Status: key.status,
-      AdmittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
-      FirstSeen: new Date(key.firstSeenMs).toISOString(),
-      HasLeft: mesh.hasLeftPermanently(key.name),
-      RemoveAfterSeconds: key.removeAfterSeconds,
+      fingerprint: fingerprintOf(key),
+      role: key.isAdmin ? 'admin' : 'worker',
+      status: key.status,
+      admittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
+      firstSeen: new Date(key.firstSeenMs).toISOString(),
+      hasLeft: mesh.hasLeftPermanently(key.name),
+      removeAfterSeconds: key.removeAfterSeconds,
     })),
-    LegacyPeers: legacyPeers.map((name) => ({ ...identify(name), Reachable: mesh.canReach(name) })),
-    Removed: members.revocations().map((revocation) => {
+    legacyPeers: legacyPeers.map((name) => ({ ...identify(name), reachable: mesh.canReach(name) })),
+    removed: members.revocations().map((revocation) => {
       const { name, reason, author } = revocation;
       const certificate = members.store.findRevokedCertificate(revocation);
       return {
         ...identify(name),
-        Fingerprint: certificate === null ? null : fingerprintOf(certificate),
-        Reason: reason,
-        RemovedBy: formatPeerName(author),
+        fingerprint: certificate === null ? null : fingerprintOf(certificate),
+        reason,
+        removedBy: formatPeerName(author),
       };
     }),
   };

@@ -65,8 +65,8 @@ export function listMembershipWarnings(
   hasNewName = false,
 ): Problem[] {
   const former = {
-    Peer: formatPeerName(members.name),
-    Role: members.isAdmin ? 'admin' : 'worker',
+    peer: formatPeerName(members.name),
+    role: members.isAdmin ? 'admin' : 'worker',
   } as const;
   const localProblem = explainLocalMemberStatus(members, hasNewName ? undefined : former);
   if (localProblem !== null) return [localProblem];

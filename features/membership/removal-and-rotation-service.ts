@@ -8,7 +8,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import type { RangeOwnerStatus } from '../../ipam/allocator-types.js';
+import type {} from '../../ipam/allocator-types.js';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
@@ -21,6 +21,7 @@ import type { Env } from '../../lib/core/env.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { formatProblem } from '../../lib/core/problem.js';
+import type { RangeOwnerStatus } from '../../lib/core/protocol-status.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';

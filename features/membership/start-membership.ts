@@ -120,6 +120,6 @@ export function startMembership(
       membersStore.saveSync();
       return reply;
     }),
-    report: () => ({ extendedFields: { Members: buildMembersReport(deps) } }),
+    report: () => ({ members: buildMembersReport(deps) }),
   };
 }

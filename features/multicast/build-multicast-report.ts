@@ -1,9 +1,9 @@
 /** Builds the multicast section of the status report. */
 
-import type { MulticastStreamStats } from '../../fastdp/status.js';
 import type { MulticastStatusReport, PortSecurityReport } from '../../lib/api/status-report.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { MulticastStreamStats } from '../../lib/core/protocol-status.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import type { MulticastStatus } from './multicast-table.js';
 
@@ -19,7 +19,7 @@ export interface MulticastReportInput {
   }[];
 }
 
-type GroupReport = MulticastStatusReport['Groups'][number];
+type GroupReport = MulticastStatusReport['groups'][number];
 
 export function buildMulticastReport(
   { status, workloads }: MulticastReportInput,
@@ -31,45 +31,42 @@ export function buildMulticastReport(
   const nameOf = (mac: Mac): string =>
     escapeUnprintable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
-    Peer: formatPeerName(peer),
-    NickName: nicknameOf(peer),
+    peer: formatPeerName(peer),
+    nickname: nicknameOf(peer),
   });
   const dropped = new Map(
-    ports?.Dropped.flatMap(({ Port, Reason, Frames }) =>
-      Reason === 'multicast-limit' ? [[Port, Frames]] : [],
+    ports?.dropped.flatMap(({ port, reason, frames }) =>
+      reason === 'multicast-limit' ? [[port, frames]] : [],
     ),
   );
   const groups = new Map<string, { -readonly [K in keyof GroupReport]: GroupReport[K] }>(
     status.groups.map(({ group, listeners }) => [
       group,
       {
-        Group: group,
-        Listeners: listeners.map(({ host: peer, workloads: macs }) => ({
+        group,
+        listeners: listeners.map(({ host: peer, workloads: macs }) => ({
           ...host(peer),
-          Workloads: macs.map(nameOf),
+          workloads: macs.map(nameOf),
         })),
-        Senders: [],
+        senders: [],
       },
     ]),
   );
-  for (const stream of streams) {
-    const { group, mac } = stream;
-    const entry = groups.get(group) ?? { Group: group, Listeners: [], Senders: [] };
+  for (const { mac, ...stream } of streams) {
+    const { group } = stream;
+    const entry = groups.get(group) ?? { group, listeners: [], senders: [] };
     const sender = {
-      Workload: nameOf(mac),
-      FramesPerSecond: stream.framesPerSecond,
-      Frames: stream.frames,
-      Copies: stream.copies,
-      DroppedCopies: stream.droppedCopies,
-      DroppedFrames: dropped.get(known.get(formatMac(mac))?.portName ?? '') ?? 0,
+      workload: nameOf(mac),
+      ...stream,
+      droppedFrames: dropped.get(known.get(formatMac(mac))?.portName ?? '') ?? 0,
     };
-    groups.set(group, { ...entry, Senders: [...entry.Senders, sender] });
+    groups.set(group, { ...entry, senders: [...entry.senders, sender] });
   }
   return {
-    Groups: [...groups.values()],
-    FloodedHosts: status.hostsReceivingAllGroups.map(({ host: peer, reason }) => ({
+    groups: [...groups.values()],
+    floodedHosts: status.hostsReceivingAllGroups.map(({ host: peer, reason }) => ({
       ...host(peer),
-      Reason: reason,
+      reason,
     })),
   };
 }

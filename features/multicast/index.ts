@@ -3,11 +3,11 @@
  * listeners for that group.
  */
 
-import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { PortSecurityReport } from '../../lib/api/status-report.js';
 import { cacheResult } from '../../lib/core/cache-result.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import { buildMulticastReport } from './build-multicast-report.js';
 import { registerMulticastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
@@ -63,7 +63,7 @@ export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps)
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
       const ports = hasSenders ? deps.portSecurityReport() : null;
       const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
-      return { extendedFields: { Multicast: section } };
+      return { multicast: section };
     },
     registerMetrics: registerMulticastMetrics,
     setReceiveAllGroups: (component, reason) => service.setReceiveAllGroups(component, reason),

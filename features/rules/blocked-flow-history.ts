@@ -79,9 +79,9 @@ export class BlockedFlowHistory {
     }
   }
 
-  list(nowMs: number): AllowRulesReport['Denied'] {
+  list(nowMs: number): AllowRulesReport['denied'] {
     const recent = [...this.#packetsByFlow].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
-    return recent.map(([text, { packets }]) => ({ Text: text, Packets: packets }));
+    return recent.map(([text, { packets }]) => ({ text, packets }));
   }
 }
 

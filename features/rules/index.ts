@@ -125,7 +125,7 @@ export function startAllowRulesFeature(deps: AllowRulesDeps): AllowRulesFeature 
     }),
     report: () => {
       const rules = diagnostics.report();
-      return rules === null ? {} : { extendedFields: { Rules: rules } };
+      return rules === null ? {} : { rules };
     },
     registerMetrics: (metrics) => registerRuleMetrics(metrics, enforcement.denials),
     describeRemoval: (hosts) => diagnostics.describeRemoval(hosts),

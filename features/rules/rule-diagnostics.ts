@@ -51,18 +51,18 @@ export class RuleDiagnostics {
     if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
     const isComplete = identities !== null && hasRemoteNames();
     return {
-      Rules: enforcement.rules.map(formatAllowRule),
-      Origins: source.describeOrigins(),
-      Unmatched: isComplete
+      rules: enforcement.rules.map(formatAllowRule),
+      origins: source.describeOrigins(),
+      unmatched: isComplete
         ? findUnmatchedRules(
             this.#createEvaluator(),
             createKnownTargets(this.#deps, identities),
             enforcement.names,
           )
         : [],
-      Unenforced: faults.listUnenforcingHosts(),
-      NameWarnings: enforcement.names.listWarnings(),
-      Denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
+      unenforced: faults.listUnenforcingHosts(),
+      nameWarnings: enforcement.names.listWarnings(),
+      denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
     };
   }
 

@@ -261,15 +261,15 @@ export class RuleNameTracker {
   explainUntrustedTarget(
     target: string,
     evaluator: RuleEvaluator,
-  ): { readonly Reason: string; readonly Fix: string } | null {
+  ): { readonly reason: string; readonly fix: string } | null {
     const untrusted = evaluator.findUntrustedRecord(target);
     if (untrusted === null || this.#network === null) return null;
     const { entry, address } = untrusted;
     const { domain } = this.#names;
     const record = toStaticRecord(entry, domain);
     return {
-      Reason: `${this.#network.nicknameOf(entry.origin)} published the name ${record.name}, but may not name ${address}`,
-      Fix: `if that name is legitimate, run '${formatDnsCommand('add', record, domain)}' on an admin, or on the host or approved gateway of ${address}`,
+      reason: `${this.#network.nicknameOf(entry.origin)} published the name ${record.name}, but may not name ${address}`,
+      fix: `if that name is legitimate, run '${formatDnsCommand('add', record, domain)}' on an admin, or on the host or approved gateway of ${address}`,
     };
   }
 

@@ -49,7 +49,7 @@ export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: Kno
 }
 
 type UntrustedTargets = Pick<RuleNameTracker, 'explainUntrustedTarget'>;
-type Explanation = Pick<UnmatchedRule, 'Cause' | 'Reason' | 'Fix'>;
+type Explanation = Pick<UnmatchedRule, 'cause' | 'reason' | 'fix'>;
 
 /** Lists each rule that matches nothing once. If both ends are unmatched, the target counts. */
 export const findUnmatchedRules = (
@@ -67,27 +67,27 @@ export function findUnmatchedEnds(
   tracker: UntrustedTargets,
 ): UnmatchedRule[] {
   const { from, to } = rule;
-  const Rule = formatAllowRule(rule);
+  const text = formatAllowRule(rule);
   const ends: UnmatchedRule[] = [];
   if (isNamedEndpoint(from) && evaluator.trustedAddresses(from).size === 0) {
     const explanation = explain(from, explainUntrustedSource(from, evaluator), known);
-    ends.push({ Rule, Side: 'source', Endpoint: from, ...explanation });
+    ends.push({ rule: text, side: 'source', endpoint: from, ...explanation });
   }
   if (!isTargetMatched(to, evaluator, known)) {
     const untrusted = isNamedEndpoint(to)
       ? (tracker.explainUntrustedTarget(to, evaluator) ?? explainUnnamedNamespace(to, known))
       : null;
-    ends.push({ Rule, Side: 'target', Endpoint: to, ...explain(to, untrusted, known) });
+    ends.push({ rule: text, side: 'target', endpoint: to, ...explain(to, untrusted, known) });
   }
-  const unseen = ends.flatMap(({ Cause, Endpoint }) => (Cause === 'unseen' ? Endpoint : []));
-  const Fix = unseen.length === 0 ? null : known.adviseProjectRules(rule, unseen, evaluator.rules);
-  return ends.map((end) => (end.Cause === 'unseen' && Fix !== null ? { ...end, Fix } : end));
+  const unseen = ends.flatMap(({ cause, endpoint }) => (cause === 'unseen' ? endpoint : []));
+  const fix = unseen.length === 0 ? null : known.adviseProjectRules(rule, unseen, evaluator.rules);
+  return ends.map((end) => (end.cause === 'unseen' && fix !== null ? { ...end, fix } : end));
 }
 
 /** @param untrusted Why a name that is in DNS is ignored, or null if it is not in DNS. */
 function explain(
   endpoint: string,
-  untrusted: Omit<Explanation, 'Cause'> | null,
+  untrusted: Omit<Explanation, 'cause'> | null,
   known: KnownTargets,
 ): Explanation {
   const host = known.findLastHost(endpoint);
@@ -95,17 +95,17 @@ function explain(
   if (host?.isAbsent) {
     const subject =
       host.name === endpoint ? endpoint : `${endpoint} was last seen on ${host.name}, which`;
-    return { Cause: 'unreachable', Reason: `${subject} is unreachable` };
+    return { cause: 'unreachable', reason: `${subject} is unreachable` };
   }
-  if (untrusted !== null) return { Cause: 'untrusted', ...untrusted };
-  if (host !== null) return { Cause: 'stopped', Reason: `${endpoint} has stopped on ${host.name}` };
+  if (untrusted !== null) return { cause: 'untrusted', ...untrusted };
+  if (host !== null) return { cause: 'stopped', reason: `${endpoint} has stopped on ${host.name}` };
   const absent = joinLabels(known.absentHosts(), MAX_NAMED_HOSTS);
-  const Reason = isNamedEndpoint(endpoint)
+  const reason = isNamedEndpoint(endpoint)
     ? `a workload or host called ${endpoint} has never been seen`
     : `${endpoint} is outside the overlay and its routes`;
   return {
-    Cause: 'unseen',
-    Reason: absent ? `${Reason} (${absent} could not be checked)` : Reason,
+    cause: 'unseen',
+    reason: absent ? `${reason} (${absent} could not be checked)` : reason,
   };
 }
 
@@ -113,18 +113,18 @@ function explain(
 function explainUnnamedNamespace(name: string, known: KnownTargets) {
   if (!known.isLocalNamespace(name)) return null;
   return {
-    Reason: `the namespace ${name} is attached on this host, but does not have that DNS name`,
-    Fix: `if the rule is meant for it, run 'weave attach --name ${name} ${name}'`,
+    reason: `the namespace ${name} is attached on this host, but does not have that DNS name`,
+    fix: `if the rule is meant for it, run 'weave attach --name ${name} ${name}'`,
   };
 }
 
-function explainUntrustedSource(name: string, evaluator: RuleEvaluator): { Reason: string } | null {
+function explainUntrustedSource(name: string, evaluator: RuleEvaluator): { reason: string } | null {
   const entries = evaluator.entriesOf(name);
   if (entries.length === 0) return null;
-  const Reason = entries.every(isDnsNameChosenByVm)
+  const reason = entries.every(isDnsNameChosenByVm)
     ? `${name} is a hostname supplied by a VM, so it is not trusted as the source of a rule`
     : `the name ${name} has moved to a new owner, which an operator has not confirmed`;
-  return { Reason };
+  return { reason };
 }
 
 /**

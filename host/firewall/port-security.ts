@@ -45,7 +45,7 @@ export interface PortSecurityOptions {
 /** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
-type DropReason = PortSecurityReport['Dropped'][number]['Reason'];
+type DropReason = PortSecurityReport['dropped'][number]['reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
@@ -342,15 +342,15 @@ export class PortSecurity {
     const dropped = (set: string, reason: DropReason) =>
       [...(this.#listSetElements((list) => decodePacketCountsByPort(list(set))) ?? [])].map(
         ([port, frames]) => ({
-          Port: port,
-          Reason: reason,
-          Frames: frames,
+          port,
+          reason,
+          frames,
         }),
       );
     return {
-      Pods: this.#ports.size,
-      Isolated: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
-      Dropped: [
+      pods: this.#ports.size,
+      isolated: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
+      dropped: [
         ...dropped('unknown', 'unknown-source'),
         ...dropped('flood', 'rate-limit'),
         ...dropped('multicast-flood', 'multicast-limit'),

@@ -83,23 +83,23 @@ export interface RuleFileReply extends AllowRuleChangeEffect {
 
 export interface UnmatchedRule {
   /** The rule, formatted like `web -> db tcp/5432`. */
-  readonly Rule: string;
+  readonly rule: string;
   /**
    * The side that matches nothing. If it is the target, the rule protects nothing. If it is the
    * source, the rule allows nothing.
    */
-  readonly Side: 'source' | 'target';
+  readonly side: 'source' | 'target';
   /** The name or network on that side. */
-  readonly Endpoint: string;
+  readonly endpoint: string;
   /**
    * A `stopped` endpoint was last seen on a host that no longer has it, and an `unreachable` one on
    * a host that is absent. An `unseen` one has never been seen on any member. An `untrusted` name
    * exists but is ignored.
    */
-  readonly Cause: 'stopped' | 'unreachable' | 'unseen' | 'untrusted';
-  readonly Reason: string;
+  readonly cause: 'stopped' | 'unreachable' | 'unseen' | 'untrusted';
+  readonly reason: string;
   /** How to make the rule match. Present for an untrusted target or a missing Compose project. */
-  readonly Fix?: string;
+  readonly fix?: string;
 }
 
 /** The result of sending a local target a TCP SYN that no rule allows. */
@@ -129,23 +129,23 @@ export interface AllowRuleChangeEffect {
 
 /** The `weave allow` section of the report. It is only present while there are rules. */
 export interface AllowRulesReport {
-  readonly Rules: readonly string[];
-  /** Where each entry of `Rules` comes from, such as `added by host1`. */
-  readonly Origins?: Readonly<Record<string, string>>;
+  readonly rules: readonly string[];
+  /** Where each entry of `rules` comes from, such as `added by host1`. */
+  readonly origins?: Readonly<Record<string, string>>;
   /** The rules that currently match nothing. It is empty until the names have been synchronised. */
-  readonly Unmatched: readonly UnmatchedRule[];
+  readonly unmatched: readonly UnmatchedRule[];
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
-  readonly Unenforced: readonly string[];
+  readonly unenforced: readonly string[];
   /**
    * Warnings about name changes. There is one for each target that is still protected under a
    * former name, and one for each host or workload that has taken a name without getting its rules.
    */
-  readonly NameWarnings?: readonly string[];
+  readonly nameWarnings?: readonly string[];
   /**
    * Traffic denied on this host in the last hour, newest first. During a packet flood, not every
    * packet is counted.
    */
-  readonly Denied: readonly { readonly Text: string; readonly Packets: number }[];
+  readonly denied: readonly { readonly text: string; readonly packets: number }[];
 }
 
 /** The argument of `weave route add` that makes a host an exit to the Internet. */
@@ -224,10 +224,10 @@ export interface AdvertisedRouteInfo {
 }
 
 export const formatDeniedTraffic = ({
-  Text,
-  Packets,
-}: AllowRulesReport['Denied'][number]): string =>
-  `${Text} (${Packets} ${Packets === 1 ? 'packet' : 'packets'})`;
+  text,
+  packets,
+}: AllowRulesReport['denied'][number]): string =>
+  `${text} (${packets} ${packets === 1 ? 'packet' : 'packets'})`;
 
 // Defines the `GET /routes/check` endpoint. For each route to a remote LAN, the endpoint checks the
 // kernel's routing decision and sends pings along the route.

@@ -50,13 +50,11 @@ export function createHostLabeler(nicknames: ReadonlyMap<string, string>): HostL
 }
 
 /** Returns a function that labels the current and removed hosts in a membership report. */
-export function createMemberLabeler({
-  Hosts,
-  LegacyPeers,
-  Removed,
-}: Pick<MembershipReport, 'Hosts' | 'LegacyPeers' | 'Removed'>): HostLabeler {
-  const hosts = [...Removed, ...LegacyPeers, ...Hosts];
-  return createHostLabeler(new Map(hosts.map(({ Peer, NickName }) => [Peer, NickName])));
+export function createMemberLabeler(
+  members: Pick<MembershipReport, 'hosts' | 'legacyPeers' | 'removed'>,
+): HostLabeler {
+  const hosts = [...members.removed, ...members.legacyPeers, ...members.hosts];
+  return createHostLabeler(new Map(hosts.map(({ peer, nickname }) => [peer, nickname])));
 }
 
 /**
@@ -64,11 +62,11 @@ export function createMemberLabeler({
  * to a worker, the text also explains how to make it an admin again.
  */
 export function formatLocalRole(members: MembershipReport): string {
-  if (members.DemotedBy === null || members.Status !== 'member') return members.Role;
-  const author = members.Hosts.find(({ Peer }) => Peer === members.DemotedBy);
-  if (author?.Fingerprint === members.Fingerprint) {
+  if (members.demotedBy === null || members.status !== 'member') return members.role;
+  const author = members.hosts.find(({ peer }) => peer === members.demotedBy);
+  if (author?.fingerprint === members.fingerprint) {
     return 'worker, because it has lost the password that it generated';
   }
-  const admin = createMemberLabeler(members)(members.DemotedBy);
+  const admin = createMemberLabeler(members)(members.demotedBy);
   return `worker since ${admin} changed the password; to make this host an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
 }

@@ -1,7 +1,7 @@
 /** Summarises the multicast report for `weave status multicast` and the dashboard. */
 import type { MulticastStatusReport } from './status-report.js';
 
-type Group = MulticastStatusReport['Groups'][number];
+type Group = MulticastStatusReport['groups'][number];
 
 /**
  * Returns the table rows for status output, with the local senders and the receiving hosts of each
@@ -12,25 +12,21 @@ export function buildMulticastStatusRows(multicast: MulticastStatusReport | unde
   readonly from: readonly string[];
   readonly to: readonly string[];
 }[] {
-  const { Groups: groups = [], FloodedHosts: everything = [] } = multicast ?? {};
-  const hostOf = ({ Peer, NickName }: { readonly Peer: string; readonly NickName: string }) =>
-    NickName || Peer;
-  const isInUse = ({ Senders, Listeners }: Group): boolean =>
-    Listeners.length > 0 || Senders.some(({ FramesPerSecond }) => FramesPerSecond > 0);
-  const rows = groups
-    .filter(isInUse)
-    .map(({ Group: group, Senders: senders, Listeners: listeners }) => ({
-      group,
-      from: senders.map((sender) => `${sender.Workload}, ${sender.FramesPerSecond} frames/s`),
-      to: listeners.map((host) =>
-        host.Workloads.length === 0
-          ? hostOf(host)
-          : `${hostOf(host)} (${host.Workloads.join(', ')})`,
-      ),
-    }));
-  const reasons = [...new Set(everything.map(({ Reason }) => Reason))];
+  const { groups = [], floodedHosts: everything = [] } = multicast ?? {};
+  const hostOf = ({ peer, nickname }: { readonly peer: string; readonly nickname: string }) =>
+    nickname || peer;
+  const isInUse = ({ senders, listeners }: Group): boolean =>
+    listeners.length > 0 || senders.some(({ framesPerSecond }) => framesPerSecond > 0);
+  const rows = groups.filter(isInUse).map(({ group, senders, listeners }) => ({
+    group,
+    from: senders.map((sender) => `${sender.workload}, ${sender.framesPerSecond} frames/s`),
+    to: listeners.map((host) =>
+      host.workloads.length === 0 ? hostOf(host) : `${hostOf(host)} (${host.workloads.join(', ')})`,
+    ),
+  }));
+  const reasons = [...new Set(everything.map(({ reason }) => reason))];
   const floods = reasons.map((reason) => {
-    const hosts = everything.filter(({ Reason }) => Reason === reason).map(hostOf);
+    const hosts = everything.filter((host) => host.reason === reason).map(hostOf);
     return `${hosts.join(', ')}: ${reason}`;
   });
   return floods.length === 0 ? rows : [...rows, { group: 'every group', from: [], to: floods }];

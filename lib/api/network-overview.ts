@@ -7,8 +7,10 @@
 import type { ContainerHealth } from '../core/container-types.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
+import type { PeerTraffic } from '../core/protocol-status.js';
+import type { AllowRulesReport } from './allow-and-route-endpoints.js';
 import type { HealthLevel, HostState } from './host-state.js';
-import type { MemberRole } from './status-report.js';
+import type { FlowReport, MemberRole } from './status-report.js';
 
 /**
  * The endpoints that the dashboard and `weave top` poll. They are read-only, so they are also
@@ -44,13 +46,13 @@ export interface NetworkOverview {
   readonly workloads: readonly WorkloadSummary[];
   readonly rules: readonly AccessRuleSummary[];
   /** The connections that the rules denied on this host in the last hour, newest first. */
-  readonly denied: readonly { readonly flow: string; readonly packets: number }[];
+  readonly denied: AllowRulesReport['denied'];
   readonly routes: readonly LanRouteSummary[];
   /** Multicast groups in use. */
   readonly groups: readonly MulticastGroupSummary[];
   readonly drops: readonly FrameDropSummary[];
-  /** Flows between workloads, busiest first, or null if flow sampling is disabled. */
-  readonly flows: readonly TrafficFlowSummary[] | null;
+  /** The busiest flows, with names for known addresses, or null if flow sampling is disabled. */
+  readonly flows: readonly FlowReport[] | null;
 }
 
 export const MAX_HEALTHY_LINKS_IN_OVERVIEW = 500;
@@ -101,18 +103,21 @@ export interface HostStatusSummary {
   readonly path: PeerConnectionSummary | null;
 }
 
-export interface PeerConnectionSummary {
-  /** The peer's underlay address, as `ip:port`. */
-  readonly underlay: string;
+export interface LinkSummary {
+  /** How frames are carried: `fastdp` (by the kernel) or `sleeve` (by the router process). */
   readonly overlay: string | null;
   readonly encrypted: boolean;
   /** The MTU of the connection's transport (sleeve or fastdp), or null if it is not known yet. */
   readonly mtu: number | null;
-  readonly milliseconds: number | null;
+  readonly roundTripMs: number | null;
   readonly lossPercent: number | null;
-  /** Bytes sent to the host since the router started. */
-  readonly bytesSent: number;
-  readonly bytesReceived: number;
+}
+
+export interface PeerConnectionSummary
+  extends LinkSummary,
+    Pick<PeerTraffic, 'bytesSent' | 'bytesReceived'> {
+  /** The peer's underlay address, as `ip:port`. */
+  readonly underlay: string;
 }
 
 /**
@@ -214,24 +219,14 @@ export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number
  */
 export interface HostConnectionHistory {
   /**
-   * The worst health level that was seen in each minute. `milliseconds` and `lossPercent` hold the
+   * The worst health level that was seen in each minute. `roundTripMs` and `lossPercent` hold the
    * highest RTT and the highest packet loss in each minute.
    */
   readonly levels: readonly (HealthLevel | null)[];
-  readonly milliseconds: readonly (number | null)[];
+  readonly roundTripMs: readonly (number | null)[];
   readonly lossPercent: readonly (number | null)[];
   /** Total bytes sent and received in each minute. */
   readonly bytes: readonly (number | null)[];
-}
-
-/** One direction of traffic between a local workload and a remote workload. */
-export interface TrafficFlowSummary {
-  /** Name or address of the source workload. */
-  readonly from: string;
-  readonly to: string;
-  /** Protocol and port, such as `tcp/80`. */
-  readonly service: string;
-  readonly bytesPerSecond: number;
 }
 
 interface MulticastGroupSummary {

@@ -8,7 +8,6 @@
 
 import type { Route } from '../core/http/io/route-helpers.js';
 import type { ReportMetrics } from '../core/metrics.js';
-import type { Problem } from '../core/problem.js';
 import type { NetworkEvent } from './network-overview.js';
 import type { ExtendedStatusReport, RouterStatusReport } from './status-report.js';
 
@@ -34,22 +33,14 @@ export interface RouterFeature {
   stop?(): Promise<void> | void;
 }
 
-/** The part of the report that one feature contributes. No two features may set the same key. */
-export interface ReportSection {
-  /**
-   * The feature's top-level sections of the status report. These sections also exist in Weave Net
-   * 2, under the same names.
-   */
-  readonly legacySections?: Partial<Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Plugin'>>;
-  /** The fields that the feature adds to the `WeaveNet` section of the status report. */
-  readonly extendedFields?: Partial<ExtendedStatusReport>;
-  /**
-   * The problems that follow from the feature's current state. A problem that should also be logged
-   * goes to `Env.health` instead.
-   */
-  readonly problems?: readonly Problem[];
-  /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
-  readonly counters?: Readonly<Record<string, number>>;
-  /** Debugging data, keyed by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */
+/**
+ * The part of the report that one feature contributes. No two features may set the same key, except
+ * for `problems`, `counters` and `diagnostics`, which are merged. A problem that should also be
+ * logged goes to `Env.health` instead.
+ */
+export interface ReportSection
+  extends Partial<ExtendedStatusReport>,
+    Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Plugin'> {
+  /** Debugging data, keyed by name. It appears in `Router.OverlayDiagnostics.sleeve`. */
   readonly diagnostics?: Readonly<Record<string, unknown>>;
 }

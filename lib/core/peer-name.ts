@@ -91,3 +91,9 @@ export function parsePeerName(text: string): PeerName {
   }
   return value as PeerName;
 }
+
+/** Returns a copy of a status record in which the peer name is text, as the API sends it. */
+export const withFormattedPeer = <T extends { readonly peer: PeerName }>({ peer, ...rest }: T) => ({
+  peer: formatPeerName(peer),
+  ...rest,
+});

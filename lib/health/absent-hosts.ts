@@ -50,10 +50,10 @@ export function findOnAbsentHost(
 ): { readonly host: AbsentHost; readonly address: string } | null {
   const wanted = nameOrAddress.toLowerCase();
   const names = [wanted, `${wanted}.`, `${wanted}.${dns?.Domain}`];
-  for (const { Hostname, Address, Origin } of extras?.Dns?.LastSeen ?? []) {
-    if (Address !== wanted && !names.includes(Hostname.toLowerCase())) continue;
-    const host = absent.find(({ peer }) => peer === Origin);
-    if (host !== undefined) return { host, address: Address };
+  for (const { hostname, address, origin } of extras?.dns?.lastSeen ?? []) {
+    if (address !== wanted && !names.includes(hostname.toLowerCase())) continue;
+    const host = absent.find(({ peer }) => peer === origin);
+    if (host !== undefined) return { host, address };
   }
   return null;
 }

@@ -15,7 +15,7 @@ import {
   type PeerConnectionSummary,
 } from '../api/network-overview.js';
 import type {
-  ExtendedStatusReport,
+  DataPlaneReport,
   PeerStatusReport,
   RouterStatusReport,
 } from '../api/status-report.js';
@@ -29,13 +29,12 @@ import {
   assessHostHealth,
   HOST_AREA,
   type HostHealth,
-  isUnencryptedConnection,
   levelOf,
   listRemovals,
+  summarizeLink,
 } from './host-health.js';
 import type { Connection } from './list-connections.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
-import { lossPercentOf } from './packet-loss.js';
 import { problemsOf } from './problem-list.js';
 import { summarizeHealth } from './summarize-health.js';
 import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js';
@@ -90,19 +89,15 @@ export function buildDashboardOverview(
       host: indexOf.get(peer) ?? null,
     })),
     rules: summarizeRules(report),
-    denied: (extras?.Rules?.Denied ?? []).map(({ Text, Packets }) => ({
-      flow: Text,
-      packets: Packets,
-    })),
+    denied: extras?.rules?.denied ?? [],
     routes: summarizeRoutes(report),
-    groups: buildMulticastStatusRows(extras?.Multicast),
+    groups: buildMulticastStatusRows(extras?.multicast),
     drops: dropsOf(report),
     flows:
-      extras?.Flows?.map(({ Source, Destination, Service, BytesPerSecond }) => ({
-        from: names.get(Source) ?? Source,
-        to: names.get(Destination) ?? Destination,
-        service: Service,
-        bytesPerSecond: BytesPerSecond,
+      extras?.flows?.map((flow) => ({
+        ...flow,
+        from: names.get(flow.from) ?? flow.from,
+        to: names.get(flow.to) ?? flow.to,
       })) ?? null,
   };
 }
@@ -138,8 +133,8 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
   const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
   );
-  const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
-  const bootIds = new Map(report.WeaveNet?.Routers?.map(({ Peer, BootId }) => [Peer, BootId]));
+  const behindNat = (report.WeaveNet?.relayedPeers ?? []).map(({ peer }) => peer);
+  const bootIds = new Map(report.WeaveNet?.routers?.map(({ peer, bootId }) => [peer, bootId]));
   return {
     version: report.Version,
     hosts: hostsOf(report, classified, [], [], new Map()),
@@ -149,7 +144,7 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
         { uid: `${UID}`, bootId: bootIds.get(Name) ?? null },
       ]),
     ),
-    removedPeers: new Set(listRemovals(report).map(({ Peer }) => Peer)),
+    removedPeers: new Set(listRemovals(report).map(({ peer }) => peer)),
     problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
     workloads:
       (report.DNS?.Entries?.length ?? 0) > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
@@ -167,13 +162,13 @@ function hostsOf(
   const { IPAM: ipam, WeaveNet: extras } = report;
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
-  const holders = extras?.Members?.Hosts.filter(({ Status }) => Status !== 'shadowed');
-  const members = new Map(holders?.map((holder) => [holder.Peer, holder]));
-  const legacy = new Set(extras?.Members?.LegacyPeers.map(({ Peer }) => Peer));
-  const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
-  const routers = new Map(extras?.Routers?.map((router) => [router.Peer, router]));
+  const holders = extras?.members?.hosts.filter(({ status }) => status !== 'shadowed');
+  const members = new Map(holders?.map((holder) => [holder.peer, holder]));
+  const legacy = new Set(extras?.members?.legacyPeers.map(({ peer }) => peer));
+  const owners = new Map((extras?.ipam?.owners ?? []).map((owner) => [owner.peer, owner]));
+  const routers = new Map(extras?.routers?.map((router) => [router.peer, router]));
   const traffic = new Map(
-    (extras?.DataPlane?.Traffic ?? []).map((totals) => [totals.Peer, totals]),
+    (extras?.dataPlane?.traffic ?? []).map((totals) => [totals.peer, totals]),
   );
   return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
@@ -181,20 +176,20 @@ function hostsOf(
     const owner = owners.get(name ?? '');
     const member = members.get(name ?? '');
     const isLegacy = legacy.has(name ?? '') && router === undefined;
-    const used = owner === undefined ? null : owner.Addresses - owner.Free;
+    const used = owner === undefined ? null : owner.addresses - owner.free;
     return {
       name,
       nickname,
       state,
       level: levelOf({ problem }),
       problem: problem?.message ?? '',
-      address: entry?.Address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
-      dnsName: entry?.Hostname.replace(/\.$/, '') ?? null,
-      fingerprint: member?.Fingerprint ?? null,
-      role: isLegacy ? 'admin' : (member?.Role ?? null),
+      address: entry?.address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
+      dnsName: entry?.hostname.replace(/\.$/, '') ?? null,
+      fingerprint: member?.fingerprint ?? null,
+      role: isLegacy ? 'admin' : (member?.role ?? null),
       isLegacy,
-      version: router?.Version ?? null,
-      uptimeSeconds: router?.UptimeSeconds ?? null,
+      version: router?.version ?? null,
+      uptimeSeconds: router?.uptimeSeconds ?? null,
       addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
       linkCount: linkCounts[index] ?? 0,
       path: connection && pathOf(connection, report.Router.Encryption, traffic.get(name ?? '')),
@@ -203,13 +198,13 @@ function hostsOf(
 }
 
 function removedHosts(report: RouterStatusReport): string[] {
-  const members = report.WeaveNet?.Members ?? null;
+  const members = report.WeaveNet?.members ?? null;
   if (members === null) return [];
   const labelOf = createMemberLabeler(members);
   return listRemovals(report)
-    .filter(({ Reason }) => Reason !== 'expired')
+    .filter(({ reason }) => reason !== 'expired')
     .slice(-MAX_REMOVED)
-    .map(({ Peer, RemovedBy }) => `${labelOf(Peer)} by ${labelOf(RemovedBy)}`);
+    .map(({ peer, removedBy }) => `${labelOf(peer)} by ${labelOf(removedBy)}`);
 }
 
 /**
@@ -224,29 +219,22 @@ function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
     // A host may have both an IPv4 and an IPv6 entry, and the IPv4 entry is listed first. Reverse
     // the list so that the IPv4 entry overwrites the IPv6 entry in the map below.
     .reverse()
-    .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
-  return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
+    .map(({ Origin: peer, Hostname: hostname, Address: address }) => ({ peer, hostname, address }));
+  return new Map([...exposed, ...(extras?.hosts ?? [])].map((host) => [host.peer, host]));
 }
-
-type Traffic = NonNullable<ExtendedStatusReport['DataPlane']>['Traffic'][number];
 
 function pathOf(
   connection: Connection,
   hasPassword: boolean,
-  traffic: Traffic | undefined,
+  traffic: DataPlaneReport['traffic'][number] | undefined,
 ): PeerConnectionSummary | null {
-  const { Address: underlay, State, Attrs = null, Overlay = null, RoundTrip } = connection;
-  if (State !== 'established') return null;
-  const mtu = Attrs?.['mtu'];
+  if (connection.state !== 'established') return null;
+  const { bytesSent = 0, bytesReceived = 0 } = traffic ?? {};
   return {
-    underlay,
-    overlay: Overlay,
-    encrypted: !isUnencryptedConnection(Attrs, hasPassword),
-    mtu: typeof mtu === 'number' ? mtu : null,
-    milliseconds: RoundTrip?.Milliseconds ?? null,
-    lossPercent: lossPercentOf(connection),
-    bytesSent: traffic?.BytesSent ?? 0,
-    bytesReceived: traffic?.BytesReceived ?? 0,
+    underlay: connection.address,
+    ...summarizeLink(connection, hasPassword),
+    bytesSent,
+    bytesReceived,
   };
 }
 
@@ -311,17 +299,17 @@ const portOwner = (port: string): string =>
  * problem are listed before drops that are normal. Within each group, the highest count is first.
  */
 function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
-  const byPlane = Object.entries(extras?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
+  const byPlane = Object.entries(extras?.dataPlane?.drops ?? {}).map(([reason, count]) => {
     const [text, isNormal] = DROP_REASON_DESCRIPTIONS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
-  const byPort = (extras?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
-    text: PORT_DROP_DESCRIPTIONS[Reason](portOwner(Port)),
+  const byPort = (extras?.ports?.dropped ?? []).map(({ port, reason, frames: count }) => ({
+    text: PORT_DROP_DESCRIPTIONS[reason](portOwner(port)),
     count,
     isNormal: false,
   }));
-  const byRule = (extras?.Rules?.Denied ?? []).map(({ Text, Packets: count }) => {
-    return { text: `denied by allow rules: ${Text}`, count, isNormal: false };
+  const byRule = (extras?.rules?.denied ?? []).map(({ text, packets: count }) => {
+    return { text: `denied by allow rules: ${text}`, count, isNormal: false };
   });
   return [...byPlane, ...byPort, ...byRule]
     .filter(({ count }) => count > 0)

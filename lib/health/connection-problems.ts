@@ -76,15 +76,15 @@ const formatTokenCommand = (isEphemeral: boolean): string =>
   isEphemeral ? 'weave join-token --ephemeral' : 'weave join-token';
 
 /** The peer name and role under which this host may be a member with a key that it has lost. */
-type FormerMember = Pick<MembershipReport['Hosts'][number], 'Peer' | 'Role'>;
+type FormerMember = Pick<MembershipReport['hosts'][number], 'peer' | 'role'>;
 
 /**
  * Builds the advice for a host that has lost the key under which it is a member. Without
  * `--replace`, it would join as another host, and lose its name, addresses and approvals. That
  * option does not suit a removed host, because only a current member can be replaced.
  */
-const replaceMember = ({ Peer, Role }: FormerMember, isEphemeral: boolean): string =>
-  `${rejoinWith(`${formatTokenCommand(isEphemeral)}${Role === 'admin' ? ' --admin' : ''} --replace ${Peer}`)}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
+const replaceMember = ({ peer, role }: FormerMember, isEphemeral: boolean): string =>
+  `${rejoinWith(`${formatTokenCommand(isEphemeral)}${role === 'admin' ? ' --admin' : ''} --replace ${peer}`)}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
 
 /** Only the remote host knows whether it has lost its key, and therefore needs `--replace`. */
 const diagnoseRemoteHost = ({ host }: FixParameters): string =>
@@ -307,7 +307,7 @@ const notAMember = (message: string, fix: string): Problem =>
   NOT_A_MEMBER.create('hosts', message, fix);
 
 /** Returns whether a signed record has revoked this host's key. Its address ranges are then lost. */
-export const isRevokedStatus = (status: MembershipReport['Status'] | undefined): boolean =>
+export const isRevokedStatus = (status: MembershipReport['status'] | undefined): boolean =>
   status === 'removed' || status === 'replaced' || status === 'expired';
 
 /** Returns why this host is not a member, or null if it is a member. */
@@ -315,7 +315,7 @@ export function explainLocalMemberStatus(
   {
     status,
     isEphemeral,
-  }: { readonly status: MembershipReport['Status']; readonly isEphemeral: boolean },
+  }: { readonly status: MembershipReport['status']; readonly isEphemeral: boolean },
   former?: FormerMember,
 ): Problem | null {
   if (status === 'member') return null;
@@ -372,20 +372,20 @@ export function explainConnectionFault(
   localPort: number,
   node?: string,
 ): Problem {
-  const { Address, State, Info, Outbound, Peer, ErrorCode: error = null } = connection;
+  const { address, state, info, outbound, peer, errorCode: error = null } = connection;
   const code =
-    State === 'pending' && !PENDING_REASON_CODES.has(error)
+    state === 'pending' && !PENDING_REASON_CODES.has(error)
       ? 'no-datagrams'
       : toConnectionError(error);
-  if (code === null) return CONNECTION_FAILED.create(subject, Info.trim() || State);
-  const reason = code === 'no-datagrams' ? (connection.OverlayReason ?? null) : null;
+  if (code === null) return CONNECTION_FAILED.create(subject, info.trim() || state);
+  const reason = code === 'no-datagrams' ? (connection.overlayReason ?? null) : null;
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
   const host =
-    code === 'unresolvable' || code === 'lookup-failed' ? Address : parseTargetHost(Address);
+    code === 'unresolvable' || code === 'lookup-failed' ? address : parseTargetHost(address);
   const port = getPeerUdpPort(connection, localPort);
   // If no router has ever responded at this address, the address may just be an outdated entry in
   // the user's peer list. In that case, also suggest removing that entry.
-  const isUnknown = Outbound && Peer === null && /^tcp-/.test(code);
+  const isUnknown = outbound && peer === null && /^tcp-/.test(code);
   const removal =
     node === undefined ? `${forget(host, port)} here` : `'kubectl delete node ${node}'`;
   const orForget = `; if that host no longer exists, run ${removal}`;
@@ -401,29 +401,29 @@ export function explainConnectionFault(
 /**
  * Reports whether the remote host is silent, so that this host's firewall is worth probing.
  */
-export function isPeerUnresponsive({ State, ErrorCode }: Connection): boolean {
-  const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(ErrorCode ?? '');
-  return State !== 'established' && (State === 'pending' || isUnanswered);
+export function isPeerUnresponsive({ state, errorCode }: Connection): boolean {
+  const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(errorCode ?? '');
+  return state !== 'established' && (state === 'pending' || isUnanswered);
 }
 
 /** Reports whether a connection carries its datagrams over TCP because it has no UDP path. */
-export const isConnectionOverTcp = ({ ErrorCode }: ConnectionDetails): boolean =>
-  ErrorCode === 'over-tcp';
+export const isConnectionOverTcp = ({ errorCode }: ConnectionDetails): boolean =>
+  errorCode === 'over-tcp';
 
 /** Reports whether a connection carries its datagrams over TCP because of `--force-tcp`. */
-export const isTcpForced = ({ ErrorCode }: ConnectionDetails): boolean =>
-  ErrorCode === 'forced-tcp';
+export const isTcpForced = ({ errorCode }: ConnectionDetails): boolean =>
+  errorCode === 'forced-tcp';
 
 /**
  * Returns the UDP port of a connection's peer. An inbound connection comes from an ephemeral port,
  * so the peer is then assumed to use the same port as this host.
  */
-export const getPeerUdpPort = ({ Address, Outbound }: Connection, localPort: number): number =>
-  (Outbound && parseEndpoint(Address)?.port) || localPort;
+export const getPeerUdpPort = ({ address, outbound }: Connection, localPort: number): number =>
+  (outbound && parseEndpoint(address)?.port) || localPort;
 
 /**
  * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel
  * fast path).
  */
-export const isFastdpHeartbeatMissing = ({ State, IsFastdpSilent }: Connection): boolean =>
-  State === 'established' && IsFastdpSilent === true;
+export const isFastdpHeartbeatMissing = ({ state, isFastdpSilent }: Connection): boolean =>
+  state === 'established' && isFastdpSilent === true;

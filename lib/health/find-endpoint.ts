@@ -185,10 +185,10 @@ function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoin
       `several hosts are named "${nameOrId}"; use one of their peer names instead: ${names}`,
     );
   }
-  const connectionAtAddress = extras?.Connections.find(
-    ({ Address, Peer }) => Peer !== null && parseTargetHost(Address) === parseTargetHost(nameOrId),
+  const connectionAtAddress = extras?.connections.find(
+    ({ address, peer }) => peer !== null && parseTargetHost(address) === parseTargetHost(nameOrId),
   );
-  const peer = named[0]?.Name ?? connectionAtAddress?.Peer ?? null;
+  const peer = named[0]?.Name ?? connectionAtAddress?.peer ?? null;
   return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };
 }
 

@@ -4,6 +4,7 @@
  */
 
 import type { HealthLevel, HostState } from '../api/host-state.js';
+import type { LinkSummary } from '../api/network-overview.js';
 import type {
   ClusterNodeReport,
   ConnectionStatusReport,
@@ -112,18 +113,18 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const local = { report, connections, membership: getMembershipState(report) };
   const byPeer = new Map<string, Connection>();
   for (const connection of connections) {
-    const { Peer } = connection;
+    const { peer } = connection;
     // Prefer the established connection. A peer may also have failed attempts at other addresses.
-    if (Peer && (!byPeer.has(Peer) || isEstablished(connection))) byPeer.set(Peer, connection);
+    if (peer && (!byPeer.has(peer) || isEstablished(connection))) byPeer.set(peer, connection);
   }
   // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
   // their nicknames from the saved members.
-  const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
+  const known = new Map(weaveNet?.members?.hosts.map(({ peer, nickname }) => [peer, nickname]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
-  const avoided = new Map(weaveNet?.AvoidedLinks?.map(({ Peer, Reason }) => [Peer, Reason]));
+  const avoided = new Map(weaveNet?.avoidedLinks?.map(({ peer, reason }) => [peer, reason]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = byPeer.get(name) ?? null;
-    const address = () => (connection === null ? '' : parseTargetHost(connection.Address));
+    const address = () => (connection === null ? '' : parseTargetHost(connection.address));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
@@ -135,7 +136,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
       return { ...host, state: 'relayed', problem: POOR_LINK.create(subject, text, fix) };
     }
     const direct = connection && assessConnection(connection, subject, local);
-    if (direct !== null && connection?.State === 'established') return { ...host, ...direct };
+    if (direct !== null && connection?.state === 'established') return { ...host, ...direct };
     // The route to this peer is direct although there is no TCP connection. This means that the
     // link was set up by NAT traversal.
     if (routes.get(name) === name) {
@@ -150,24 +151,25 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   };
   const peers = router.Peers ?? [];
   const present = new Set(peers.map(({ Name }) => Name));
-  const removed = new Set(listRemovals(report).map(({ Peer }) => Peer));
+  const removed = new Set(listRemovals(report).map(({ peer }) => peer));
   const hosts = [
     ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
     // Add the unreachable peers. They are no longer in the mesh topology, but the IP address
     // allocator (IPAM) still lists them because they own address ranges.
-    ...(weaveNet?.Ipam?.Owners ?? [])
-      .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer) && !removed.has(Peer))
-      .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
-        const host = assess(Peer, NickName, UnreachableSeconds);
+    ...(weaveNet?.ipam?.owners ?? [])
+      .filter(({ peer, reachable }) => !reachable && !present.has(peer) && !removed.has(peer))
+      .map(({ peer, nickname, unreachableMs, isAbsenceExpected }) => {
+        const host = assess(peer, nickname, Math.round(unreachableMs / 1000));
         // If the host announced a clean shutdown, report it as stopped. If it has responded to a
         // connection attempt since then, its router must be running again, so keep the state that
         // was determined above. A rejected connection also counts as a response.
-        const isStopped = Stopped && (host.connection === null || host.state === 'stopped');
+        const isStopped =
+          isAbsenceExpected && (host.connection === null || host.state === 'stopped');
         return isStopped ? { ...host, ...ok('stopped') } : host;
       }),
   ]
     // Skip hosts that were removed on purpose. They may still be trying to connect.
-    .filter(({ connection }) => connection?.ErrorCode !== 'peer-removed')
+    .filter(({ connection }) => connection?.errorCode !== 'peer-removed')
     .sort(
       (a, b) =>
         Number(b.state === 'self') - Number(a.state === 'self') ||
@@ -187,21 +189,21 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     );
     if (problem === null || !isUnexplained || !healthyNicknames.has(nickname)) return host;
     const message = `${problem.message}; another host has the same nickname`;
-    const condition = weaveNet?.PodNetwork
+    const condition = weaveNet?.podNetwork
       ? 'A replaced Kubernetes node is removed automatically. If a host outside the cluster'
       : 'If the host';
     const fix = `${problem.fix?.text}. ${condition} was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
     return { ...host, problem: { ...problem, message, fix: { text: fix, command: null } } };
   };
   const ephemeral = new Set<string | null>(
-    weaveNet?.Members?.Hosts.flatMap((host) => (host.RemoveAfterSeconds ? host.Peer : [])),
+    weaveNet?.members?.hosts.flatMap((host) => (host.removeAfterSeconds ? host.peer : [])),
   );
   const isAbsentEphemeral = ({ name, state }: HostHealth): boolean =>
     ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
     ...hosts.map(withSuggestedFix),
     ...accountForNodes(
-      weaveNet?.PodNetwork?.Nodes ?? [],
+      weaveNet?.podNetwork?.nodes ?? [],
       hosts,
       assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
     ),
@@ -235,12 +237,12 @@ function assessUnreachable(
 /** Returns the revocations of the hosts that were removed and have not returned. */
 export function listRemovals({
   WeaveNet: extras,
-}: RouterStatusReport): MembershipReport['Removed'] {
-  const { Hosts = [], Removed = [] } = extras?.Members ?? {};
-  const present = new Set(Hosts.map(({ Peer }) => Peer));
-  const latest = new Map(Removed.map((revocation) => [revocation.Peer, revocation]));
+}: RouterStatusReport): MembershipReport['removed'] {
+  const { hosts = [], removed = [] } = extras?.members ?? {};
+  const present = new Set(hosts.map(({ peer }) => peer));
+  const latest = new Map(removed.map((revocation) => [revocation.peer, revocation]));
   return [...latest.values()].filter(
-    ({ Peer, Reason }) => Reason !== 'replaced' && !present.has(Peer),
+    ({ peer, reason }) => reason !== 'replaced' && !present.has(peer),
   );
 }
 
@@ -248,9 +250,9 @@ export function getMembershipState({
   Router: router,
   WeaveNet: weaveNet,
 }: RouterStatusReport): MembershipState {
-  if (router.Connections?.some(isEstablished)) return 'connected';
-  const members = weaveNet?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
-  return (members ?? weaveNet?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
+  if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
+  const members = weaveNet?.members?.hosts.filter(({ hasLeft }) => !hasLeft);
+  return (members ?? weaveNet?.ipam?.owners ?? []).length > 1 ? 'cut off' : 'new';
 }
 
 function assessConnection(
@@ -264,32 +266,34 @@ function assessConnection(
     const text = 'connected over TCP, because UDP is blocked';
     const fix = `for more speed, ${adviseOnBlockedUdp({ port })}`;
     return {
-      state: isUnencryptedConnection(connection.Attrs, hasPassword) ? 'unencrypted' : 'connected',
+      state: isUnencryptedConnection(connection.attributes, hasPassword)
+        ? 'unencrypted'
+        : 'connected',
       problem: OVER_TCP.create(subject, text, fix),
     };
   }
   if (isEstablished(connection)) return assessEstablished(subject, connection, local.report);
-  if (connection.State === 'stopped') {
+  if (connection.state === 'stopped') {
     // An inbound connection attempt from the host, even a failed one, shows that its router is
     // running again. An attempt by another host behind the same NAT does not.
     const inbound = local.connections.find(
-      ({ Outbound, Address, Peer = null }) =>
-        !Outbound &&
-        [null, connection.Peer].includes(Peer) &&
-        parseTargetHost(Address) === parseTargetHost(connection.Address),
+      ({ outbound, address, peer = null }) =>
+        !outbound &&
+        [null, connection.peer].includes(peer) &&
+        parseTargetHost(address) === parseTargetHost(connection.address),
     );
     return inbound === undefined ? ok('stopped') : assessConnection(inbound, subject, local);
   }
-  if (connection.State === 'connecting' || connection.State === 'waiting') {
+  if (connection.state === 'connecting' || connection.state === 'waiting') {
     return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
   }
-  const owners = (local.report.WeaveNet?.PodNetwork?.Nodes ?? []).filter(({ Addresses }) =>
-    Addresses.includes(parseTargetHost(connection.Address)),
+  const owners = (local.report.WeaveNet?.podNetwork?.nodes ?? []).filter(({ addresses }) =>
+    addresses.includes(parseTargetHost(connection.address)),
   );
   // Never name a node that may be the wrong one, because the advice can be to delete it.
-  const node = owners.length === 1 ? owners[0]?.Name : undefined;
+  const node = owners.length === 1 ? owners[0]?.name : undefined;
   return {
-    state: connection.ErrorCode === 'tcp-econnrefused' ? 'stopped' : 'unreachable',
+    state: connection.errorCode === 'tcp-econnrefused' ? 'stopped' : 'unreachable',
     problem: explainConnectionFault(connection, subject, local.membership, localPort, node),
   };
 }
@@ -300,20 +304,20 @@ function assessConnection(
  * them, even one that was removed from the network.
  */
 function assessUnknownTargets(hosts: ReadonlySet<string | null>, local: LocalState): HostHealth[] {
-  const legacyPeers = local.report.WeaveNet?.Members?.LegacyPeers ?? [];
-  const reachesLegacyPeer = legacyPeers.some(({ Reachable }) => Reachable);
+  const legacyPeers = local.report.WeaveNet?.members?.legacyPeers ?? [];
+  const reachesLegacyPeer = legacyPeers.some(({ reachable }) => reachable);
   return local.connections.flatMap((connection) => {
-    const { Outbound, Address, Peer: name = null, NickName, ErrorCode } = connection;
+    const { outbound, address, peer: name = null, errorCode } = connection;
     // Ignore a target that is this host itself. Administrators often give all hosts the same peer
     // list.
-    if (name === null && ErrorCode === 'connected-to-self') return [];
+    if (name === null && errorCode === 'connected-to-self') return [];
     // A worker's handshake with Weave Net 2 fails before the peer gives its name. That is
     // expected as long as an admin relays the traffic.
-    if (name === null && ErrorCode === 'legacy-needs-admin' && reachesLegacyPeer) return [];
+    if (name === null && errorCode === 'legacy-needs-admin' && reachesLegacyPeer) return [];
     // A configured peer is still dialled after it has left the network or has been removed.
-    if (ErrorCode === 'peer-left' || ErrorCode === 'peer-removed') return [];
-    if (!Outbound || (name !== null && hosts.has(name))) return [];
-    const nickname = NickName || Address;
+    if (errorCode === 'peer-left' || errorCode === 'peer-removed') return [];
+    if (!outbound || (name !== null && hosts.has(name))) return [];
+    const nickname = connection.nickname || address;
     const assessment = assessConnection(connection, `${HOST_AREA}/${nickname}`, local);
     return { name, nickname, connection, ...assessment };
   });
@@ -329,8 +333,8 @@ function accountForNodes(
   hosts: readonly HostHealth[],
   targets: readonly HostHealth[],
 ): HostHealth[] {
-  const byPeer = new Map(nodes.map((node) => [node.Peer, node]));
-  const byLabel = new Map(nodes.map((node) => [toDnsLabel(node.Name), node]));
+  const byPeer = new Map(nodes.map((node) => [node.peer, node]));
+  const byLabel = new Map(nodes.map((node) => [toDnsLabel(node.name), node]));
   const nodeOf = ({ name, nickname }: HostHealth) =>
     byPeer.get(name) ??
     byLabel.get(toDnsLabel(nickname.replace(`-${nameSuffixOf(`${name}`)}`, '')));
@@ -338,18 +342,18 @@ function accountForNodes(
   const listed = new Set(others.map(nodeOf));
   const reached = new Set(others.filter(({ state }) => !ABSENT_STATES.includes(state)).map(nodeOf));
   const isExplained = ({ name, connection }: HostHealth): boolean => {
-    const address = parseTargetHost(connection?.Address ?? '');
-    const owners = nodes.filter(({ Addresses }) => Addresses.includes(address));
+    const address = parseTargetHost(connection?.address ?? '');
+    const owners = nodes.filter(({ addresses }) => addresses.includes(address));
     // Keep an answer, such as a wrong password, because it may say why the node is absent.
-    const isUnanswered = /^$|^tcp-/.test(connection?.ErrorCode ?? '');
+    const isUnanswered = /^$|^tcp-/.test(connection?.errorCode ?? '');
     const hasEntry = (node: ClusterNodeReport): boolean =>
-      reached.has(node) || (isUnanswered && (listed.has(node) || !node.HasOwnAddress));
+      reached.has(node) || (isUnanswered && (listed.has(node) || !node.hasOwnAddress));
     return name === null && owners.length > 0 && owners.every(hasEntry);
   };
-  const missing = nodes.filter((node) => !node.HasOwnAddress && !listed.has(node));
+  const missing = nodes.filter((node) => !node.hasOwnAddress && !listed.has(node));
   return [
     ...targets.filter((target) => !isExplained(target)),
-    ...missing.map(({ Name: nickname }): HostHealth => {
+    ...missing.map(({ name: nickname }): HostHealth => {
       const text =
         "the node has not connected, and its address is missing, is another node's too, or is in another private network or IP family";
       const fix =
@@ -366,9 +370,9 @@ function assessEstablished(
   connection: Connection,
   report: RouterStatusReport,
 ): HostAssessment {
-  const { Address, Attrs, RoundTrip } = connection;
-  const { Milliseconds: ms = null, LossPercent: loss = 0, Probes: probes = 0 } = RoundTrip ?? {};
-  const host = parseTargetHost(Address);
+  const { address, attributes, roundTrip } = connection;
+  const { roundTripMs: ms = null, lost = 0, probes = 0 } = roundTrip ?? {};
+  const host = parseTargetHost(address);
   const lossy = (text: string, fix: string): HostAssessment => ({
     state: 'lossy',
     problem: POOR_LINK.create(subject, text, fix),
@@ -378,14 +382,16 @@ function assessEstablished(
     const fix = `${adviseForcingTcp(connection, report)}; otherwise, ${adviseMeasuringLoss(host)}`;
     return lossy(throttling, fix);
   }
-  const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
-  if ((isCertain && loss >= LOSSY_PERCENT) || losesFramesAtLowRate(connection))
+  const isCertain = probes >= MIN_PROBES && lost >= MIN_LOST;
+  if ((isCertain && (100 * lost) / probes >= LOSSY_PERCENT) || losesFramesAtLowRate(connection))
     return lossy(`${lossPercentOf(connection)} % packet loss`, adviseMeasuringLoss(host));
   if (ms !== null && ms >= SLOW_MS) {
     const text = `${Math.round(ms)} ms round-trip time`;
     return { state: 'slow', problem: POOR_LINK.create(subject, text, `weave ping ${host}`) };
   }
-  return ok(isUnencryptedConnection(Attrs, report.Router.Encryption) ? 'unencrypted' : 'connected');
+  return ok(
+    isUnencryptedConnection(attributes, report.Router.Encryption) ? 'unencrypted' : 'connected',
+  );
 }
 
 /**
@@ -398,3 +404,15 @@ export const isUnencryptedConnection = (
   hasPassword: boolean,
 ): boolean =>
   attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);
+
+/** Describes an established connection for `weave top`, `weave trace` and the dashboard. */
+export function summarizeLink(connection: Connection, hasPassword: boolean): LinkSummary {
+  const { name, mtu } = connection.attributes ?? {};
+  return {
+    overlay: typeof name === 'string' ? name : null,
+    encrypted: !isUnencryptedConnection(connection.attributes, hasPassword),
+    mtu: typeof mtu === 'number' ? mtu : null,
+    roundTripMs: connection.roundTrip?.roundTripMs ?? null,
+    lossPercent: lossPercentOf(connection),
+  };
+}

@@ -7,7 +7,7 @@ const MINUTES = 60;
 /** Above this many hosts, a host's history starts only once it has a direct link or a problem. */
 const MAX_HOSTS_WITH_FULL_HISTORY = 250;
 /** The statistics kept for each minute, in storage order. NaN means that there is no data. */
-const STATISTICS = ['level', 'milliseconds', 'lossPercent', 'bytes'] as const;
+const STATISTICS = ['level', 'roundTripMs', 'lossPercent', 'bytes'] as const;
 type Statistic = (typeof STATISTICS)[number];
 
 interface HourOfSamples {
@@ -52,9 +52,9 @@ export class LinkHistory {
         const levels = read('level').map((at) =>
           at === null ? null : (HEALTH_LEVELS[at] as HealthLevel),
         );
-        const milliseconds = read('milliseconds');
+        const roundTripMs = read('roundTripMs');
         const lossPercent = read('lossPercent');
-        return [name, { levels, milliseconds, lossPercent, bytes: read('bytes') }];
+        return [name, { levels, roundTripMs, lossPercent, bytes: read('bytes') }];
       }),
     );
   }
@@ -78,9 +78,9 @@ export class LinkHistory {
       const before = hour.buffer[place] as number;
       hour.buffer[place] = toNext(Number.isNaN(before) ? 0 : before);
     };
-    const { milliseconds = null, lossPercent = null } = path ?? {};
+    const { roundTripMs = null, lossPercent = null } = path ?? {};
     change('level', (before) => Math.max(before, HEALTH_LEVELS.indexOf(level)));
-    if (milliseconds !== null) change('milliseconds', (before) => Math.max(before, milliseconds));
+    if (roundTripMs !== null) change('roundTripMs', (before) => Math.max(before, roundTripMs));
     if (lossPercent !== null) change('lossPercent', (before) => Math.max(before, lossPercent));
     // Clamp the difference at zero, because the byte counters reset when the peer reconnects.
     const passed = Math.max(0, bytesOf(path) - hour.totalBytes);

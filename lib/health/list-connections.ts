@@ -5,16 +5,25 @@ import type {
   RouterStatusReport,
 } from '../api/status-report.js';
 
-/** A connection's entry in `WeaveNet.Connections`. A Weave Net 2 router reports none of it. */
-export type ConnectionDetails = Partial<ExtendedStatusReport['Connections'][number]>;
+/** A connection's entry in `WeaveNet.connections`. A Weave Net 2 router reports none of it. */
+export type ConnectionDetails = Partial<ExtendedStatusReport['connections'][number]>;
 
-export type Connection = ConnectionStatusReport & ConnectionDetails;
+export interface Connection extends ConnectionDetails {
+  readonly address: string;
+  readonly outbound: boolean;
+  readonly state: string;
+  readonly info: string;
+  readonly attributes: ConnectionStatusReport['Attrs'];
+}
 
 export const listConnections = ({ Router, WeaveNet }: RouterStatusReport): Connection[] =>
   (Router.Connections ?? []).map((connection, index) => ({
-    ...WeaveNet?.Connections?.[index],
-    ...connection,
+    ...WeaveNet?.connections?.[index],
+    address: connection.Address,
+    outbound: connection.Outbound,
+    state: connection.State,
+    info: connection.Info,
+    attributes: connection.Attrs,
   }));
 
-export const isEstablished = ({ State }: ConnectionStatusReport): boolean =>
-  State === 'established';
+export const isEstablished = ({ state }: Connection): boolean => state === 'established';

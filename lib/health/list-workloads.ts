@@ -68,6 +68,17 @@ export function listWorkloads(
     );
 }
 
+/** Reads the DNS entries, which the report has only in the format of Weave Net 2. */
+const listLiveDnsEntries = (dns: RouterStatusReport['DNS']) =>
+  (dns?.Entries ?? [])
+    .filter(({ Tombstone }) => Tombstone === 0)
+    .map((entry) => ({
+      origin: entry.Origin,
+      containerId: entry.ContainerID,
+      hostname: entry.Hostname,
+      address: entry.Address,
+    }));
+
 function collectSources(
   { Router: { Name: localPeer }, DNS: dns, WeaveNet: extras }: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
@@ -90,20 +101,20 @@ function collectSources(
     for (const cidr of cidrs) byLocalAddress.set(stripPrefixLength(cidr), sources);
   }
   // What is remembered about a host counts only until it returns or leaves the network.
-  for (const container of extras?.Containers ?? []) {
-    if (!container.IsDown || absent.has(container.Peer))
-      findOrAdd(container.Peer, container.ID).container = container;
+  for (const container of extras?.containers ?? []) {
+    if (!container.isDown || absent.has(container.peer))
+      findOrAdd(container.peer, container.id).container = container;
   }
   const entries = [
-    ...(dns?.Entries ?? []).filter(({ Tombstone }) => Tombstone === 0),
-    ...(extras?.Dns?.LastSeen ?? []).filter(({ Origin }) => absent.has(Origin)),
+    ...listLiveDnsEntries(dns),
+    ...(extras?.dns?.lastSeen ?? []).filter(({ origin }) => absent.has(origin)),
   ];
-  for (const { Origin: peer, ContainerID: id, Hostname, Address: address } of entries) {
+  for (const { origin: peer, containerId: id, hostname, address } of entries) {
     if (!isWorkloadId(id) || parseIpOrNull(address) === null) continue;
     // The records of VMs and pods have IDs that their attachments lack.
     const local = peer === localPeer ? byLocalAddress.get(address) : undefined;
     const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
-    records.push({ name: Hostname.toLowerCase().replace(/\.$/, ''), address });
+    records.push({ name: hostname.toLowerCase().replace(/\.$/, ''), address });
   }
   return [...byId.values()];
 }
@@ -111,8 +122,9 @@ function collectSources(
 function describeWorkload(sources: WorkloadSources, domain: string, isDown: boolean): Workload {
   const { peer, id, container, records, attachments } = sources;
   const [attachment] = attachments;
-  const ownName = container?.Name ?? attachment?.container?.name ?? null;
-  const mainName = container?.Service ? `${container.Service}.${container.Project}` : ownName;
+  const ownName = container?.name ?? attachment?.container?.name ?? null;
+  const { project = null, service = null } = container?.replica ?? {};
+  const mainName = service ? `${service}.${project}` : ownName;
   const isMain = (name: string): boolean => name === `${mainName}.${domain}`.toLowerCase();
   const shortId = isContainerId(id) ? id.slice(0, SHORT_CONTAINER_ID_LENGTH) : id;
   const dnsNames = [...new Set(records.map(({ name }) => name))]
@@ -132,8 +144,8 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
   return {
     id,
     name: ownName ?? target ?? dnsLabel ?? shortId,
-    project: container?.Project ?? null,
-    service: container?.Service ?? null,
+    project,
+    service,
     state: isDown ? 'unreachable' : stateOf(sources),
     addresses: [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames),
     dnsNames,
@@ -141,7 +153,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
     records,
     cidrs:
       attachment === undefined
-        ? (container?.Cidrs ?? [])
+        ? (container?.cidrs ?? [])
         : attachments
             .flatMap(({ cidrs, isVm }) => (isVm ? [] : cidrs))
             .filter((cidr) => !cidr.includes(':')),
@@ -151,5 +163,5 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
 
 function stateOf({ container, attachments }: WorkloadSources): WorkloadState {
   if (attachments[0]?.isOff) return 'off';
-  return container === null || container.Health === 'none' ? 'running' : container.Health;
+  return container === null || container.health === 'none' ? 'running' : container.health;
 }

@@ -18,10 +18,13 @@ const MIN_FRAMES = 100;
 /** Number of probes that may have escaped random loss by chance, which matters in small samples. */
 const CHANCE_MARGIN_PROBES = 2;
 
-function frameLossPercentOf({ FrameLoss: loss }: ConnectionDetails): number {
-  const directions = loss === undefined ? [] : [loss.Outbound, loss.Inbound];
-  const measured = directions.filter(({ Frames }) => Frames >= MIN_FRAMES);
-  return Math.max(0, ...measured.map(({ LossPercent }) => LossPercent));
+const percentOf = (part: number, whole: number): number =>
+  Math.round((1000 * part) / Math.max(whole, 1)) / 10;
+
+function frameLossPercentOf({ frameLoss: loss }: ConnectionDetails): number {
+  const directions = loss === undefined ? [] : [loss.outbound, loss.inbound];
+  const measured = directions.filter(({ frames }) => frames >= MIN_FRAMES);
+  return Math.max(0, ...measured.map(({ lost, frames }) => percentOf(lost, frames)));
 }
 
 /**
@@ -29,14 +32,17 @@ function frameLossPercentOf({ FrameLoss: loss }: ConnectionDetails): number {
  * highest of three values: the loss of probes, of outbound frames, and of inbound frames.
  */
 export const lossPercentOf = (connection: ConnectionDetails): number | null =>
-  connection.RoundTrip == null
+  connection.roundTrip == null
     ? null
-    : Math.max(connection.RoundTrip.LossPercent, frameLossPercentOf(connection));
+    : Math.max(
+        percentOf(connection.roundTrip.lost, connection.roundTrip.probes),
+        frameLossPercentOf(connection),
+      );
 
 /** Reports whether frames are lost persistently over UDP, at a rate too low for congestion. */
 export function losesFramesAtLowRate(connection: ConnectionDetails): boolean {
-  const { LossyIntervals: intervals = 0, LossyBitsPerSecond: rate = 0 } =
-    connection.FrameLoss ?? {};
+  const { lossyIntervals: intervals = 0, lossyBitsPerSecond: rate = 0 } =
+    connection.frameLoss ?? {};
   const { min, max } = THROTTLED_BITS_PER_SECOND;
   const isPersistent =
     intervals >= MIN_LOSSY_INTERVALS && frameLossPercentOf(connection) >= LOSSY_PERCENT;
@@ -48,8 +54,7 @@ export function losesFramesAtLowRate(connection: ConnectionDetails): boolean {
  * pass, whereas random loss, for example on Wi-Fi, affects probes and frames alike.
  */
 function sparesProbes(connection: ConnectionDetails): boolean {
-  const { Probes: probes = 0, LossPercent: probeLossPercent = 0 } = connection.RoundTrip ?? {};
-  const lost = (probes * probeLossPercent) / 100;
+  const { probes = 0, lost = 0 } = connection.roundTrip ?? {};
   const expectedLost = (probes * frameLossPercentOf(connection)) / 100;
   return lost + CHANCE_MARGIN_PROBES < expectedLost / 2;
 }
@@ -57,19 +62,19 @@ function sparesProbes(connection: ConnectionDetails): boolean {
 /** Describes loss that suggests throttled UDP. Returns null if there is none. */
 export function describeThrottling(connection: ConnectionDetails): string | null {
   if (!losesFramesAtLowRate(connection) || !sparesProbes(connection)) return null;
-  const megabits = (connection.FrameLoss?.LossyBitsPerSecond ?? 0) / 1e6;
+  const megabits = (connection.frameLoss?.lossyBitsPerSecond ?? 0) / 1e6;
   return `${lossPercentOf(connection)} % packet loss at only ${megabits.toFixed(1)} Mbit/s`;
 }
 
 /** Returns advice that adds a peer to `--force-tcp` and keeps the hosts that are already listed. */
 export function adviseForcingTcp(
-  { Peer, NickName = '' }: ConnectionDetails,
+  { peer, nickname = '' }: ConnectionDetails,
   { WeaveNet: extras }: RouterStatusReport,
 ): string {
   // The option does not accept every nickname: `all` is reserved, and IP addresses are refused.
-  const host = /^(?!all$)[a-z][\w.-]*$/i.test(NickName) ? NickName : Peer;
-  const hosts = [...(extras?.ForceTcp ?? []), host].join(',');
-  return extras?.PodNetwork == null
+  const host = /^(?!all$)[a-z][\w.-]*$/i.test(nickname) ? nickname : peer;
+  const hosts = [...(extras?.forceTcp ?? []), host].join(',');
+  return extras?.podNetwork == null
     ? `if UDP is throttled on this path, run 'weave launch --force-tcp=${hosts}'`
     : `if UDP is throttled on this path, set WEAVE_FORCE_TCP=${hosts} in the DaemonSet, which moves every node's link to ${host} to TCP`;
 }

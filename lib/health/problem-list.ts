@@ -1,5 +1,5 @@
 /**
- * Assembles the router's list of problems, `WeaveNet.Problems` in the report. `weave status`, the
+ * Assembles the router's list of problems, `WeaveNet.problems` in the report. `weave status`, the
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
@@ -48,7 +48,7 @@ export function assembleProblems(
 
 /** Returns the problems in a report. A Weave Net 2 router lists none, so they are derived here. */
 export const problemsOf = (report: RouterStatusReport): readonly Problem[] =>
-  report.WeaveNet?.Problems ?? assembleProblems(report, []);
+  report.WeaveNet?.problems ?? assembleProblems(report, []);
 
 export const explainNotReady = (reason: string): Problem =>
   NOT_READY.create('router', `not ready: ${reason.trim()}`);
@@ -96,7 +96,7 @@ function findNetworkRejection(
   reported: readonly Problem[] = [],
 ): Problem | null {
   const { Router: router, WeaveNet: extras } = report;
-  const connections = listConnections(report).map(({ State: state, ErrorCode: code = null }) => ({
+  const connections = listConnections(report).map(({ state, errorCode: code = null }) => ({
     state,
     code,
   }));
@@ -104,9 +104,9 @@ function findNetworkRejection(
   const hasNewName = reported.some(({ code }) => code === 'peer-name-changed');
   const former = hasNewName
     ? undefined
-    : { Peer: router.Name, Role: extras?.Members?.Role ?? 'worker' };
-  const status = extras?.Members?.Status ?? 'member';
-  const isEphemeral = extras?.Members?.IsEphemeral === true;
+    : { peer: router.Name, role: extras?.members?.role ?? 'worker' };
+  const status = extras?.members?.status ?? 'member';
+  const isEphemeral = extras?.members?.isEphemeral === true;
   return (
     explainLocalMemberStatus({ status, isEphemeral }, former) ??
     explainNetworkRejection(connections, isEphemeral, former)
@@ -124,24 +124,24 @@ export const formatSetMtuCommand = (mtu: number): string => `weave launch --take
  * the group to which the workload sends the most frames.
  */
 function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
-  const streams = (extras?.Multicast?.Groups ?? [])
-    .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
-    .sort((a, b) => b.FramesPerSecond - a.FramesPerSecond);
-  const busiest = new Map(streams.toReversed().map((stream) => [stream.Workload, stream]));
+  const streams = (extras?.multicast?.groups ?? [])
+    .flatMap(({ senders }) => senders)
+    .sort((a, b) => b.framesPerSecond - a.framesPerSecond);
+  const busiest = new Map(streams.toReversed().map((stream) => [stream.workload, stream]));
   return [...busiest.values()].flatMap((stream) => {
-    const { group, Workload: name, FramesPerSecond: rate, DroppedFrames, DroppedCopies } = stream;
+    const { group, workload: name, framesPerSecond: rate, droppedFrames, droppedCopies } = stream;
     const text = `${name} sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
-    if (DroppedFrames > 0) {
+    if (droppedFrames > 0) {
       return MULTICAST_DROPPED.create(
         `multicast/${name}`,
-        `${text}; ${DroppedFrames} frames were dropped by the multicast rate limit`,
+        `${text}; ${droppedFrames} frames were dropped by the multicast rate limit`,
       );
     }
-    if (DroppedCopies === 0) return [];
+    if (droppedCopies === 0) return [];
     return MULTICAST_DROPPED.create(
       `multicast/${name}`,
-      `${text}, and ${DroppedCopies} frames were dropped while being flooded to hosts that receive all multicast groups`,
+      `${text}, and ${droppedCopies} frames were dropped while being flooded to hosts that receive all multicast groups`,
       "run 'weave status multicast' to see which hosts receive all groups, and why",
     );
   });

@@ -126,7 +126,7 @@ function explainClosed(
       : (report.DNS?.Entries ?? [])
           .filter((each) => each.Origin === peer && each.ContainerID === EXPOSE_PSEUDO_CONTAINER_ID)
           .map(({ Address }) => Address);
-  const closed = report.WeaveNet?.Docker?.ClosedSubnets ?? [];
+  const closed = report.WeaveNet?.docker?.closedSubnets ?? [];
   if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
   const isInside = ({ address, peer }: ResolvedEndpoint): boolean =>
     (address === null ? hostAddressesOf(peer) : [address])
@@ -146,10 +146,10 @@ function moveTo(end: ResolvedEndpoint, { address }: Cidr): ResolvedEndpoint {
 
 /** Warns about the rules between containers of which no source can reach any target. */
 export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
-  const { Rules: section, Containers: containers = [] } = report.WeaveNet ?? {};
+  const { rules: section, containers = [] } = report.WeaveNet ?? {};
   if (section === undefined) return [];
   // Most networks have one subnet, and need no list of workloads.
-  if (listSubnets(containers.flatMap(({ Cidrs }) => Cidrs ?? []).map(parseCidr)).length < 2)
+  if (listSubnets(containers.flatMap(({ cidrs }) => cidrs ?? []).map(parseCidr)).length < 2)
     return [];
   const byName = new Map<string, Set<Workload>>();
   for (const workload of listWorkloads(report, [])) {
@@ -163,12 +163,14 @@ export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
     if (!isKnown || replicas.length > MAX_COMPARED_REPLICAS) return [];
     return replicas.flatMap(({ cidrs }) => cidrs.map(parseCidr));
   };
-  return section.Rules.flatMap((rule) => {
-    const [source = '', , target = ''] = rule.split(' ');
-    const [from, to] = [cidrsOf(source), cidrsOf(target)];
-    if (from.length === 0 || to.length === 0) return [];
-    if (from.some((a) => to.some((b) => areInSharedSubnet(a, b)))) return [];
-    const text = `the rule ${rule} allows nothing, because ${source} cannot reach ${target}: ${explainNoSharedSubnet(from, to)}`;
-    return RULE_ACROSS_SUBNETS.create(`rules/${rule}`, text);
-  }).slice(0, MAX_REPORTED_RULES);
+  return section.rules
+    .flatMap((rule) => {
+      const [source = '', , target = ''] = rule.split(' ');
+      const [from, to] = [cidrsOf(source), cidrsOf(target)];
+      if (from.length === 0 || to.length === 0) return [];
+      if (from.some((a) => to.some((b) => areInSharedSubnet(a, b)))) return [];
+      const text = `the rule ${rule} allows nothing, because ${source} cannot reach ${target}: ${explainNoSharedSubnet(from, to)}`;
+      return RULE_ACROSS_SUBNETS.create(`rules/${rule}`, text);
+    })
+    .slice(0, MAX_REPORTED_RULES);
 }

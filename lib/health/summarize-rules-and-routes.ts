@@ -3,17 +3,17 @@ import type { AccessRuleSummary, LanRouteSummary } from '../api/network-overview
 import type { RouterStatusReport } from '../api/status-report.js';
 
 export function summarizeRules({ WeaveNet: extras }: RouterStatusReport): AccessRuleSummary[] {
-  const { Rules = [], Origins = {}, Unmatched = [] } = extras?.Rules ?? {};
-  const reasons = new Map(Unmatched.map(({ Rule, Reason }) => [Rule, Reason]));
-  return Rules.map((rule) => ({
+  const { rules = [], origins = {}, unmatched = [] } = extras?.rules ?? {};
+  const reasons = new Map(unmatched.map(({ rule, reason }) => [rule, reason]));
+  return rules.map((rule) => ({
     rule,
-    origin: Origins[rule] ?? '',
+    origin: origins[rule] ?? '',
     unmatchedReason: reasons.get(rule) ?? null,
   }));
 }
 
 export const summarizeRoutes = ({ WeaveNet: extras }: RouterStatusReport): LanRouteSummary[] =>
-  (extras?.Routes ?? []).map(({ network, gateways, approvals, exceptions }) => ({
+  (extras?.routes ?? []).map(({ network, gateways, approvals, exceptions }) => ({
     network,
     gateways,
     notes: [

@@ -23,10 +23,7 @@ const PROTOCOLS: ReadonlyMap<number, string> = new Map([
   [132, 'sctp'],
 ]);
 
-interface FlowByteCount {
-  readonly source: string;
-  readonly destination: string;
-  readonly service: string;
+interface FlowByteCount extends Omit<FlowReport, 'bytesPerSecond'> {
   bytes: number;
 }
 
@@ -48,7 +45,7 @@ export class FlowTable {
   addSample(head: Uint8Array, weight: number): void {
     const flow = parseHead(head);
     if (flow === null) return;
-    const key = `${flow.source} ${flow.destination} ${flow.service}`;
+    const key = `${flow.from} ${flow.to} ${flow.service}`;
     const known = this.#byteCounts.get(key);
     if (known !== undefined) known.bytes += weight * flow.bytes;
     else if (this.#byteCounts.size < MAX_FLOWS) {
@@ -62,11 +59,9 @@ export class FlowTable {
     if (elapsedMs < FLOW_MEASUREMENT_PERIOD_MS) return;
     this.#lastPeriodFlows = [...this.#byteCounts.values()]
       .sort((a, b) => b.bytes - a.bytes)
-      .map(({ source, destination, service, bytes }) => ({
-        Source: source,
-        Destination: destination,
-        Service: service,
-        BytesPerSecond: Math.round((1000 * bytes) / elapsedMs),
+      .map(({ bytes, ...flow }) => ({
+        ...flow,
+        bytesPerSecond: Math.round((1000 * bytes) / elapsedMs),
       }));
     this.#byteCounts = new Map();
     this.#startedMs = nowMs;
@@ -90,8 +85,8 @@ function parseHead(head: Uint8Array): FlowByteCount | null {
   const address = (offset: number): string =>
     ipFromBytes(head.subarray(at + offset, at + offset + (isIpv4 ? 4 : 16)));
   return {
-    source: address(isIpv4 ? 12 : 8),
-    destination: address(isIpv4 ? 16 : 24),
+    from: address(isIpv4 ? 12 : 8),
+    to: address(isIpv4 ? 16 : 24),
     service: serviceOf(view, protocol, hasPorts ? at + headerBytes : head.length),
     // Take the frame length from the IP header, because only the start of the frame was captured.
     // For a GSO frame, this is the total length before segmentation.

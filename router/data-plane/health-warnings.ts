@@ -1,11 +1,11 @@
 /** Derives health warnings from the status of the data plane. */
 
 import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
-import type { DataPlaneStatus } from '../../fastdp/status.js';
 import { formatMac } from '../../lib/core/mac.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import { DATA_PLANE_DEGRADED, DUPLICATE_MAC, PATH_MTU } from '../problems.js';
 

@@ -130,7 +130,7 @@ export async function loadDataPlane(
       sampler = createFlowSampler(kernel, env);
     },
     registerMetrics: registerDataPlaneMetrics,
-    report: () => ({ extendedFields: { Flows: sampler.flows } }),
+    report: () => ({ flows: sampler.flows }),
     status: singleFlight(() => sleeve.status().catch(() => null)),
     updateWarnings: (status, mesh) => {
       surveyed = findDataPlaneProblems(status, mesh);

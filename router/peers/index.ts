@@ -123,7 +123,7 @@ export function createPeerManagementFeature(
     hostNaming,
     routes: [createLivenessRoute(() => liveness.check())],
     registerMetrics: registerPeerMetrics,
-    report: () => ({ extendedFields: { Routers: routerInfo.report() } }),
+    report: () => ({ routers: routerInfo.report() }),
     meshStatus: () => {
       const status = runner.status();
       return {

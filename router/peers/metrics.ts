@@ -23,7 +23,7 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_connections_over_tcp',
     help: 'Number of peer connections that have fallen back to TCP because UDP is blocked.',
-    read: ({ WeaveNet: extras }) => extras?.Connections.filter(isConnectionOverTcp).length,
+    read: ({ WeaveNet: extras }) => extras?.connections.filter(isConnectionOverTcp).length,
   });
   metrics.addCounter({
     name: 'weave_connection_terminations_total',
@@ -54,9 +54,9 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Median round-trip time to a neighbour over recent probes.',
     labelNames: ['peer'],
     read: ({ WeaveNet: extras }) =>
-      (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
-        const known = peer !== null && measured?.Milliseconds != null;
-        return known ? [[{ peer }, measured.Milliseconds / 1000]] : [];
+      (extras?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
+        const known = peer !== null && measured?.roundTripMs != null;
+        return known ? [[{ peer }, measured.roundTripMs / 1000]] : [];
       }),
   });
   metrics.addCounter({
@@ -64,9 +64,9 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Latency probes sent to a neighbour, by result.',
     labelNames: ['peer', 'result'],
     read: ({ WeaveNet: extras }) =>
-      (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
+      (extras?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
-        const { TotalProbes: all, TotalLost: lost } = measured;
+        const { totalProbes: all, totalLost: lost } = measured;
         return [
           [{ peer, result: 'answered' }, all - lost],
           [{ peer, result: 'lost' }, lost],
@@ -78,10 +78,10 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Workload frames on the link to a neighbour, by direction and by whether they arrived.',
     labelNames: ['peer', 'direction', 'result'],
     read: ({ WeaveNet: extras }) =>
-      (extras?.Connections ?? []).flatMap(({ Peer: peer, FrameLoss: loss }) => {
+      (extras?.connections ?? []).flatMap(({ peer, frameLoss: loss }) => {
         if (peer === null || loss === undefined) return [];
-        return Object.entries({ sent: loss.Outbound, received: loss.Inbound }).flatMap(
-          ([direction, { TotalFrames: all, TotalLost: lost }]): MetricSample[] => [
+        return Object.entries({ sent: loss.totalOutbound, received: loss.totalInbound }).flatMap(
+          ([direction, { frames: all, lost }]): MetricSample[] => [
             [{ peer, direction, result: 'delivered' }, all - lost],
             [{ peer, direction, result: 'lost' }, lost],
           ],
@@ -93,7 +93,7 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Peer handshakes, by result: ok, or failed- followed by the reason.',
     labelNames: ['result'],
     read: ({ WeaveNet: extras }) =>
-      Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
+      Object.entries(extras?.counters ?? {}).flatMap(([event, count]): MetricSample[] => {
         const result = HANDSHAKE.exec(event)?.[1];
         return result === undefined ? [] : [[{ result }, count]];
       }),
@@ -103,7 +103,7 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     help: 'Number of control plane events, by event name.',
     labelNames: ['event'],
     read: ({ WeaveNet: extras }) =>
-      Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] =>
+      Object.entries(extras?.counters ?? {}).flatMap(([event, count]): MetricSample[] =>
         HANDSHAKE.test(event) ? [] : [[{ event }, count]],
       ),
   });

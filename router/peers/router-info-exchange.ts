@@ -79,13 +79,13 @@ export class RouterInfoExchange {
   }
 
   /** Returns the version and uptime of each router, for the status report. */
-  report(): NonNullable<ExtendedStatusReport['Routers']> {
+  report(): NonNullable<ExtendedStatusReport['routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
     return [...this.all].map(([peer, { version, startedSeconds, bootId }]) => ({
-      Peer: formatPeerName(peer),
-      Version: version,
-      UptimeSeconds: Math.max(0, nowSeconds - startedSeconds),
-      BootId: bootId,
+      peer: formatPeerName(peer),
+      version,
+      uptimeSeconds: Math.max(0, nowSeconds - startedSeconds),
+      bootId,
     }));
   }
 

@@ -6,40 +6,35 @@
  * Source: docs/weave-net-2/http-api.md 7 (connection states), 8.
  */
 
-import type {
-  DataPlaneStatus,
-  FrameLossCounts,
-  FrameLossStats,
-  RoundTripStats,
-} from '../../fastdp/status.js';
 import type { ReportSection } from '../../lib/api/router-feature.js';
 import type {
   ConnectionStatusReport,
   ExtendedStatusReport,
-  FrameLossReport,
   MacTableEntryReport,
   MeshRouterReport,
   PeerStatusReport,
-  RoundTripTimeReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
 import { formatMac } from '../../lib/core/mac.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import {
+  formatPeerName,
+  type PeerName,
+  UNKNOWN_PEER,
+  withFormattedPeer,
+} from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
-import {
-  buildDataPlaneReport,
-  buildKernelForwardingReport,
-  type DataPlaneReportInput,
-  explainFastdpUnavailable,
-} from '../data-plane/status-report.js';
 import type { HealthProbeResult } from './health-probe-handler.js';
 
-export interface ReportInput extends DataPlaneReportInput {
+export interface ReportInput extends Pick<ReportSection, 'fastdp' | 'diagnostics'> {
+  readonly tapName: string;
+  /** The status of the forwarding threads and the kernel, or null if the threads do not respond. */
+  readonly dataPlane: DataPlaneStatus | null;
   /**
    * The parts of the status report that the individual features, such as DNS and IPAM, contribute.
    */
@@ -60,24 +55,28 @@ export interface ReportInput extends DataPlaneReportInput {
 /** The zero value of Go's `time.Time`, which Weave Net 2 used in its report to mean "never". */
 const NEVER = '0001-01-01T00:00:00Z';
 
+/** A template may print these sections even if no feature supplies them. */
+const DISABLED_FEATURES = { members: null, podNetwork: null, docker: null };
+
 export function buildReport(input: ReportInput): RouterStatusReport {
-  const extras = { ...buildExtras(input), ...merged(input, 'extendedFields') };
+  const sections: ReportSection = Object.assign({}, ...input.sections);
+  const { IPAM, DNS, Plugin, diagnostics: _, ...features } = sections;
+  const extras = { ...DISABLED_FEATURES, ...features, ...buildExtras(input) };
   const report = {
     Ready: input.isReady,
     Version: input.version,
     VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
     Router: buildRouter(input),
-    IPAM: undefined,
-    DNS: undefined,
-    Plugin: undefined,
-    ...merged(input, 'legacySections'),
+    IPAM,
+    DNS,
+    Plugin,
     WeaveNet: extras,
   };
   const reported = [...input.problems, ...input.sections.flatMap(({ problems = [] }) => problems)];
   const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
     escapeProblem,
   );
-  return { ...report, WeaveNet: preserveEmptyJsonArrays({ ...extras, Problems: problems }) };
+  return { ...report, WeaveNet: preserveEmptyJsonArrays({ ...extras, problems }) };
 }
 
 /** Adds the reason why the router is not ready, unless a listed fault explains it. */
@@ -306,91 +305,58 @@ function buildMacs(
   }));
 }
 
-const percentOf = (part: number, whole: number): number =>
-  Math.round((1000 * part) / Math.max(whole, 1)) / 10;
-
-function measurementsOf(
-  { peer, overlay }: ConnectionStatus,
-  dataPlane: DataPlaneStatus | null,
-): { RoundTrip: RoundTripTimeReport | null; FrameLoss?: FrameLossReport } {
+function measurementsOf({ peer, overlay }: ConnectionStatus, dataPlane: DataPlaneStatus | null) {
   const link = dataPlane?.links.find((candidate) => candidate.peer === peer?.name);
-  if (link === undefined || overlay === null) return { RoundTrip: null };
-  return {
-    RoundTrip: buildRoundTrip(link),
-    ...(link.frameLoss && { FrameLoss: buildFrameLoss(link.frameLoss) }),
-  };
+  if (link === undefined || overlay === null) return { roundTrip: null };
+  const { peer: _, frameLoss, ...stats } = link;
+  const roundTripMs = link.roundTripMs && Math.round(link.roundTripMs * 1000) / 1000;
+  return { roundTrip: { ...stats, roundTripMs }, ...(frameLoss && { frameLoss }) };
 }
 
-function buildFrameLoss(loss: FrameLossStats): FrameLossReport {
-  const direction = (recent: FrameLossCounts, total: FrameLossCounts) => ({
-    LossPercent: percentOf(recent.lost, recent.frames),
-    Frames: recent.frames,
-    TotalFrames: total.frames,
-    TotalLost: total.lost,
-  });
-  return {
-    Outbound: direction(loss.outbound, loss.totalOutbound),
-    Inbound: direction(loss.inbound, loss.totalInbound),
-    LossyIntervals: loss.lossyIntervals,
-    LossyBitsPerSecond: loss.lossyBitsPerSecond,
-  };
+function buildDataPlane({ macs, links, streams, contestedMacs, ...counters }: DataPlaneStatus) {
+  return { ...counters, traffic: counters.traffic.map(withFormattedPeer) };
 }
 
-function buildRoundTrip(link: RoundTripStats): RoundTripTimeReport {
-  const { roundTripMs, probes, lost } = link;
-  return {
-    Milliseconds: roundTripMs === null ? null : Math.round(roundTripMs * 1000) / 1000,
-    LossPercent: percentOf(lost, probes),
-    Probes: probes,
-    TotalProbes: link.totalProbes,
-    TotalLost: link.totalLost,
-    ReplyPath: link.answersByDatagram ? 'datagram' : 'control',
-  };
+/**
+ * Explains why a connection's frames are forwarded in userspace rather than by the kernel (fastdp).
+ * Returns null if the connection does use fastdp, or if its transport has not been chosen yet.
+ */
+function explainFastdpUnavailable(
+  { overlay, transportError }: ConnectionStatus,
+  { fastdp }: ReportInput,
+): string | null {
+  if (overlay === null || overlay === 'fastdp' || !fastdp) return null;
+  return escapeUnprintable((fastdp.enabled ? transportError : fastdp.reason) ?? 'unknown reason');
 }
 
 function buildExtras(input: ReportInput): ExtendedStatusReport {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
-    Problems: [],
-    Connections: mesh.connections.map((connection) => ({
-      Address: connection.address,
-      Overlay: connection.overlay,
-      OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
-      FastdpError: explainFastdpUnavailable(connection, input.kernel ?? null),
-      ...(input.kernel?.status &&
-        connection.isPreferredTransportSilent && { IsFastdpSilent: true }),
-      ErrorCode: connection.lastError?.code ?? null,
-      ProtocolVersion: connection.protocolVersion,
-      Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
-      NickName: escapeUnprintable(connection.peer?.nickname ?? ''),
+    problems: [],
+    connections: mesh.connections.map((connection) => ({
+      address: connection.address,
+      overlay: connection.overlay,
+      overlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
+      fastdpError: explainFastdpUnavailable(connection, input),
+      ...(input.fastdp?.enabled &&
+        connection.isPreferredTransportSilent && { isFastdpSilent: true }),
+      errorCode: connection.lastError?.code ?? null,
+      protocolVersion: connection.protocolVersion,
+      peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
+      nickname: escapeUnprintable(connection.peer?.nickname ?? ''),
       ...measurementsOf(connection, dataPlane),
     })),
-    ...(mesh.forceTcp && { ForceTcp: mesh.forceTcp }),
-    RelayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
-      Peer: formatPeerName(peer),
-      Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
+    ...(mesh.forceTcp && { forceTcp: mesh.forceTcp }),
+    relayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
+      peer: formatPeerName(peer),
+      reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
     })),
-    AvoidedLinks: mesh.avoidedLinks.map(({ peer, reason }) => ({
-      Peer: formatPeerName(peer),
-      Reason: reason,
-    })),
-    Members: null,
-    Routers: [],
-    Counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
-    Flows: null,
-    Ports: null,
-    PodNetwork: null,
-    Dhcp: null,
-    Multicast: undefined,
-    ApiRejections: toSortedDictionary(input.apiRejections),
-    DataPlane: dataPlane && buildDataPlaneReport(dataPlane, input.offloads ?? []),
-    Fastdp: input.kernel == null ? null : buildKernelForwardingReport(input.kernel),
-    Dns: null,
-    Ipam: null,
-    Docker: null,
-    Hosts: [],
-    OwnAddress: { Address: null, IsPending: false, Error: null },
-    Process: { Pid: input.pid },
+    avoidedLinks: mesh.avoidedLinks.map(withFormattedPeer),
+    counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
+    apiRejections: toSortedDictionary(input.apiRejections),
+    dataPlane: dataPlane && buildDataPlane(dataPlane),
+    fastdp: input.fastdp ?? null,
+    pid: input.pid,
   };
 }

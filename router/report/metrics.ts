@@ -62,12 +62,12 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
     help: 'Number of problems shown by weave status, by code and severity.',
     labelNames: ['code', 'severity'],
     read: ({ WeaveNet: extras }) =>
-      extras?.Problems?.map(({ code, severity }) => [{ code, severity }, 1]),
+      extras?.problems?.map(({ code, severity }) => [{ code, severity }, 1]),
   });
   metrics.addCounter({
     name: 'weave_api_rejections_total',
     help: 'Number of rejected API requests, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.ApiRejections,
+    read: ({ WeaveNet: extras }) => extras?.apiRejections,
   });
 }

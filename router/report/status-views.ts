@@ -62,26 +62,26 @@ export function renderStatus(report: RouterStatusReport): string {
   if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
   if (report.DNS != null) blocks.push(dnsBlock(report.DNS));
   if (report.Plugin != null) blocks.push(pluginBlock(report.Plugin));
-  const dhcp = report.WeaveNet?.Dhcp ?? null;
+  const dhcp = report.WeaveNet?.dhcp ?? null;
   if (dhcp !== null) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
-  const rules = report.WeaveNet?.Rules;
+  const rules = report.WeaveNet?.rules;
   if (rules !== undefined) {
-    const gaps = rules.Unenforced.map((host) => row('Not enforced', host));
-    blocks.push([row('Service', 'rules'), row('Rules', rules.Rules.length), ...gaps]);
+    const gaps = rules.unenforced.map((host) => row('Not enforced', host));
+    blocks.push([row('Service', 'rules'), row('Rules', rules.rules.length), ...gaps]);
   }
-  const pods = report.WeaveNet?.PodNetwork ?? null;
+  const pods = report.WeaveNet?.podNetwork ?? null;
   if (pods !== null) blocks.push(podsBlock(pods));
   const hosts = hostRows(report);
   if (hosts.length > 0) blocks.push(hosts);
-  const members = report.WeaveNet?.Members ?? null;
+  const members = report.WeaveNet?.members ?? null;
   if (members !== null) {
-    blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.Fingerprint)]);
+    blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.fingerprint)]);
   }
-  const exitNode = report.WeaveNet?.ExitNodes?.Summary ?? null;
+  const exitNode = report.WeaveNet?.exitNodes?.summary ?? null;
   if (exitNode !== null) blocks.push([row('Route', exitNode)]);
-  const open = report.WeaveNet?.OpenAddresses ?? [];
+  const open = report.WeaveNet?.openAddresses ?? [];
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
-  const problems = report.WeaveNet?.Problems;
+  const problems = report.WeaveNet?.problems;
   if (problems !== undefined) {
     const verdict = formatVerdict(summarizeHealth(assessHostHealth(report), problems));
     blocks.unshift([verdict, ...problems.map(problemRow)]);
@@ -95,12 +95,7 @@ function problemRow(problem: Problem) {
   return row(problem.severity === 'fault' ? 'Fault' : 'Warning', label + formatProblem(problem));
 }
 
-function podsBlock({
-  Role: role,
-  Pods: pods,
-  Waiting: waiting,
-  Runtime: runtime,
-}: PodNetworkReport) {
+function podsBlock({ role, pods, waiting, runtime }: PodNetworkReport) {
   const interfaces =
     runtime === ''
       ? 'added after the pod starts'
@@ -118,10 +113,10 @@ const MAX_HOST_ROWS = 20;
 
 /** Returns the rows that list the overlay address and DNS name of each host. */
 function hostRows({ Router: router, WeaveNet: extras }: RouterStatusReport): string[] {
-  const hosts = extras?.Hosts ?? [];
-  const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ Peer, Hostname, Address }) => {
-    const own = Peer === router.Name ? ' (this host)' : '';
-    return `${Address.padEnd(15)} ${Hostname.replace(/\.$/, '')}${own}`;
+  const hosts = extras?.hosts ?? [];
+  const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ peer, hostname, address }) => {
+    const own = peer === router.Name ? ' (this host)' : '';
+    return `${address.padEnd(15)} ${hostname.replace(/\.$/, '')}${own}`;
   });
   const rest = hosts.length - shown.length;
   const texts = rest === 0 ? shown : [...shown, `and ${rest} more, see 'weave status dns'`];
@@ -180,7 +175,7 @@ function peerCounts(report: RouterStatusReport): string {
 }
 
 function ipamBlock(ipam: IpamStatusReport, report: RouterStatusReport): string[] {
-  const { Summary: summary = 'unknown', Ipv6Range: ipv6Range = null } = report.WeaveNet?.Ipam ?? {};
+  const { summary = 'unknown', ipv6Range = null } = report.WeaveNet?.ipam ?? {};
   return [
     row('Service', 'ipam'),
     row('Status', summary),
@@ -222,21 +217,21 @@ const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
  * Returns the width of the address column. As in Weave Net 2, the minimum is 21 characters, which
  * is enough for any IPv4 address and port.
  */
-const addressColumnWidth = (connections: readonly { readonly Address: string }[]): number =>
-  connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
+const addressColumnWidth = (addresses: readonly string[]): number =>
+  addresses.reduce((width, { length }) => Math.max(width, length), 21);
 
 function renderConnections(report: RouterStatusReport): string {
   const connections = listConnections(report);
-  const width = addressColumnWidth(connections);
+  const width = addressColumnWidth(connections.map(({ address }) => address));
   const rows = connections.map((connection) => {
-    const attributes = Object.entries(connection.Attrs ?? {})
+    const attributes = Object.entries(connection.attributes ?? {})
       .filter(([key]) => key !== 'name')
       .sort(([a], [b]) => (a < b ? -1 : 1))
       .map(([key, value]) => `${key}=${value}`)
       .join(' ');
-    const { Address: address, State: state, Info: info } = connection;
-    const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
-    const fastdpReason = connection.FastdpError ?? null;
+    const { address, state, info } = connection;
+    const start = `${arrow(connection.outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
+    const fastdpReason = connection.fastdpError ?? null;
     const measured = roundTripText(connection);
     const end = `${measured}${fastdpReason === null ? '' : ` (no fastdp: ${fastdpReason})`}`;
     return `${start} ${info} ${attributes}${end}`;
@@ -252,16 +247,16 @@ function relayedRows(
   { Router: router, WeaveNet: own }: RouterStatusReport,
   connections: readonly Connection[],
 ): string[] {
-  const connected = own && new Set(connections.filter(isEstablished).map(({ Peer }) => Peer));
+  const connected = own && new Set(connections.filter(isEstablished).map(({ peer }) => peer));
   const relayed = listOf(router.UnicastRoutes).filter(
     ({ Dest, Via }) => Dest !== router.Name && (Dest !== Via || connected?.has(Dest) === false),
   );
   if (relayed.length === 0) return [];
   const nicknames = new Map(listOf(router.Peers).map(({ Name, NickName }) => [Name, NickName]));
   const who = (name: string): string => `${name}(${nicknames.get(name) ?? ''})`;
-  const reasons = new Map(own?.RelayedPeers?.map(({ Peer, Reason }) => [Peer, `: ${Reason}`]));
-  for (const { Peer, Reason } of own?.AvoidedLinks ?? []) {
-    reasons.set(Peer, `: the direct link is avoided because of ${Reason}`);
+  const reasons = new Map(own?.relayedPeers?.map(({ peer, reason }) => [peer, `: ${reason}`]));
+  for (const { peer, reason } of own?.avoidedLinks ?? []) {
+    reasons.set(peer, `: the direct link is avoided because of ${reason}`);
   }
   const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ Dest, Via }) => {
     const how =
@@ -277,16 +272,18 @@ function relayedRows(
  * label is `probe-loss` where the loss of workload frames cannot be measured and may be higher.
  */
 function roundTripText(connection: Connection): string {
-  if (connection.RoundTrip == null) return '';
-  const { Milliseconds: ms, ReplyPath } = connection.RoundTrip;
-  const label = connection.Overlay === 'fastdp' || ReplyPath === 'control' ? 'probe-loss' : 'loss';
+  if (connection.roundTrip == null) return '';
+  const { roundTripMs: ms, answersByDatagram } = connection.roundTrip;
+  const label = connection.overlay === 'fastdp' || !answersByDatagram ? 'probe-loss' : 'loss';
   return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(connection)}%`;
 }
 
 function renderPeers(report: RouterStatusReport): string {
   const peers = listOf(report.Router.Peers);
   const width = Math.max(
-    ...peers.map(({ Connections }) => addressColumnWidth(listOf(Connections))),
+    ...peers.map(({ Connections }) =>
+      addressColumnWidth(listOf(Connections).map(({ Address }) => Address)),
+    ),
   );
   const rows = peers.flatMap((peer) => [
     `${peer.Name}(${peer.NickName})`,
@@ -311,52 +308,58 @@ const KEY_STATUS_NOTES: Readonly<Record<MemberKeyStatus, readonly string[]>> = {
  * network has no password, and therefore no members.
  */
 function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport): string | null {
-  const members = extras?.Members ?? null;
+  const members = extras?.members ?? null;
   if (members === null) return null;
   const labelOf = createMemberLabeler(members);
   const line = (
-    host: { Peer: string; NickName: string; Fingerprint?: string | null },
+    host: { peer: string; nickname: string; fingerprint?: string | null },
     role: string,
     notes: readonly string[],
   ): string => {
-    const name = host.NickName === '' ? host.Peer : `${host.Peer}(${quoteNickname(host.NickName)})`;
-    const fingerprint = host.Fingerprint ?? '-';
+    const name = host.nickname === '' ? host.peer : `${host.peer}(${quoteNickname(host.nickname)})`;
+    const fingerprint = host.fingerprint ?? '-';
     return `${name.padEnd(37)} ${fingerprint.padEnd(23)} ${role.padEnd(7)} ${notes.join(', ')}`;
   };
-  const isLocal = ({ Peer, Fingerprint }: (typeof members.Hosts)[number]): boolean =>
-    Peer === router.Name && Fingerprint === members.Fingerprint;
+  const isLocal = ({ peer, fingerprint }: (typeof members.hosts)[number]): boolean =>
+    peer === router.Name && fingerprint === members.fingerprint;
   const reachable = new Set(listOf(router.UnicastRoutes).map(({ Dest }) => Dest));
-  const current = new Set(members.Hosts.map(({ Peer }) => Peer));
+  const current = new Set(members.hosts.map(({ peer }) => peer));
   return lines([
-    ...members.Hosts.toSorted((a, b) => Number(isLocal(b)) - Number(isLocal(a))).map((host) =>
-      // A host that has lost the password is a worker, although its certificate is an admin's.
-      line(host, isLocal(host) ? members.Role : host.Role, [
-        ...(isLocal(host) ? ['this host'] : []),
-        ...(host.RemoveAfterSeconds && !isLocal(host) && !reachable.has(host.Peer)
-          ? ['absent']
-          : []),
-        host.AdmittedBy === null
-          ? 'joined with the password'
-          : `admitted by ${labelOf(host.AdmittedBy)}`,
-        `first seen ${formatLocalTime(Date.parse(host.FirstSeen))}`,
-        ...(host.RemoveAfterSeconds
-          ? [`ephemeral (removed if absent for ${formatDuration(1000 * host.RemoveAfterSeconds)})`]
-          : []),
-        ...(host.HasLeft ? ['has left'] : []),
-        ...KEY_STATUS_NOTES[host.Status],
-      ]),
-    ),
-    ...members.LegacyPeers.map((host) =>
-      line(host, 'admin', ['Weave Net 2, no certificate', ...(host.Reachable ? [] : ['offline'])]),
+    ...members.hosts
+      .toSorted((a, b) => Number(isLocal(b)) - Number(isLocal(a)))
+      .map((host) =>
+        // A host that has lost the password is a worker, although its certificate is an admin's.
+        line(host, isLocal(host) ? members.role : host.role, [
+          ...(isLocal(host) ? ['this host'] : []),
+          ...(host.removeAfterSeconds && !isLocal(host) && !reachable.has(host.peer)
+            ? ['absent']
+            : []),
+          host.admittedBy === null
+            ? 'joined with the password'
+            : `admitted by ${labelOf(host.admittedBy)}`,
+          `first seen ${formatLocalTime(Date.parse(host.firstSeen))}`,
+          ...(host.removeAfterSeconds
+            ? [
+                `ephemeral (removed if absent for ${formatDuration(1000 * host.removeAfterSeconds)})`,
+              ]
+            : []),
+          ...(host.hasLeft ? ['has left'] : []),
+          ...KEY_STATUS_NOTES[host.status],
+        ]),
+      ),
+    ...members.legacyPeers.map((host) =>
+      line(host, 'admin', ['Weave Net 2, no certificate', ...(host.reachable ? [] : ['offline'])]),
     ),
     // Expiry is routine, and a fleet would fill the list. The event log records it.
-    ...members.Removed.filter(({ Reason }) => Reason !== 'expired').map((host) =>
-      line(host, 'revoked', [
-        // A host that has rejoined with a new key must not look as if it were still removed.
-        ...(current.has(host.Peer) ? ['former key'] : []),
-        `${host.Reason} by ${labelOf(host.RemovedBy)}`,
-      ]),
-    ),
+    ...members.removed
+      .filter(({ reason }) => reason !== 'expired')
+      .map((host) =>
+        line(host, 'revoked', [
+          // A host that has rejoined with a new key must not look as if it were still removed.
+          ...(current.has(host.peer) ? ['former key'] : []),
+          `${host.reason} by ${labelOf(host.removedBy)}`,
+        ]),
+      ),
   ]);
 }
 
@@ -366,7 +369,7 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
  */
 function renderMulticast({ WeaveNet: extras }: RouterStatusReport): string {
   return lines(
-    buildMulticastStatusRows(extras?.Multicast).flatMap(({ group, from, to }) => [
+    buildMulticastStatusRows(extras?.multicast).flatMap(({ group, from, to }) => [
       ...from.map((sender, index) => `${(index === 0 ? group : '').padEnd(16)} from  ${sender}`),
       `${(from.length === 0 ? group : '').padEnd(16)} to    ${to.join('; ') || 'nobody'}`,
     ]),

@@ -65,7 +65,7 @@ export function createInstallationFeature(
         isPackaged: process.execPath.startsWith(`${PACKAGE_HOME}/`),
         checkSettings,
       });
-      return { extendedFields: { Installation: report }, problems };
+      return { installation: report, problems };
     },
   };
 }
@@ -126,14 +126,14 @@ export function assessInstallation(facts: InstallationFacts): {
   readonly problems: readonly Problem[];
 } {
   const { isReplacing, unit, isService, isPackaged, checkSettings } = facts;
-  const report = { IsReplacing: isReplacing, IsAdoptable: false };
+  const report = { isReplacing, isAdoptable: false };
   if (unit === null || ['foreign', 'missing'].includes(unit.state) || (isPackaged && !isService))
     return { report, problems: [...findVersionProblem(facts), ...findMissingStart(facts)] };
   const { errors, hasUnsavedSettings } = checkSettings();
   let preparation = errors === null ? null : `correct ${DEFAULT_CONFIG_PATH}`;
   if (hasUnsavedSettings) preparation ??= `add the router's options to ${DEFAULT_CONFIG_PATH}`;
   return {
-    report: { ...report, IsAdoptable: !isService && !hasUnsavedSettings },
+    report: { ...report, isAdoptable: !isService && !hasUnsavedSettings },
     problems: [
       ...(isService ? findVersionProblem(facts) : []),
       ...findUnitProblem(unit, isService, preparation),

@@ -72,7 +72,7 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
       return arm.ok('ip netns exec db ping -c 1 -W 2 web');
     });
   const countForged = async (): Promise<number> =>
-    JSON.parse(await arm.ok('weave report')).WeaveNet.DataPlane.Drops.forged ?? assert.fail();
+    JSON.parse(await arm.ok('weave report')).WeaveNet.dataPlane.drops.forged ?? assert.fail();
   await x86.ok('ip netns add web; ip netns add other; weave attach --name other other');
   const web = (await x86.ok('weave attach --name web web')).split(/\s/)[0] ?? '';
   await arm.ok('ip netns add db; weave attach --name db db');

@@ -39,9 +39,9 @@ test('what is installed is what runs', async (t) => {
 
   const report = async (machine = p1): Promise<RouterStatusReport> =>
     JSON.parse(await machine.ok(`${CLONE}/weave report`));
-  const pid = async (): Promise<number | undefined> => (await report()).WeaveNet?.Process.Pid;
+  const pid = async (): Promise<number | undefined> => (await report()).WeaveNet?.pid;
   const problems = async (machine = p1): Promise<readonly Problem[]> =>
-    ((await report(machine)).WeaveNet?.Problems ?? []).filter(({ subject }) =>
+    ((await report(machine)).WeaveNet?.problems ?? []).filter(({ subject }) =>
       /^(installation|configuration)/.test(subject),
     );
   const unitState = async (machine = p1): Promise<string> =>
@@ -53,10 +53,7 @@ test('what is installed is what runs', async (t) => {
   const expectService = async (version: string): Promise<void> => {
     const { Version, WeaveNet } = await report();
     assert.equal(Version, version);
-    assert.equal(
-      await p1.ok('systemctl show --value -p MainPID weave'),
-      `${WeaveNet?.Process.Pid}\n`,
-    );
+    assert.equal(await p1.ok('systemctl show --value -p MainPID weave'), `${WeaveNet?.pid}\n`);
     assert.equal(await unitState(), 'active enabled');
     assert.deepEqual(await problems(), []);
   };
@@ -76,7 +73,7 @@ test('what is installed is what runs', async (t) => {
   };
   const identity = (): Promise<string> =>
     p1.ok(`${CLONE}/weave report -f '{{.Router.Name}} {{.Router.NickName}} {{.IPAM.Range}}'
-      ${CLONE}/weave report -f '{{.WeaveNet.Members.Fingerprint}} {{.WeaveNet.OwnAddress.Address}}'
+      ${CLONE}/weave report -f '{{.WeaveNet.members.fingerprint}} {{.WeaveNet.ownAddress.address}}'
       cat /sys/class/net/weave/mtu /etc/weave/password ${SETTINGS}`);
 
   await p1.ok(`systemd-id128 new > /etc/machine-id; ${connect(1)}`);

@@ -21,10 +21,10 @@ const MAX_WORKER_ADDRESSES = 2048;
 /** The parts of `weave report` that are checked. */
 interface Report {
   readonly WeaveNet: {
-    readonly Members: {
-      readonly Hosts: readonly { Peer: string; NickName: string; HasLeft: boolean }[];
+    readonly members: {
+      readonly hosts: readonly { peer: string; nickname: string; hasLeft: boolean }[];
     };
-    readonly Ipam: { readonly Owners: readonly { Peer: string; Addresses: number }[] };
+    readonly ipam: { readonly owners: readonly { peer: string; addresses: number }[] };
   };
 }
 
@@ -32,25 +32,25 @@ function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
   return async () => {
     const { code, output } = await sandbox.query(admin.id, 'report');
     if (code !== 0) return [violation('no-report', admin.id, output)];
-    const { Members, Ipam } = (JSON.parse(output) as Report).WeaveNet;
-    const listed = Members.Hosts.filter(({ HasLeft }) => !HasLeft);
-    const names = listed.map(({ NickName }) => NickName).sort();
+    const { members: reported, ipam } = (JSON.parse(output) as Report).WeaveNet;
+    const listed = reported.hosts.filter(({ hasLeft }) => !hasLeft);
+    const names = listed.map(({ nickname }) => nickname).sort();
     const expected = members(model)
       .filter((host) => names.includes(host.name) || !mayHaveExpired(model, host))
       .map(({ name }) => name);
     if (!isDeepStrictEqual(names, expected.sort())) {
       return [violation('wrong-members', admin.id, `lists [${names}] instead of [${expected}]`)];
     }
-    return Ipam.Owners.flatMap(({ Peer, Addresses }) => {
-      const name = listed.find((host) => host.Peer === Peer)?.NickName;
+    return ipam.owners.flatMap(({ peer, addresses }) => {
+      const name = listed.find((host) => host.peer === peer)?.nickname;
       const owner = members(model).find((host) => host.name === name);
-      const detail = `${name ?? Peer} owns ${Addresses} addresses`;
+      const detail = `${name ?? peer} owns ${addresses} addresses`;
       if (owner === undefined) {
         // During an outage, the ranges of an expired host may wait for a quorum of the admins.
         const mayWait = members(model).some((host) => mayHaveExpired(model, host));
         return mayWait ? [] : violation('range-not-released', admin.id, detail);
       }
-      const isBounded = owner.mayOwnLargeRange || Addresses <= MAX_WORKER_ADDRESSES;
+      const isBounded = owner.mayOwnLargeRange || addresses <= MAX_WORKER_ADDRESSES;
       return isBounded ? [] : violation('range-too-large', admin.id, detail);
     });
   };

@@ -38,9 +38,9 @@ export function parseProblems(output: string): ReportedProblem[] | null {
   try {
     const { problems, WeaveNet } = JSON.parse(output) as {
       problems?: ReportedProblem[];
-      WeaveNet?: { Problems?: ReportedProblem[] };
+      WeaveNet?: { problems?: ReportedProblem[] };
     };
-    return problems ?? WeaveNet?.Problems ?? null;
+    return problems ?? WeaveNet?.problems ?? null;
   } catch {
     return null;
   }

@@ -159,7 +159,7 @@ async function weave(node: ClusterNode, ...args: string[]): Promise<string> {
 }
 
 const problemsOn = async (node: ClusterNode): Promise<readonly Problem[]> =>
-  JSON.parse(await weave(node, 'report')).WeaveNet.Problems;
+  JSON.parse(await weave(node, 'report')).WeaveNet.problems;
 
 test('a cloud VM and nodes in two homes form one cluster', async (t) => {
   const programs = requirePrograms(t);

@@ -90,9 +90,9 @@ for (const cipher of ['aegis-256', 'aes-256-gcm', 'nacl']) {
       assert.equal(connection?.Attrs?.['encrypted'], true);
       // The status format of Weave Net 2, which only has NaCl, does not name that cipher.
       assert.equal(connection?.Attrs?.['cipher'] ?? 'nacl', cipher);
-      const { DatagramsSealed, DatagramsOpened, Drops } = await dataPlaneOf(host);
-      assert.ok(DatagramsSealed > 0 && DatagramsOpened > 0);
-      assert.equal(Drops['forged'], 0);
+      const { datagramsSealed, datagramsOpened, drops } = await dataPlaneOf(host);
+      assert.ok(datagramsSealed > 0 && datagramsOpened > 0);
+      assert.equal(drops['forged'], 0);
     }
   });
 }

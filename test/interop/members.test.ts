@@ -76,8 +76,8 @@ const waitForRule = (host: Host, target: string): Promise<boolean> =>
 
 /** Returns the fingerprints of the unrevoked keys that `observer` has for the member's name. */
 async function keysOf(member: Host, observer: Host): Promise<string[]> {
-  const hosts = (await observer.report()).WeaveNet?.Members?.Hosts ?? [];
-  return hosts.flatMap((host) => (host.Peer === member.name ? host.Fingerprint : []));
+  const hosts = (await observer.report()).WeaveNet?.members?.hosts ?? [];
+  return hosts.flatMap((host) => (host.peer === member.name ? host.fingerprint : []));
 }
 
 interop(

@@ -130,7 +130,7 @@ for (const password of [PASSWORD, null]) {
           assert.equal(connection.Attrs?.encrypted ?? false, password !== null);
         }
         const own = await (h1.kind === v3 ? h1 : h2).report();
-        assert.equal(own.WeaveNet?.Connections[0]?.ProtocolVersion, Math.min(version, 2));
+        assert.equal(own.WeaveNet?.connections[0]?.protocolVersion, Math.min(version, 2));
         await assertCarries(workloads[0] as Workload, workloads[1] as Workload);
         for (const host of hosts) assert.ok(host.router?.running());
       });
@@ -184,8 +184,8 @@ for (const password of [PASSWORD, null]) {
       await assertCarries(first, last);
       await assertCarriesFlows(first, last);
       for (const host of hosts.filter(({ kind }) => kind === v3)) {
-        const { Drops } = await dataPlaneOf(host);
-        assert.deepEqual([Drops['forged'], Drops['replayed']], [0, 0]);
+        const { drops } = await dataPlaneOf(host);
+        assert.deepEqual([drops['forged'], drops['replayed']], [0, 0]);
       }
     });
   }
@@ -230,11 +230,11 @@ interop('RTT and loss to a legacy peer are measured using its control replies', 
   const { hosts } = await startAll(lab, [legacy, v3], { password: PASSWORD, version: 3 });
   const h2 = hosts[1] as Host;
   const measured = await waitFor('measurement', SETTLE_MS, async () => {
-    const roundTrip = (await h2.report()).WeaveNet?.Connections[0]?.RoundTrip;
-    return (roundTrip?.Probes ?? 0) > 3 ? roundTrip : undefined;
+    const roundTrip = (await h2.report()).WeaveNet?.connections[0]?.roundTrip;
+    return (roundTrip?.probes ?? 0) > 3 ? roundTrip : undefined;
   });
-  assert.equal(measured?.ReplyPath, 'control');
-  assert.equal(measured?.LossPercent, 0);
+  assert.equal(measured?.answersByDatagram, false);
+  assert.equal(measured?.lost, 0);
   assert.match(await h2.weaveOk('ping', 'host1', '--count=2', '--interval=0.1'), / 0 % loss/);
   assert.match(await h2.weaveOk('ping', 'host1', '--sweep'), /All packet sizes/);
 });

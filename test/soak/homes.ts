@@ -92,7 +92,7 @@ async function pingPairs(workloads: readonly Workload[]): Promise<number> {
  */
 async function relayedFrames(host: Host): Promise<number> {
   const { WeaveNet } = await host.report();
-  return sum((WeaveNet?.DataPlane?.Traffic ?? []).map(({ FramesReceived }) => FramesReceived));
+  return sum((WeaveNet?.dataPlane?.traffic ?? []).map(({ framesReceived }) => framesReceived));
 }
 
 const lab = new Lab();

@@ -32,13 +32,11 @@ const FAULT_DROPS = ['forged', 'replayed', 'epoch-unknown', 'tap-refused'];
 interface SoakReport {
   readonly Router: {
     readonly Connections: readonly { readonly State: string }[] | null;
-    readonly OverlayDiagnostics: {
-      readonly sleeve: { readonly Io: Readonly<Record<string, number>> };
-    };
   };
   readonly WeaveNet: {
-    readonly DataPlane: {
-      readonly Drops: Readonly<Record<string, number>>;
+    readonly dataPlane: {
+      readonly io: Readonly<Record<string, number>>;
+      readonly drops: Readonly<Record<string, number>>;
     };
   };
 }
@@ -75,11 +73,11 @@ const fetchReport = (host: Host): Promise<SoakReport> =>
 
 async function sample(host: Host, startedMs: number): Promise<SoakSample> {
   const { Router, WeaveNet } = await fetchReport(host);
-  const io = Router.OverlayDiagnostics.sleeve.Io;
+  const { io } = WeaveNet.dataPlane;
   const count = (name: string): number => io[name] ?? 0;
   const faults: Record<string, number> = {};
   for (const name of FAULT_COUNTERS) faults[name] = count(name);
-  for (const name of FAULT_DROPS) faults[name] = WeaveNet.DataPlane.Drops[name] ?? 0;
+  for (const name of FAULT_DROPS) faults[name] = WeaveNet.dataPlane.drops[name] ?? 0;
   return {
     seconds: (performance.now() - startedMs) / 1000,
     residentMb: host.residentBytes() / 2 ** 20,

@@ -99,13 +99,15 @@ async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> 
     if (fault !== null) faults.push(`${direction}: ${fault}`);
   }
   for (const host of hosts) {
-    const { Drops, Rekeys } = await dataPlaneOf(host);
-    const incomplete = Drops['pieces-missing'] ?? 0;
+    const { drops, keyChanges } = await dataPlaneOf(host);
+    const incomplete = drops['pieces-missing'] ?? 0;
     if (isWhole && incomplete === 0) faults.push(`${host.label}: no whole frame lost a piece`);
-    const counts = FAULT_DROPS.map((name) => [name, Drops[name] ?? 0] as const);
+    const counts = FAULT_DROPS.map((name) => [name, drops[name] ?? 0] as const);
     const found = counts.filter(([, count]) => count > 0).map((entry) => entry.join(' '));
     const faultText = found.join(', ') || 'no errors';
-    console.log(`  ${host.label}  ${Rekeys} rekeys, ${incomplete} incomplete frames, ${faultText}`);
+    console.log(
+      `  ${host.label}  ${keyChanges} rekeys, ${incomplete} incomplete frames, ${faultText}`,
+    );
     faults.push(...found.map((text) => `${host.label}: ${text}`));
     if (!host.router?.running()) faults.push(`the router on ${host.label} exited unexpectedly`);
   }

@@ -182,7 +182,7 @@ async function nextHop([h1, h2, ...relays]: Hosts): Promise<Host> {
 }
 
 const timesHeld = async (host: Host): Promise<number> =>
-  (await host.report()).WeaveNet?.Counters['overlay-held'] ?? 0;
+  (await host.report()).WeaveNet?.counters['overlay-held'] ?? 0;
 
 async function breakPath(
   fault: Fault,

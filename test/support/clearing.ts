@@ -194,7 +194,7 @@ export class FailingRouter {
       host.api('GET', '/readyz'),
       host.lab.exec(host.netns, ['sh', '-ec', DUMP_KERNEL]),
     ]);
-    const listed = (await host.report()).WeaveNet?.Problems;
+    const listed = (await host.report()).WeaveNet?.problems;
     assert.ok(listed !== undefined && dump.code === 0, dump.stderr);
     const problems = new Map(listed.map((problem) => [identifyProblem(problem), problem.message]));
     if (ready.status !== 200) problems.set('/readyz', ready.body.trim());

@@ -22,7 +22,7 @@ export function withProblems(
   if (report.WeaveNet === undefined) return report;
   return {
     ...report,
-    WeaveNet: { ...report.WeaveNet, Problems: assembleProblems(report, reported) },
+    WeaveNet: { ...report.WeaveNet, problems: assembleProblems(report, reported) },
   };
 }
 

@@ -54,25 +54,25 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_ipam_conflicts',
     help: 'Number of IP ranges that are claimed by more than one peer.',
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Conflicts,
+    read: ({ WeaveNet: extras }) => extras?.ipam?.conflicts,
   });
   metrics.addGauge({
     name: 'weave_ipam_stranded',
     help: "Number of locally used IP addresses that belong to another peer's range.",
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Stranded,
+    read: ({ WeaveNet: extras }) => extras?.ipam?.stranded,
   });
   metrics.addGauge({
     name: 'weave_ipam_duplicates',
     help: 'Number of IP addresses in use on both this peer and another peer.',
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Duplicates,
+    read: ({ WeaveNet: extras }) => extras?.ipam?.duplicates,
   });
   metrics.addGauge({
     name: 'weave_ipam_held',
     help: 'Whether address allocation is paused, by reason; see weave ipam check.',
     labelNames: ['reason'],
     read: ({ WeaveNet: extras }) =>
-      extras?.Ipam &&
-      HELD_REASONS.map((reason) => [{ reason }, Number(extras.Ipam?.PausedReason === reason)]),
+      extras?.ipam &&
+      HELD_REASONS.map((reason) => [{ reason }, Number(extras.ipam?.pauseReason === reason)]),
   });
   metrics.addGauge({
     name: 'weave_ipam_ring_entries',
@@ -83,14 +83,14 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_ipam_events_total',
     help: 'Address allocator events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet: extras }) => extras?.Ipam?.Counters,
+    read: ({ WeaveNet: extras }) => extras?.ipam?.counters,
   });
   metrics.addCounter({
     name: 'weave_ipam_saves_total',
     help: 'Writes of the allocator state to disk, by result.',
     labelNames: ['result'],
     read: ({ WeaveNet: extras }) =>
-      extras?.Ipam && { ok: extras.Ipam.Saves, failed: extras.Ipam.SaveFailures },
+      extras?.ipam && { ok: extras.ipam.saves, failed: extras.ipam.saveFailures },
   });
 }
 

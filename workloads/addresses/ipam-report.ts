@@ -7,7 +7,7 @@ import type { IpamStatus } from '../../ipam/allocator-types.js';
 import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
 import type { ExtendedIpamReport, IpamStatusReport } from '../../lib/api/status-report.js';
 import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { formatPeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName, withFormattedPeer } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
 
@@ -53,24 +53,19 @@ export function buildIpamReport(status: IpamStatus): IpamStatusReport {
 export function buildExtendedIpamReport(input: IpamReportInput): ExtendedIpamReport {
   const { status, store, counters, renumbered } = input;
   return {
-    Summary: status.summary,
-    Ipv6Range: input.ipv6Range,
-    Owners: status.owners.map((owner) => ({
-      Peer: formatPeerName(owner.peer),
-      NickName: escapeUnprintable(owner.nickname),
-      Addresses: owner.addresses,
-      Free: owner.free,
-      Reachable: owner.reachable,
-      UnreachableSeconds: Math.round(owner.unreachableMs / 1000),
-      Stopped: owner.isAbsenceExpected,
+    summary: status.summary,
+    ipv6Range: input.ipv6Range,
+    owners: status.owners.map((owner) => ({
+      ...withFormattedPeer(owner),
+      nickname: escapeUnprintable(owner.nickname),
     })),
-    Conflicts: status.conflicts.length,
-    Stranded: status.stranded.length,
-    Duplicates: status.duplicates.length,
-    Renumbered: renumbered.map(escapeUnprintable),
-    PausedReason: status.pauseReason,
-    Saves: store.saves,
-    SaveFailures: store.failures,
-    Counters: toSortedDictionary(counters),
+    conflicts: status.conflicts.length,
+    stranded: status.stranded.length,
+    duplicates: status.duplicates.length,
+    renumbered: renumbered.map(escapeUnprintable),
+    pauseReason: status.pauseReason,
+    saves: store.saves,
+    saveFailures: store.failures,
+    counters: toSortedDictionary(counters),
   };
 }

@@ -21,8 +21,8 @@ export function registerContainerMetrics(metrics: ReportMetrics<RouterStatusRepo
 /** Reduces the report first, because listing the workloads of a large network is slow. */
 function listLocalContainers(report: RouterStatusReport): Workload[] {
   const { Router: router, WeaveNet: extras } = report;
-  const Containers = extras?.Containers?.filter(({ Peer }) => Peer === router.Name) ?? [];
-  if (extras === undefined || Containers.length === 0) return [];
-  const WeaveNet = { ...extras, Containers, Dns: null };
+  const containers = extras?.containers?.filter(({ peer }) => peer === router.Name) ?? [];
+  if (extras === undefined || containers.length === 0) return [];
+  const WeaveNet = { ...extras, containers, dns: null };
   return listWorkloads({ ...report, DNS: undefined, WeaveNet }, []);
 }

@@ -9,7 +9,7 @@ import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { ReportMetrics } from '../../lib/core/metrics.js';
 
 /** A series that makes the query counter exist before the first query. */
-const NO_QUERIES = { Type: 'A', Rcode: 'NOERROR', Count: 0 };
+const NO_QUERIES = { type: 'A', rcode: 'NOERROR', count: 0 };
 
 export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   metrics.addGauge({
@@ -25,43 +25,43 @@ export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): 
     help: 'DNS queries answered.',
     labelNames: ['type', 'rcode'],
     read: ({ WeaveNet: extras }) =>
-      [...(extras?.Dns?.Queries ?? []), NO_QUERIES].map(({ Type: type, Rcode: rcode, Count }) => [
+      [...(extras?.dns?.queries ?? []), NO_QUERIES].map(({ type, rcode, count }) => [
         { type, rcode },
-        Count,
+        count,
       ]),
   });
   metrics.addCounter({
     name: 'weave_dns_forwarded_total',
     help: 'DNS queries forwarded to upstream resolvers.',
-    read: ({ WeaveNet: extras }) => extras?.Dns?.Forwarded,
+    read: ({ WeaveNet: extras }) => extras?.dns?.forwarded,
   });
   metrics.addCounter({
     name: 'weave_dns_drops_total',
     help: 'DNS queries dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.Dns?.Drops,
+    read: ({ WeaveNet: extras }) => extras?.dns?.drops,
   });
   metrics.addCounter({
     name: 'weave_dns_upstream_failures_total',
     help: 'Failed queries to upstream resolvers, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.Dns?.UpstreamFailures,
+    read: ({ WeaveNet: extras }) => extras?.dns?.upstreamFailures,
   });
   metrics.addCounter({
     name: 'weave_dns_events_total',
     help: 'DNS name table events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet: extras }) => extras?.Dns?.Events,
+    read: ({ WeaveNet: extras }) => extras?.dns?.events,
   });
   metrics.addGauge({
     name: 'weave_dns_known_entries',
     help: 'Number of DNS entries registered by all peers, excluding deleted entries.',
-    read: ({ WeaveNet: extras }) => extras?.Dns?.LiveEntries,
+    read: ({ WeaveNet: extras }) => extras?.dns?.liveEntries,
   });
   metrics.addGauge({
     name: 'weave_dns_tombstones',
     help: 'Number of deleted DNS entries that are still kept as tombstones.',
-    read: ({ WeaveNet: extras }) => extras?.Dns?.Tombstones,
+    read: ({ WeaveNet: extras }) => extras?.dns?.tombstones,
   });
 }
 

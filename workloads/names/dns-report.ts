@@ -71,24 +71,17 @@ export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport
   const lastSeen = (input.lastSeen ?? [])
     .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
     .map(({ hostname, data, origin, containerId }) => ({
-      Hostname: escapeUnprintable(hostname),
-      Address: data,
-      Origin: formatPeerName(origin),
-      ContainerID: escapeUnprintable(containerId),
+      hostname: escapeUnprintable(hostname),
+      address: data,
+      origin: formatPeerName(origin),
+      containerId: escapeUnprintable(containerId),
     }));
   return {
-    Addresses: [...addresses],
-    LiveEntries: input.entries.filter(isLiveNameEntry).length,
-    Tombstones: input.tombstones,
-    ...(lastSeen.length > 0 && { LastSeen: lastSeen }),
-    Queries: counts.queries.map(({ type, rcode, count }) => ({
-      Type: type,
-      Rcode: rcode,
-      Count: count,
-    })),
-    Forwarded: counts.forwarded,
-    Drops: toSortedDictionary(counts.drops),
-    UpstreamFailures: toSortedDictionary(counts.upstreamFailures),
-    Events: toSortedDictionary(input.counters),
+    addresses: [...addresses],
+    liveEntries: input.entries.filter(isLiveNameEntry).length,
+    tombstones: input.tombstones,
+    ...(lastSeen.length > 0 && { lastSeen }),
+    ...counts,
+    events: toSortedDictionary(input.counters),
   };
 }

@@ -7,6 +7,7 @@ import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { PeerTraffic } from '../../../lib/core/protocol-status.js';
 import { createUnderlayPath } from '../../../lib/core/socket-address.js';
 import { getPathMtu } from '../../../lib/sys/udp/udp-socket-pair.js';
 import {
@@ -16,7 +17,6 @@ import {
   type TransportConnectionParams,
   type TransportEvent,
 } from '../../../mesh/overlay-transport.js';
-import type { PeerTraffic } from '../../status.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
 import { type VxlanPeerRoute, VxlanTunnelManager } from '../vxlan-tunnel-manager.js';
 import { BpfMaps, type KernelTrafficCounters } from './bpf-maps.js';

@@ -31,11 +31,11 @@ const most = (values: Values): number => Math.max(0, ...values.map((value) => va
 /** A sparkline that shows problems as bars, traffic as an area and RTT as a line. */
 export function Sparkline({ hour }: { hour: HostConnectionHistory }) {
   const layers = useMemo((): ChartSeries[] => {
-    const { levels, milliseconds, bytes } = hour;
-    const highest = Math.max(1, 1.2 * most(milliseconds));
+    const { levels, roundTripMs, bytes } = hour;
+    const highest = Math.max(1, 1.2 * most(roundTripMs));
     const traffic = bytes.map((count) => Math.log10((count ?? 0) + 1));
     const rtt: ChartSeries = {
-      values: milliseconds,
+      values: roundTripMs,
       // Start slightly below zero, so that the line is not cut off at the bottom edge.
       scale: { range: [-highest / SPARK_PX, highest] },
       style: ({ ok }) => ({ stroke: ok, width: 1.5 }),
@@ -45,11 +45,11 @@ export function Sparkline({ hour }: { hour: HostConnectionHistory }) {
   return <Plot class="spark" label={describe(hour)} height={SPARK_PX} layers={layers} />;
 }
 
-function describe({ levels, milliseconds, lossPercent, bytes }: HostConnectionHistory): string {
+function describe({ levels, roundTripMs, lossPercent, bytes }: HostConnectionHistory): string {
   const bad = levels.filter((level) => level !== null && level !== 'ok').length;
   return [
     bad === 0 ? 'No problems in the last hour' : `Problems in ${bad} of the last 60 minutes`,
-    ...(most(milliseconds) === 0 ? [] : [`round trip up to ${formatLatency(most(milliseconds))}`]),
+    ...(most(roundTripMs) === 0 ? [] : [`round trip up to ${formatLatency(most(roundTripMs))}`]),
     ...(most(lossPercent) === 0 ? [] : [`loss up to ${most(lossPercent)} %`]),
     ...(most(bytes) === 0 ? [] : [`traffic up to ${formatBytesPerMinute(most(bytes))}`]),
   ].join(', ');
@@ -59,7 +59,7 @@ export function HistoryCharts({ hour }: { hour: HostConnectionHistory }) {
   const charts = useMemo(() => {
     const bars = problemBars(hour.levels, FAULT_PX / CHART_PX);
     const quantities = [
-      ['Round trip', hour.milliseconds, formatLatency],
+      ['Round trip', hour.roundTripMs, formatLatency],
       ['Loss', hour.lossPercent, (percent: number) => `${percent} %`],
       ['Traffic', hour.bytes, formatBytesPerMinute],
     ] as const;

@@ -71,7 +71,7 @@ function HostRow({ network, host }: HostRowProps) {
   const version = versionOf(host)?.replace(/\.\d{14}\..*/, '') ?? null;
   const facts = [role, version].filter((fact) => fact !== null);
   const hour = network.history.hosts[name ?? ''];
-  const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
+  const { roundTripMs: ms = null, lossPercent: loss = null } = path ?? {};
   const { sent = 0, received = 0 } = network.rates.get(name) ?? {};
   const load = sent + received;
   return (

@@ -109,8 +109,8 @@ export function NetworkMap({ network, selectedHost, matchingHosts }: DiagramProp
 /** Returns a short status for a host: its packet loss, RTT or state. */
 function shortStatus({ state, path }: HostStatusSummary): string {
   if (state === 'lossy') return `${path?.lossPercent} % loss`;
-  if (path === null || path.milliseconds === null) return HOST_STATE_LABELS[state];
-  return formatLatency(path.milliseconds);
+  if (path === null || path.roundTripMs === null) return HOST_STATE_LABELS[state];
+  return formatLatency(path.roundTripMs);
 }
 
 const secondLineOf = (host: HostStatusSummary): string =>

@@ -51,7 +51,7 @@ export class RttTable {
    */
   rttMsBetween(from: number, to: number): number | null {
     if (from === to) return null;
-    const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
+    const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.roundTripMs : null;
     const a = this.#hosts[from]?.name ?? '';
     const b = this.#hosts[to]?.name ?? '';
     return (

@@ -65,7 +65,7 @@ function listStatistics({ hosts }: NetworkStatus): string[] {
   const paths = hosts.flatMap(({ path }) => path ?? []);
   const plain = paths.filter(({ encrypted }) => !encrypted).length;
   const unencrypted = plain === paths.length ? 'Not encrypted' : `${plain} unencrypted connections`;
-  const times = paths.flatMap(({ milliseconds }) => milliseconds ?? []);
+  const times = paths.flatMap(({ roundTripMs }) => roundTripMs ?? []);
   const median = times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
   const used = hosts.reduce((sum, { addressesInUse }) => sum + (addressesInUse ?? 0), 0);
   return [

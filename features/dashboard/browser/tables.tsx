@@ -142,10 +142,10 @@ export const RuleTable = ({ network, search }: TableCardProps) => (
       emptyText={search.isEmpty ? 'No denied connections' : 'No matching denied connections'}
     >
       {network.denied
-        .filter(({ flow }) => search.matches(flow))
-        .map(({ flow, packets }) => (
-          <tr key={flow}>
-            <td>{flow}</td>
+        .filter(({ text }) => search.matches(text))
+        .map(({ text, packets }) => (
+          <tr key={text}>
+            <td>{text}</td>
             <td class="number" data-label="denied packets">
               {packets.toLocaleString('en')}
             </td>

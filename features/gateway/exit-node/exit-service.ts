@@ -141,9 +141,9 @@ export class ExitNodeService {
     const offers = [...this.#offers.keys()]
       .sort((a, b) => a - b)
       .filter((peer) => this.#offerOf(peer)?.length)
-      .map((peer) => ({ Name: formatPeerName(peer), NickName: this.#nicknameOf(peer) ?? '' }));
+      .map((peer) => ({ name: formatPeerName(peer), nickname: this.#nicknameOf(peer) ?? '' }));
     const summary = this.#summariseWithLimits();
-    return summary === null && offers.length === 0 ? null : { Summary: summary, Offers: offers };
+    return summary === null && offers.length === 0 ? null : { summary, offers };
   }
 
   /**

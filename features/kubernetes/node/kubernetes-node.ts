@@ -100,7 +100,7 @@ export class KubernetesNode {
   }
 
   /**
-   * Returns a router feature that adds the `PodNetwork` section to the status report. This method
+   * Returns a router feature that adds the `podNetwork` section to the status report. This method
    * may be called before `start`.
    */
   podNetwork(pods: PodCniOperations): RouterFeature {
@@ -108,7 +108,7 @@ export class KubernetesNode {
       report: async () => {
         await this.#runningFeatures?.membership.refreshProblems();
         const nodes = this.#components.membership.reportNodes();
-        return { extendedFields: { PodNetwork: { ...this.#reportPods(pods), Nodes: nodes } } };
+        return { podNetwork: { ...this.#reportPods(pods), nodes } };
       },
     };
   }
@@ -116,12 +116,12 @@ export class KubernetesNode {
   #reportPods(pods: PodCniOperations): PodNetworkReport {
     const { secondNetwork } = this.#components;
     const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
-    if (secondNetwork === null) return { Role: 'only', Pods: connected, Waiting: 0, Runtime: '' };
+    if (secondNetwork === null) return { role: 'only', pods: connected, waiting: 0, runtime: '' };
     return {
-      Role: 'second',
-      Pods: connected,
-      Waiting: secondNetwork.waitingPodCount,
-      Runtime: secondNetwork.runtimeName,
+      role: 'second',
+      pods: connected,
+      waiting: secondNetwork.waitingPodCount,
+      runtime: secondNetwork.runtimeName,
     };
   }
 

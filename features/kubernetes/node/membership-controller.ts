@@ -220,10 +220,10 @@ export class ClusterMembershipController {
     const { nodeName, connectsToNodes } = this.#options;
     const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
     return (connectsToNodes ? this.#nodes.otherNodes(nodeName) : []).map((node) => ({
-      Name: node.name,
-      Peer: peers.get(node.name) ?? null,
-      Addresses: node.addresses,
-      HasOwnAddress: node.hasOwnAddress,
+      name: node.name,
+      peer: peers.get(node.name) ?? null,
+      addresses: node.addresses,
+      hasOwnAddress: node.hasOwnAddress,
     }));
   }
 

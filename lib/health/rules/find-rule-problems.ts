@@ -11,13 +11,13 @@ const MAX_UNMATCHED_RULES = 5;
  * open. One that is stopped or unreachable is not, and an unmatched source opens nothing.
  */
 export function findRuleProblems(report: RouterStatusReport): Problem[] {
-  const { Unenforced: gaps = [], Unmatched = [] } = report.WeaveNet?.Rules ?? {};
-  const unmatched = Unmatched.filter(
-    ({ Side, Cause }) => Side === 'target' && (Cause === 'unseen' || Cause === 'untrusted'),
-  ).map(({ Rule, Reason, Fix }) => {
-    const text = `the rule ${Rule} protects nothing, because ${Reason}`;
-    return RULE_UNMATCHED.create(`rules/${Rule}`, text, Fix);
-  });
+  const { unenforced: gaps = [], unmatched: ends = [] } = report.WeaveNet?.rules ?? {};
+  const unmatched = ends
+    .filter(({ side, cause }) => side === 'target' && (cause === 'unseen' || cause === 'untrusted'))
+    .map(({ rule, reason, fix }) => {
+      const text = `the rule ${rule} protects nothing, because ${reason}`;
+      return RULE_UNMATCHED.create(`rules/${rule}`, text, fix);
+    });
   const total = `${unmatched.length} rules in total match nothing`;
   return [
     ...gaps.map((host) =>

@@ -153,13 +153,13 @@ e2e('DNS answers contain the healthy replicas on the reachable hosts', TOOLS, as
   const becomes = (host: Host, digits: string) =>
     waitFor(`the replicas ${digits}`, DEADLINE_MS, async () => (await ask(host)) === digits);
   const listed = async (): Promise<string[]> =>
-    ((await h1.report()).WeaveNet?.Containers ?? [])
-      .map(({ ID, Health, IsDown }) => `${ID[0]} ${Health}${IsDown ? ' down' : ''}`)
+    ((await h1.report()).WeaveNet?.containers ?? [])
+      .map(({ id, health, isDown }) => `${id[0]} ${health}${isDown ? ' down' : ''}`)
       .sort();
 
   await becomes(h1, '123');
   await waitFor("the containers' subnets", DEADLINE_MS, async () => {
-    const cidrs = (await h1.report()).WeaveNet?.Containers?.flatMap(({ Cidrs }) => Cidrs ?? []);
+    const cidrs = (await h1.report()).WeaveNet?.containers?.flatMap(({ cidrs }) => cidrs ?? []);
     return `${cidrs?.sort()}` === '10.40.0.1/16,10.40.0.2/16,10.40.0.3/16';
   });
   r3.engine.setHealth(r3.container, 'healthy');

@@ -97,7 +97,7 @@ e2e(
     await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
     await waitFor('loop detection', 5_000, async () => {
       return /forwards queries back/.test(
-        await h1.weaveOk('report', '-f', '{{json .WeaveNet.Problems}}'),
+        await h1.weaveOk('report', '-f', '{{json .WeaveNet.problems}}'),
       );
     });
     const { status } = await dig(lab, h1.netns, '127.0.0.1', 'www.example');
@@ -180,7 +180,7 @@ e2e('workloads resolve names when other programs share the DNS ports', TOOLS, as
     waitFor(`${words} at ${server}`, 20_000, async () => {
       return `${await digShort(lab, netns, server, ...words)}` === address;
     });
-  const warnings = () => h1.weaveOk('report', '-f', '{{json .WeaveNet.Problems}}');
+  const warnings = () => h1.weaveOk('report', '-f', '{{json .WeaveNet.problems}}');
 
   await t.test('a resolver on 127.0.0.1 is used for external names', async () => {
     await resolves(workload, '10.2.1.100', '192.0.2.80', 'www.example');

@@ -83,10 +83,10 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   await h2.stopRouter();
   await start(h2, [h1.address]);
   await h2.waitEstablished(h1);
-  assert.deepEqual((await h2.report()).WeaveNet?.OwnAddress, {
-    Address: null,
-    IsPending: false,
-    Error: null,
+  assert.deepEqual((await h2.report()).WeaveNet?.ownAddress, {
+    address: null,
+    isPending: false,
+    error: null,
   });
   await h1.api('POST', '/stop');
   await h1.router?.ended;

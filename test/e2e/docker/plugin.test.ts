@@ -329,8 +329,8 @@ pluginTest(
     await docker.run('c3', '--net=own');
     assert.ok(await reaches(docker, 'c3', '10.36.8.9'));
     await waitFor("both of c1's subnets in its summary", SOON_MS, async () => {
-      const summary = (await host.report()).WeaveNet?.Containers?.find(({ Name }) => Name === 'c1');
-      return `${summary?.Cidrs?.toSorted()}` === '10.36.0.1/21,10.36.8.9/24';
+      const summary = (await host.report()).WeaveNet?.containers?.find(({ name }) => name === 'c1');
+      return `${summary?.cidrs?.toSorted()}` === '10.36.0.1/21,10.36.8.9/24';
     });
     assert.match(await host.weaveOk('trace', 'c3', 'c1'), /^c1 \(10\.36\.8\.9\) on/m);
     assert.match((await host.weave('trace', 'c3', 'c2')).stdout, /FAULT: .* different subnets/);
@@ -597,7 +597,7 @@ e2e(
       const now = await docker.addressOf('c1');
       assert.notEqual(now, web.address, SAFETY_VIOLATION);
       const { WeaveNet } = await host.report();
-      assert.deepEqual(WeaveNet?.Ipam?.Renumbered, [`c1: ${web.address} -> ${now}`]);
+      assert.deepEqual(WeaveNet?.ipam?.renumbered, [`c1: ${web.address} -> ${now}`]);
       for (const name of ['c1', 'shop']) await waitForName(host, name, now);
       assert.ok(await reaches(docker, 'c1', web.address));
     });

@@ -190,7 +190,7 @@ test("a pod's veth is added back to the bridge, with its firewall rules, if it i
   assert.equal(await network.reconcile(), true);
   assert.equal(await rig.pings(a, '10.2.1.2'), true);
   assert.equal(await network.reconcile(), false);
-  assert.equal(network.portSecurity.report().Pods, 1);
+  assert.equal(network.portSecurity.report().pods, 1);
   assert.match(
     await rig.inside(rig.host, 'nft', 'list', 'set', 'bridge', BRIDGE_PORT_NFT_TABLE, 'pods'),
     new RegExp(port),

@@ -185,7 +185,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
 
     // Reset must also recognise modified state when no router is running to repair it.
     await launch(machine, attach, kinds);
-    const pid = await machine.weave("report -f '{{.WeaveNet.Process.Pid}}'");
+    const pid = await machine.weave("report -f '{{.WeaveNet.pid}}'");
     await machine.run(`kill -KILL ${pid}`);
     for (const script of Object.values(DISTURBANCES)) await machine.run(script);
     const blind = `setpriv --bounding-set -net_admin ${process.execPath} ${CLEAN_UP}`;

@@ -88,7 +88,7 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
   await waitFor(
     'the exit node',
     20_000,
-    async () => (await h2.report()).WeaveNet?.ExitNodes !== undefined,
+    async () => (await h2.report()).WeaveNet?.exitNodes !== undefined,
   );
   for (const line of SECOND_HOST_COMMANDS) await runTwice(h2, split(line));
   await waitFor(

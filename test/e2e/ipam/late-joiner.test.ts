@@ -55,7 +55,7 @@ e2e(
     assert.doesNotMatch(said.stdout, new RegExp(`${web.address} .*${await macOf(blue)}`));
 
     const { WeaveNet } = await h3.report();
-    const renumbered = WeaveNet?.Ipam?.Renumbered ?? [];
+    const renumbered = WeaveNet?.ipam?.renumbered ?? [];
     const line = renumbered.find((text) => text.startsWith(`${blue.netns}: ${blue.address} -> `));
     assert.ok(
       line !== undefined,

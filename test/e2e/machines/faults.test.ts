@@ -90,8 +90,8 @@ e2eOnBothPaths(
         'cat',
         '/sys/class/net/lan1/statistics/rx_packets',
       ]);
-      const dropped = (await h1.report()).WeaveNet?.Ports?.Dropped ?? [];
-      return dropped.reduce((rest, { Frames }) => rest - Frames, Number(stdout));
+      const dropped = (await h1.report()).WeaveNet?.ports?.dropped ?? [];
+      return dropped.reduce((rest, { frames }) => rest - frames, Number(stdout));
     };
     for (const to of [BROADCAST, '02:00:00:00:00:99']) {
       const startedMs = performance.now();

@@ -103,7 +103,7 @@ e2e(
     await h2.weaveOk('reset');
     assert.equal(await join(), h2.nickname);
     assert.deepEqual(
-      (await h1.report()).WeaveNet?.Members?.Hosts.map(({ HasLeft }) => HasLeft),
+      (await h1.report()).WeaveNet?.members?.hosts.map(({ hasLeft }) => hasLeft),
       [false, false],
     );
     // The first key's announcement must not give away the place of the second key.

@@ -117,9 +117,9 @@ e2e('workers that join with one token and lose power leave nothing behind', [], 
   await waitFor('the removal of all workers', 4 * DEADLINE_MS, async () => {
     // `weave status` tests the links. Without it, the last sessions take a minute to time out.
     if (WORKERS < 60) await admin.weave('status');
-    const { Ipam, Problems } = (await admin.report()).WeaveNet ?? {};
-    const owners = Ipam?.Owners.map(({ Peer }) => Peer);
-    assert.deepEqual({ owners, Problems }, { owners: [admin.name], Problems: [] });
+    const { ipam, problems } = (await admin.report()).WeaveNet ?? {};
+    const owners = ipam?.owners.map(({ peer }) => peer);
+    assert.deepEqual({ owners, problems }, { owners: [admin.name], problems: [] });
     return true;
   });
   t.diagnostic(`after: ${await measure(admin)}`);
@@ -131,7 +131,7 @@ e2e('workers that join with one token and lose power leave nothing behind', [], 
       assert.doesNotMatch(await admin.weaveOk('status', view), traces);
     assert.doesNotMatch((await admin.api('GET', '/metrics')).body, traces);
     const { Router, WeaveNet } = await admin.report();
-    assert.doesNotMatch(JSON.stringify([Router, WeaveNet?.Dns, WeaveNet?.DataPlane]), traces);
+    assert.doesNotMatch(JSON.stringify([Router, WeaveNet?.dns, WeaveNet?.dataPlane]), traces);
     const { state } = JSON.parse(readFileSync(join(admin.folder, 'dbstate.json'), 'utf8'));
     assert.deepEqual([state.targets, state.neighbours], [[], []]);
     return true;

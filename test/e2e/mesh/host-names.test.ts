@@ -131,7 +131,7 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
     await waitFor('the records', DEADLINE_MS, async () => (await lookUp(h1, 'control')) !== '');
     assert.equal(await lookUp(h1, 'host1'), address1);
     assert.equal(await lookUp(h1, 'db-0004'), '', 'the name of an offline host');
-    const listed = (await h1.report()).WeaveNet?.Hosts?.map(({ Address }) => Address);
+    const listed = (await h1.report()).WeaveNet?.hosts?.map(({ address }) => address);
     assert.deepEqual(listed, [address1, address2], 'the hosts for /etc/hosts');
   });
 
@@ -141,7 +141,7 @@ e2e("a host's name is the one in its certificate", [], async (lab, t) => {
     );
     const peers = await h1.weaveOk('status', 'peers');
     await h1.weaveOk('remove', '--yes', 'host3');
-    const removed = (await h1.report()).WeaveNet?.Members?.Removed.map(({ Peer }) => Peer);
+    const removed = (await h1.report()).WeaveNet?.members?.removed.map(({ peer }) => peer);
     assert.deepEqual(removed, [h3.name]);
     assert.doesNotMatch(peers, /innocent|:99\(host3\)/);
   });

@@ -160,7 +160,7 @@ e2e(
       waitFor(
         `${count} members`,
         DEADLINE_MS,
-        async () => (await home.report()).WeaveNet?.Members?.Hosts.length === count,
+        async () => (await home.report()).WeaveNet?.members?.hosts.length === count,
       );
     await third.weaveOk('stop');
     await waitForMembers(2);

@@ -149,10 +149,10 @@ e2e(
     assert.equal(await isAdmin(h2), false);
 
     writeFileSync(passwordFile(h2), passwordOf(h1));
-    const pid = (await h2.report()).WeaveNet?.Process.Pid ?? assert.fail();
+    const pid = (await h2.report()).WeaveNet?.pid ?? assert.fail();
     process.kill(pid, 'SIGHUP');
     await waitFor('the promotion', DEADLINE_MS, () => isAdmin(h2));
-    assert.equal((await h2.report()).WeaveNet?.Process.Pid, pid);
+    assert.equal((await h2.report()).WeaveNet?.pid, pid);
     assert.doesNotMatch(await h2.weaveOk('status'), warning);
   },
 );

@@ -170,8 +170,8 @@ class Database {
 
 /** Returns the sorted peer names of the hosts that have a session with this host. */
 async function neighboursOf(host: Host): Promise<string[]> {
-  const connections = (await host.report()).WeaveNet?.Connections ?? [];
-  return connections.flatMap(({ Peer, Overlay }) => (Peer && Overlay ? [Peer] : [])).sort();
+  const connections = (await host.report()).WeaveNet?.connections ?? [];
+  return connections.flatMap(({ peer, overlay }) => (peer && overlay ? [peer] : [])).sort();
 }
 
 async function waitOnlyEachOther(h1: Host, h2: Host): Promise<void> {

@@ -125,11 +125,11 @@ e2e(
   [],
   async (lab) => {
     const [h1, h2, h3] = await foundNetwork(lab);
-    const members = async () => (await h1.report()).WeaveNet?.Members;
+    const members = async () => (await h1.report()).WeaveNet?.members;
     const waitExpiries = (count: number): Promise<unknown> =>
       waitFor(`${count} expiries`, 2 * DEADLINE_MS, async () => {
-        const removed = (await members())?.Removed ?? [];
-        return removed.filter(({ Reason }) => Reason === 'expired').length === count;
+        const removed = (await members())?.removed ?? [];
+        return removed.filter(({ reason }) => reason === 'expired').length === count;
       });
     assert.match((await h1.weave('join-token', '--ephemeral', '--admin')).stderr, /only workers/);
     const token = await issueToken(h1, '--ephemeral', '--remove-after=15s');
@@ -153,7 +153,7 @@ e2e(
     h1.heal();
     await waitExpiries(1);
     await waitFor('the release of its addresses', DEADLINE_MS, async () =>
-      (await h1.report()).WeaveNet?.Ipam?.Owners.every(({ Peer }) => Peer !== name),
+      (await h1.report()).WeaveNet?.ipam?.owners.every(({ peer }) => peer !== name),
     );
     const heir = await Workload.attach(h1, 'heir', moved.cidr);
 
@@ -174,7 +174,7 @@ e2e(
     await h2.weaveOk('stop');
     await waitConnections(h1, 1);
     await waitFor('no problems', DEADLINE_MS, async () => {
-      assert.deepEqual((await h1.report()).WeaveNet?.Problems, []);
+      assert.deepEqual((await h1.report()).WeaveNet?.problems, []);
       return true;
     });
     await h2.weaveOk('launch', ...withPasswordFile(h2), ...RANGE, h1.address);
@@ -183,7 +183,7 @@ e2e(
     await waitExpiries(2);
 
     await h3.weaveOk('join', h1.address, await issueToken(h1));
-    const timeouts = (await members())?.Hosts.map((host) => host.RemoveAfterSeconds);
+    const timeouts = (await members())?.hosts.map((host) => host.removeAfterSeconds);
     assert.deepEqual(timeouts, [null, null]);
 
     // The way back needs a new key, so the join fails until its advice has been followed.
@@ -195,7 +195,7 @@ e2e(
     await h1.weaveOk(...removal, '--yes');
     await waitStatus(h3, /this host was removed/);
     await h3.weaveOk('join', h1.address, ephemeral);
-    assert.equal((await h3.report()).WeaveNet?.Members?.IsEphemeral, true);
+    assert.equal((await h3.report()).WeaveNet?.members?.isEphemeral, true);
     for (const repeated of [ephemeral, token]) {
       assert.match((await h3.weave('join', h1.address, repeated)).stderr, /nothing was changed/);
     }

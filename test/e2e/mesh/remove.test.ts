@@ -41,8 +41,8 @@ async function startAll(hosts: readonly Host[]): Promise<void> {
 }
 
 const neighbours = async (host: Host): Promise<string[]> =>
-  ((await host.report()).WeaveNet?.Connections ?? [])
-    .flatMap(({ Peer, Overlay }) => (Peer === null || Overlay === null ? [] : [Peer]))
+  ((await host.report()).WeaveNet?.connections ?? [])
+    .flatMap(({ peer, overlay }) => (peer === null || overlay === null ? [] : [peer]))
     .sort();
 
 /** Waits until the host is connected to exactly these hosts. */
@@ -152,7 +152,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   await start(off, [h1, h2, stolen]);
   for (const host of [h1, h2, off]) await waitNeighbours(host, [h1, h2, off]);
   await waitNeighbours(stolen, [], DROP_DEADLINE_MS);
-  assert.equal((await off.report()).WeaveNet?.Members?.Role, 'worker');
+  assert.equal((await off.report()).WeaveNet?.members?.role, 'worker');
 
   await promote(h2, h1);
   assert.equal(passwordOf(h2), newest);
@@ -207,7 +207,7 @@ e2e(
       });
     };
     const owners = async (host: Host): Promise<string[]> =>
-      ((await host.report()).WeaveNet?.Ipam?.Owners ?? []).map(({ Peer }) => Peer).sort();
+      ((await host.report()).WeaveNet?.ipam?.owners ?? []).map(({ peer }) => peer).sort();
     const waitForgotten = (host: Host) =>
       waitFor(`${host.label} to forget the removed hosts`, KNOWN_DEADLINE_MS, async () => {
         assert.deepEqual(await owners(host), [h1.name, h2.name]);
@@ -323,7 +323,7 @@ e2e(
     });
     assert.equal(code, 0, stderr);
     await waitFor('the forged record to be rejected', KNOWN_DEADLINE_MS, async () => {
-      return (await h1.report()).WeaveNet?.Counters['records-forged'] === 1;
+      return (await h1.report()).WeaveNet?.counters['records-forged'] === 1;
     });
     // `weave forget` on another member does not exclude the host either.
     await h2.weaveOk('forget', off.address);

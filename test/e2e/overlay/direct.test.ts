@@ -101,7 +101,7 @@ e2e(
     const stream = new PingStream(a.lab.start(from.netns, argv, { label: 'ping' }));
     restartRouter(lab, homes[1], 30_000);
     await waitFor('loss of the direct link', 20_000, async () => {
-      return (await a.report()).WeaveNet?.Counters['direct-links-lost'] === 1;
+      return (await a.report()).WeaveNet?.counters['direct-links-lost'] === 1;
     });
     await stream.waitForReply();
     await waitFor('direct link again', 60_000, isDirect);

@@ -37,10 +37,10 @@ const OPTIONAL_OFFLOADS = ['tap-udp'];
 
 /** Checks that the report and metrics show the expected offloads. */
 async function checkEngine(host: Host, engine: string): Promise<void> {
-  const { Offloads } = await dataPlaneOf(host);
+  const { offloads } = await dataPlaneOf(host);
   const isOff = engine === 'no offloads';
-  for (const { Name, Enabled } of Offloads) {
-    if (!OPTIONAL_OFFLOADS.includes(Name)) assert.equal(Enabled, !isOff, Name);
+  for (const { name, enabled } of offloads) {
+    if (!OPTIONAL_OFFLOADS.includes(name)) assert.equal(enabled, !isOff, name);
   }
   const { body } = await host.api('GET', '/metrics');
   assert.ok(body.includes(`weave_offload_enabled{offload="udp-segment"} ${isOff ? 0 : 1}\n`), body);
@@ -103,9 +103,9 @@ for (const { cipher, engine, sealed, args, seed } of PAIRS) {
       for (const host of hosts) await checkEngine(host, engine);
       await exercise(t, w1, w2);
       for (const host of hosts) {
-        const { Drops } = await dataPlaneOf(host);
-        assert.equal(Drops['forged'], 0);
-        assert.equal(Drops['tap-refused'], 0);
+        const { drops } = await dataPlaneOf(host);
+        assert.equal(drops['forged'], 0);
+        assert.equal(drops['tap-refused'], 0);
       }
     });
   });

@@ -25,11 +25,9 @@ for (const password of [PASSWORD, '']) {
     const ping = ['ping', '-n', '-i', '0.05', '-s', `${PING_BYTES}`, w2.address];
     lab.start(w1.netns, ping, { label: 'ping' });
     const rateOn = async (host: Host, from: Workload, to: Workload): Promise<number> => {
-      const flows = (await host.report()).WeaveNet?.Flows ?? [];
-      const flow = flows.find(
-        ({ Source, Destination }) => Source === from.address && Destination === to.address,
-      );
-      return flow?.BytesPerSecond ?? 0;
+      const flows = (await host.report()).WeaveNet?.flows ?? [];
+      const flow = flows.find((flow) => flow.from === from.address && flow.to === to.address);
+      return flow?.bytesPerSecond ?? 0;
     };
     for (const host of [h1, h2]) {
       for (const [from, to] of [[w1, w2] as const, [w2, w1] as const]) {

@@ -58,7 +58,7 @@ e2e(
     const streams = await startStreams(w1, w2);
 
     await t.test('the traffic totals in weave report include every data plane lane', async () => {
-      const sent = async () => (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
+      const sent = async () => (await h1.report()).WeaveNet?.dataPlane?.traffic[0]?.bytesSent ?? 0;
       await waitSpread(h2, 3);
       const before = await sent();
       const counted = countLanes(h2);
@@ -164,9 +164,9 @@ e2e(
       /1 of 2 lanes are running, .*6805: address already in use/,
     );
     const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
-    const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
+    const plane = async () => (await h2.report()).WeaveNet?.dataPlane;
     // Expect one rekey in the main data plane and one in the lane.
-    await waitFor('new keys', 20_000, async () => ((await plane())?.Rekeys ?? 0) >= 2);
+    await waitFor('new keys', 20_000, async () => ((await plane())?.keyChanges ?? 0) >= 2);
     await waitSpread(h2, 1);
     await streams.moved();
     await waitLanes([h1, h2], 1);

@@ -102,6 +102,6 @@ e2eOnBothPaths(
     assert.equal(stderr, '');
     assert.match(stdout, /\([2-9]\d%\) +receiver/, 'the flood did not saturate the link');
     t.diagnostic(`${listGaps(stream.answered()).length} runs of lost pings`);
-    for (const host of [h1, h2]) assert.deepEqual((await host.report()).WeaveNet?.AvoidedLinks, []);
+    for (const host of [h1, h2]) assert.deepEqual((await host.report()).WeaveNet?.avoidedLinks, []);
   },
 );

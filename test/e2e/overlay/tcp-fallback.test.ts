@@ -120,7 +120,7 @@ e2eOnBothPaths(
     if (lab.kernelForwards) await h1.waitOverlay(h2, 'fastdp');
     await progress();
     const sentOverTcp = async () =>
-      (await h1.report()).WeaveNet?.Counters['tcp-datagrams-sent'] ?? 0;
+      (await h1.report()).WeaveNet?.counters['tcp-datagrams-sent'] ?? 0;
     const before = await sentOverTcp();
     assert.ok(before > 0);
     await progress();
@@ -237,7 +237,7 @@ e2e(
     await waitFor(
       'dropped datagrams',
       DEADLINE_MS,
-      async () => ((await h1.report()).WeaveNet?.Counters['tcp-datagrams-dropped'] ?? 0) > 2_000,
+      async () => ((await h1.report()).WeaveNet?.counters['tcp-datagrams-dropped'] ?? 0) > 2_000,
     );
     await h1.weaveOk('dns-add', w1.address, '-h', 'first.weave.local');
     const startedMs = Date.now();

@@ -41,10 +41,10 @@ for (const [path, hasOffloads, args] of [
       const stream = { port: `${5000 + round}`, bytes: BYTES, limitMs: transferLimitMs(BYTES) };
       const { sent, received } = await transfer(w1, w2, stream);
       assert.deepEqual(received, { bytes: BYTES, sha256: sent.sha256 });
-      const { DatagramsOpened, Drops } = await dataPlaneOf(hosts[1]);
+      const { datagramsOpened, drops } = await dataPlaneOf(hosts[1]);
       for (const reason of ['forged', 'gso-frame-invalid', 'tap-refused'])
-        assert.equal(Drops[reason], 0, reason);
-      const bytesPerDatagram = BYTES / (DatagramsOpened - before.DatagramsOpened);
+        assert.equal(drops[reason], 0, reason);
+      const bytesPerDatagram = BYTES / (datagramsOpened - before.datagramsOpened);
       if (bytesPerDatagram > 3000) break;
       assert.ok(round < MAX_TRANSFERS, `each datagram carried ${bytesPerDatagram} bytes`);
     }

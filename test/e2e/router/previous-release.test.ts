@@ -69,7 +69,7 @@ e2e(
     for (const { address } of [db, mail])
       assert.ok(await web.reaches(address, secondsUnderLoad(2)));
 
-    const keyOf = async (host: Host) => (await host.report()).WeaveNet?.Members?.Fingerprint;
+    const keyOf = async (host: Host) => (await host.report()).WeaveNet?.members?.fingerprint;
     const key = await keyOf(h1);
     const before = h1.router;
     assert.ok(key);

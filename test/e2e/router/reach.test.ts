@@ -17,7 +17,7 @@ import { sealedMtu } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-const roundTripOf = async (host: Host) => (await host.report()).WeaveNet?.Connections[0]?.RoundTrip;
+const roundTripOf = async (host: Host) => (await host.report()).WeaveNet?.connections[0]?.roundTrip;
 
 e2eOnBothPaths(
   'weave ping and weave trace report the path to hosts and workloads',
@@ -44,7 +44,7 @@ e2eOnBothPaths(
     await waitFor(
       'an RTT measurement',
       10_000,
-      async () => ((await roundTripOf(h1))?.Probes ?? 0) > 1,
+      async () => ((await roundTripOf(h1))?.probes ?? 0) > 1,
     );
     assert.match(
       await h1.weaveOk('status', 'connections'),
@@ -81,6 +81,6 @@ e2e('weave ping and weave report detect an MTU black hole and packet loss', [], 
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h2.lose(40);
   await waitFor('loss in the report', 20_000, async () => {
-    return ((await roundTripOf(h1))?.LossPercent ?? 0) > 0;
+    return ((await roundTripOf(h1))?.lost ?? 0) > 0;
   });
 });

@@ -3,10 +3,10 @@
  * supports fault injection.
  */
 
-import type { LinkStatus } from '../../../fastdp/status.js';
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { LinkStatus } from '../../../lib/core/protocol-status.js';
 import type { ConnectionStatus } from '../../../mesh/mesh-status-types.js';
 import { CIPHERS, type Cipher } from '../../../mesh/peer/negotiate-cipher.js';
 import { DataPath } from './data-path.js';

@@ -51,7 +51,7 @@ export function syntheticHistory(
         if (isFaulty(at)) return 'fault';
         return host === faults.lossy && at > 48 ? 'warning' : 'ok';
       }),
-      milliseconds: minutes.map((at) => (isFaulty(at) ? null : rttMs(0, host, faults) * wave(at))),
+      roundTripMs: minutes.map((at) => (isFaulty(at) ? null : rttMs(0, host, faults) * wave(at))),
       lossPercent: minutes.map((at) => (host === faults.lossy && at > 48 ? 12 : 0)),
       bytes: minutes.map((at) => (isFaulty(at) ? 0 : 10 ** (4 + (host % 4)) * wave(at))),
     };
@@ -142,39 +142,39 @@ export function syntheticReport(
       })),
   }));
   const extras = others.map((index) => ({
-    Address: addressOf(index),
-    OverlayReason: null,
-    FastdpError: null,
-    ProtocolVersion: 3,
-    Overlay: 'sleeve',
-    Peer: nameOf(index),
-    ErrorCode: index === stopped ? 'tcp-econnrefused' : null,
-    RoundTrip: {
-      Milliseconds: rttMs(0, index, faults),
-      LossPercent: index === lossy ? 12 : 0,
-      Probes: 150,
-      TotalProbes: 150,
-      TotalLost: 0,
-      ReplyPath: 'datagram' as const,
+    address: addressOf(index),
+    overlayReason: null,
+    fastdpError: null,
+    protocolVersion: 3,
+    overlay: 'sleeve',
+    peer: nameOf(index),
+    errorCode: index === stopped ? 'tcp-econnrefused' : null,
+    roundTrip: {
+      roundTripMs: rttMs(0, index, faults),
+      lost: index === lossy ? 18 : 0,
+      probes: 150,
+      totalProbes: 150,
+      totalLost: 0,
+      answersByDatagram: true,
     },
   }));
   const traffic = others.map((index) => ({
-    Peer: nameOf(index),
-    NickName: nicknameOf(index),
-    FramesSent: 1,
-    FramesReceived: 1,
-    BytesSent: seconds * 10 ** (2 + ((index * 3) % 5)),
-    DatagramsSent: 1,
-    BytesReceived: seconds * 10 ** (2 + ((index * 7) % 6)),
-    DatagramsReceived: 1,
+    peer: nameOf(index),
+    nickname: nicknameOf(index),
+    framesSent: 1,
+    framesReceived: 1,
+    bytesSent: seconds * 10 ** (2 + ((index * 3) % 5)),
+    datagramsSent: 1,
+    bytesReceived: seconds * 10 ** (2 + ((index * 7) % 6)),
+    datagramsReceived: 1,
   }));
   const owners = all.map((index) => ({
-    Peer: nameOf(index),
-    NickName: nicknameOf(index),
-    Addresses: 1024,
-    Free: 1024 - ((index * 5) % 23) - 1,
-    Reachable: index !== stopped,
-    UnreachableSeconds: index === stopped ? 340 : 0,
+    peer: nameOf(index),
+    nickname: nicknameOf(index),
+    addresses: 1024,
+    free: 1024 - ((index * 5) % 23) - 1,
+    reachable: index !== stopped,
+    unreachableMs: index === stopped ? 340_000 : 0,
   }));
   return withProblems({
     ...base,
@@ -214,20 +214,20 @@ export function syntheticReport(
       ],
     },
     WeaveNet: {
-      Connections: extras,
-      Containers: blog.map(({ container }) => container),
-      Ipam: { Owners: owners },
-      Routers: present.map((index) => ({
-        Peer: nameOf(index),
-        Version: index === faults.slow ? '3.0.0' : '3.0.1',
-        UptimeSeconds: index % 7 === 5 ? 4000 * index : 86_400 * (12 + (index % 30)),
+      connections: extras,
+      containers: blog.map(({ container }) => container),
+      ipam: { owners },
+      routers: present.map((index) => ({
+        peer: nameOf(index),
+        version: index === faults.slow ? '3.0.0' : '3.0.1',
+        uptimeSeconds: index % 7 === 5 ? 4000 * index : 86_400 * (12 + (index % 30)),
       })),
-      Hosts: present.map((index) => ({
-        Peer: nameOf(index),
-        Hostname: `${nicknameOf(index)}.weave.local.`,
-        Address: overlayOf(index, 0),
+      hosts: present.map((index) => ({
+        peer: nameOf(index),
+        hostname: `${nicknameOf(index)}.weave.local.`,
+        address: overlayOf(index, 0),
       })),
-      DataPlane: { Drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, Traffic: traffic },
+      dataPlane: { drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, traffic },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   });
 }
@@ -237,12 +237,12 @@ export function syntheticReportWithRoles(
   ...args: Parameters<typeof syntheticReport>
 ): RouterStatusReport {
   const report = syntheticReport(...args);
-  const Hosts = Array.from({ length: args[0] }, (_, index) => ({
-    Peer: nameOf(index),
-    NickName: nicknameOf(index),
-    Role: index === 0 ? 'admin' : 'worker',
-    Status: 'active',
+  const hosts = Array.from({ length: args[0] }, (_, index) => ({
+    peer: nameOf(index),
+    nickname: nicknameOf(index),
+    role: index === 0 ? 'admin' : 'worker',
+    status: 'active',
   }));
-  const Members = { Status: 'member', Hosts, LegacyPeers: [], Removed: [] };
-  return { ...report, WeaveNet: { ...report.WeaveNet, Members } } as unknown as RouterStatusReport;
+  const members = { status: 'member', hosts, legacyPeers: [], removed: [] };
+  return { ...report, WeaveNet: { ...report.WeaveNet, members } } as unknown as RouterStatusReport;
 }

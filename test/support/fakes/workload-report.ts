@@ -22,20 +22,31 @@ interface ReportedWorkload {
  * @param cidrs The addresses. Omit a prefix length to leave it unknown.
  */
 export function composeContainer(
-  Peer: string,
-  Project: string,
-  Service: string,
+  peer: string,
+  project: string,
+  service: string,
   cidrs: readonly string[],
-  Health: ContainerReport['Health'] = 'none',
+  health: ContainerReport['health'] = 'none',
 ): Required<ReportedWorkload> {
-  const Name = `${Project}-${Service}-1`;
-  const ID = createHash('sha256').update(`${Peer} ${Name}`).digest('hex');
-  const names = [Name, ...[ID.slice(0, 12), Name, Service].map((name) => `${name}.${Project}`)];
+  const ownName = `${project}-${service}-1`;
+  const id = createHash('sha256').update(`${peer} ${ownName}`).digest('hex');
+  const names = [
+    ownName,
+    ...[id.slice(0, 12), ownName, service].map((name) => `${name}.${project}`),
+  ];
   const addresses = cidrs.map(stripPrefixLength);
-  const Cidrs = cidrs.filter((cidr) => cidr.includes('/'));
+  const known = cidrs.filter((cidr) => cidr.includes('/'));
   return {
-    container: { Peer, ID, Name, Project, Service, Replica: 1, Health, Cidrs, IsDown: false },
-    entries: names.flatMap((name) => addresses.map((address) => dnsEntry(Peer, ID, name, address))),
+    container: {
+      peer,
+      id,
+      name: ownName,
+      replica: { project, service, number: 1 },
+      health,
+      cidrs: known,
+      isDown: false,
+    },
+    entries: names.flatMap((name) => addresses.map((address) => dnsEntry(peer, id, name, address))),
   };
 }
 
@@ -48,14 +59,21 @@ export function withWorkloads(
   live: readonly ReportedWorkload[],
   remembered: readonly ReportedWorkload[] = [],
 ): RouterStatusReport {
-  const Containers = [
+  const containers = [
     ...live.flatMap(({ container }) => container ?? []),
-    ...remembered.flatMap(({ container }) => (container ? { ...container, IsDown: true } : [])),
+    ...remembered.flatMap(({ container }) => (container ? { ...container, isDown: true } : [])),
   ];
-  const LastSeen = remembered.flatMap(({ entries }) => entries);
+  const lastSeen = remembered
+    .flatMap(({ entries }) => entries)
+    .map((entry) => ({
+      hostname: entry.Hostname,
+      address: entry.Address,
+      origin: entry.Origin,
+      containerId: entry.ContainerID,
+    }));
   return {
     ...report,
     DNS: { ...report.DNS, Entries: live.flatMap(({ entries }) => entries) },
-    WeaveNet: { ...report.WeaveNet, Containers, Dns: { LastSeen } },
+    WeaveNet: { ...report.WeaveNet, containers, dns: { lastSeen } },
   } as unknown as RouterStatusReport;
 }

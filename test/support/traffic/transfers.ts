@@ -27,16 +27,16 @@ export const GOOD_LINK_RATES = { lossPercent: 0.01, reorderPercent: 0.005 } as c
 
 /** The data plane section of a router's report. */
 export interface DataPlaneReport {
-  readonly Rekeys: number;
-  readonly DatagramsSealed: number;
-  readonly DatagramsOpened: number;
-  readonly Offloads: readonly { readonly Name: string; readonly Enabled: boolean }[];
-  readonly Drops: Readonly<Record<string, number>>;
+  readonly keyChanges: number;
+  readonly datagramsSealed: number;
+  readonly datagramsOpened: number;
+  readonly offloads: readonly { readonly name: string; readonly enabled: boolean }[];
+  readonly drops: Readonly<Record<string, number>>;
 }
 
 export async function dataPlaneOf(host: Host): Promise<DataPlaneReport> {
-  const report = (await host.report()) as unknown as { WeaveNet: { DataPlane: DataPlaneReport } };
-  return report.WeaveNet.DataPlane;
+  const report = (await host.report()) as unknown as { WeaveNet: { dataPlane: DataPlaneReport } };
+  return report.WeaveNet.dataPlane;
 }
 
 /** Byte counts and hashes of one TCP stream, at the sender and at the receiver. */

@@ -68,7 +68,7 @@ test('only the node that cannot reach the API server reports a failed watch', ()
 });
 
 test('output without a list of problems is not read as healthy', () => {
-  const outputs = ['no router', '{}', '{"problems":[]}', '{"WeaveNet":{"Problems":[]}}'];
+  const outputs = ['no router', '{}', '{"problems":[]}', '{"WeaveNet":{"problems":[]}}'];
   assert.deepEqual(outputs.map(parseProblems), [null, null, [], []]);
 });
 

@@ -8,8 +8,8 @@ import { fixture } from './fixture.js';
 test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {
   const { control, weave } = await fixture(t);
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
-  const Rules = { Rules: [], Unenforced: ['host1 (needs an update)'], Refused: [] };
-  const WeaveNet = preserveEmptyJsonArrays({ Connections: [], Rules });
+  const rules = { rules: [], unenforced: ['host1 (needs an update)'], refused: [] };
+  const WeaveNet = preserveEmptyJsonArrays({ connections: [], rules });
   control.reporter.base = { ...control.reporter.base, WeaveNet } as unknown as RouterStatusReport;
   assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
 });

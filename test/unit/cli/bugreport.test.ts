@@ -123,15 +123,15 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   const peerOf = (index: number): string => `82:00:00:00:00:${String(index).padStart(2, '0')}`;
   const all = Array.from({ length: 20 }, (_, index) => index + 2);
   const show = (bytes: number): void => {
-    const Traffic = all.map((index) => ({
-      Peer: peerOf(index),
-      BytesSent: bytes * index,
-      BytesReceived: 0,
+    const traffic = all.map((index) => ({
+      peer: peerOf(index),
+      bytesSent: bytes * index,
+      bytesReceived: 0,
     }));
-    const Connections = all.map((index) => ({
-      Peer: peerOf(index),
-      Overlay: 'sleeve',
-      RoundTrip: { Milliseconds: 0.5, LossPercent: 0 },
+    const connections = all.map((index) => ({
+      peer: peerOf(index),
+      overlay: 'sleeve',
+      roundTrip: { roundTripMs: 0.5, probes: 1, lost: 0 },
     }));
     control.reporter.base = {
       ...control.reporter.base,
@@ -140,8 +140,8 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
         Connections: all.map((index) => connection(index, index === 9 ? 'failed' : 'established')),
       },
       WeaveNet: {
-        Connections,
-        DataPlane: { Drops: { forged: bytes }, Traffic },
+        connections,
+        dataPlane: { drops: { forged: bytes }, traffic },
       } as unknown as NonNullable<typeof control.reporter.base.WeaveNet>,
     };
   };

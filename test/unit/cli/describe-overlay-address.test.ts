@@ -8,9 +8,9 @@ import { waitAndDescribeOverlayAddress } from '../../../cli/after-launch.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 
 const named = (number: number) => ({
-  Peer: `host${number}`,
-  Hostname: `p${number}.weave.local.`,
-  Address: `10.32.0.${number}`,
+  peer: `host${number}`,
+  hostname: `p${number}.weave.local.`,
+  address: `10.32.0.${number}`,
 });
 type Hosts = readonly ReturnType<typeof named>[];
 
@@ -35,7 +35,7 @@ async function describe(
     return {
       Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
       DNS: {},
-      WeaveNet: { Hosts: hosts, OwnAddress: { Address: own, IsPending: isPending } },
+      WeaveNet: { hosts, ownAddress: { address: own, isPending } },
     } as unknown as RouterStatusReport;
   };
   const context = {

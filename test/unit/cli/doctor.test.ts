@@ -59,7 +59,7 @@ const HEALTHY: DoctorDataSources = {
 
 const WITH_RULES = {
   ...emptyReport(),
-  WeaveNet: { Connections: [], Rules: { Rules: ['web -> db'] } },
+  WeaveNet: { connections: [], rules: { rules: ['web -> db'] } },
 } as unknown as RouterStatusReport;
 
 /** Returns a report with a single connection in the given state. */
@@ -69,19 +69,25 @@ function withConnection(
   reason: string | null = null,
 ): RouterStatusReport {
   const base = emptyReport();
-  const Address = '192.0.2.7:6783';
-  const connection = { Address, Outbound: true, State, Info: 'as in the status', Attrs: null };
+  const address = '192.0.2.7:6783';
+  const connection = {
+    Address: address,
+    Outbound: true,
+    State,
+    Info: 'as in the status',
+    Attrs: null,
+  };
   const extra = {
-    Address,
-    Overlay: null,
-    OverlayReason: reason,
-    ErrorCode: code,
-    ProtocolVersion: null,
+    address,
+    overlay: null,
+    overlayReason: reason,
+    errorCode: code,
+    protocolVersion: null,
   };
   return {
     ...base,
     Router: { ...base.Router, Connections: [connection] },
-    WeaveNet: { Connections: [extra] } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
+    WeaveNet: { connections: [extra] } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }
 
@@ -109,7 +115,7 @@ test("weave doctor shows each of the router's problems once, even if a probe fin
     notReadyReason: async () => 'addresses conflict with host2\n',
     routes: async () => [{ ...blocked, message: 'blocked for 6 s' }],
   });
-  assert.deepEqual(problems.map(identifyProblem), report.WeaveNet?.Problems.map(identifyProblem));
+  assert.deepEqual(problems.map(identifyProblem), report.WeaveNet?.problems.map(identifyProblem));
 });
 
 test('weave doctor HOST distinguishes unreachable, nonexistent and not checked', async () => {
@@ -158,7 +164,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
       report: async () =>
         ({
           ...emptyReport(),
-          WeaveNet: { Connections: [], ExternalPorts: ['tap1'] },
+          WeaveNet: { connections: [], externalPorts: ['tap1'] },
         }) as unknown as RouterStatusReport,
     },
     {
@@ -237,12 +243,12 @@ test('weave doctor explains how to enable IP forwarding, but does not report dis
 test('weave doctor reports packet loss, but not a narrow path', async () => {
   const base = withConnection('', 'established');
   const [connection] = base.Router.Connections ?? [];
-  const withPath = (mtu: number, LossPercent: number): Partial<DoctorDataSources> => ({
+  const withPath = (mtu: number, lossPercent: number): Partial<DoctorDataSources> => ({
     report: async () =>
       ({
         ...base,
         Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
-        WeaveNet: { Connections: [{ RoundTrip: { LossPercent, Probes: 30 } }] },
+        WeaveNet: { connections: [{ roundTrip: { lost: lossPercent, probes: 100 } }] },
       }) as unknown as RouterStatusReport,
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
@@ -312,7 +318,7 @@ test('weave doctor HOST repeats the diagnosis of weave status, whatever its own 
       const sources = { ...HEALTHY, report: async () => report, probePeer: async () => probed };
       const results = await runDoctorChecks(sources, '192.0.2.7', true);
       const advised = results.filter(({ fix }) => fix !== null);
-      assert.deepEqual(advised, report.WeaveNet?.Problems, error);
+      assert.deepEqual(advised, report.WeaveNet?.problems, error);
     }
   }
 });
@@ -333,7 +339,7 @@ test('a host with peers shows that it drops incoming connections, but not as a p
 
 test('weave doctor HOST tests the router port of that host', async () => {
   const base = emptyReport();
-  const WeaveNet = { Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
+  const WeaveNet = { connections: [], hosts: [{ address: '10.32.0.2' }] };
   const report = {
     ...base,
     Router: { ...base.Router, Port: 7000 },
@@ -404,8 +410,8 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
 
 test('the last line of weave doctor mentions warnings, which do not fail it', async (t) => {
   const { control, weave } = await fixture(t);
-  const Problems = [defineWarning('split', TEXTS).create('Docker/db.shop', 'runs twice')];
-  const WeaveNet = { Connections: [], Problems };
+  const problems = [defineWarning('split', TEXTS).create('Docker/db.shop', 'runs twice')];
+  const WeaveNet = { connections: [], problems };
   control.reporter.base = { ...control.reporter.base, WeaveNet } as never;
   const { code, stdout } = await weave(['doctor']);
   assert.match(stdout, /runs twice\n +-> wait\n\nNo faults found, but see the warning above\.\n$/);
@@ -415,9 +421,9 @@ test('the last line of weave doctor mentions warnings, which do not fail it', as
 test('a host is advised to replace a member only if it has lost the key of that member', () => {
   const report = withConnection('name-held');
   const { Name: Peer } = report.Router;
-  const commandFor = (Status: string, Role = 'worker', reported: Problem[] = []) => {
-    const WeaveNet = { ...report.WeaveNet, Members: { Status, Role, Hosts: [], LegacyPeers: [] } };
-    const problems = withProblems({ ...report, WeaveNet } as never, reported).WeaveNet?.Problems;
+  const commandFor = (status: string, role = 'worker', reported: Problem[] = []) => {
+    const WeaveNet = { ...report.WeaveNet, members: { status, role, hosts: [], legacyPeers: [] } };
+    const problems = withProblems({ ...report, WeaveNet } as never, reported).WeaveNet?.problems;
     return problems?.find(({ code }) => code === 'not-a-member')?.fix?.text.split("'")[1];
   };
   for (const status of ['uncertified', 'shadowed', 'member'])

@@ -93,7 +93,7 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
-    WeaveNet: { Connections: [{ IsFastdpSilent: true }] },
+    WeaveNet: { connections: [{ isFastdpSilent: true }] },
   };
   const trials = buildFirewallProbes({
     ...FACTS,
@@ -192,11 +192,11 @@ test('the router accepts all the probes of a host that has every problem', () =>
     ...connection(`192.0.2.${host}:6783`, host % 2 === 0 ? 'established' : 'pending'),
     Attrs: { blocked: 'lane1' },
   }));
-  const extras = hosts.map(() => ({ ErrorCode: 'over-tcp', IsFastdpSilent: true }));
+  const extras = hosts.map(() => ({ errorCode: 'over-tcp', isFastdpSilent: true }));
   const troubled = {
     ...report,
     Router: { ...report.Router, Connections },
-    WeaveNet: { Connections: extras },
+    WeaveNet: { connections: extras },
   };
   const probes = buildFirewallProbes({
     report: troubled as unknown as RouterStatusReport,

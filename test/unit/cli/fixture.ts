@@ -357,11 +357,11 @@ export function setRouterPid<T extends { reporter: { base: object } }>(
   control.reporter.base = {
     ...control.reporter.base,
     WeaveNet: {
-      Connections: [],
-      Counters: {},
-      ApiRejections: {},
-      DataPlane: null,
-      Process: { Pid: pid },
+      connections: [],
+      counters: {},
+      apiRejections: {},
+      dataPlane: null,
+      pid,
     },
   };
 }

@@ -89,7 +89,7 @@ test("weave join stores the password and launches a router with the network's op
     { Address: '192.0.2.7:6783', Outbound: true, State: 'established', Info, Attrs: null },
   ];
   const Router = { ...control.reporter.base.Router, Encryption: true, Connections };
-  const WeaveNet = { ...control.reporter.base.WeaveNet, Connections: [{ NickName: 'host7' }] };
+  const WeaveNet = { ...control.reporter.base.WeaveNet, connections: [{ nickname: 'host7' }] };
   control.reporter.base = { ...control.reporter.base, Router, WeaveNet: WeaveNet as never };
   host.onSleep = startRouter;
   const outcome = await weave(['join', '192.0.2.7', 'weave-T', '--mtu=1400', '--log-file=/l']);

@@ -91,11 +91,11 @@ test('only a founder that may be a public server invites an admin', async (t) =>
     const { control, host, weave, startRouter } = await fixture(t, false);
     setRouterPid(control, 42);
     const { base } = control.reporter;
-    const Hosts = roles.map((Role) => ({ Role }));
-    const Members = { Role: 'admin', Status: 'member', Hosts, LegacyPeers: [], Removed: [] };
+    const hosts = roles.map((role) => ({ role }));
+    const members = { role: 'admin', status: 'member', hosts, legacyPeers: [], removed: [] };
     control.reporter.base = {
       ...base,
-      WeaveNet: preserveEmptyJsonArrays({ ...base.WeaveNet, Members }) as never,
+      WeaveNet: preserveEmptyJsonArrays({ ...base.WeaveNet, members }) as never,
     };
     const issue = t.mock.method(control.peers, 'issueJoinToken');
     host.isTerminal = true;
@@ -127,15 +127,21 @@ test('weave launch suggests a join token when the peer has a different password'
   setRouterPid(control, 42);
   host.isTerminal = true;
   control.peers.targets = ['192.0.2.7'];
-  const Address = '192.0.2.7:6783';
-  const failed = { Address, Outbound: true, State: 'failed', Info: 'x, retry: now', Attrs: null };
+  const address = '192.0.2.7:6783';
+  const failed = {
+    Address: address,
+    Outbound: true,
+    State: 'failed',
+    Info: 'x, retry: now',
+    Attrs: null,
+  };
   const { Router, WeaveNet } = control.reporter.base;
   control.reporter.base = {
     ...control.reporter.base,
     Router: { ...Router, Connections: [failed] },
     WeaveNet: {
       ...WeaveNet,
-      Connections: [{ Address, ErrorCode: 'wrong-password', OverlayReason: null }],
+      connections: [{ address, errorCode: 'wrong-password', overlayReason: null }],
     },
   } as unknown as typeof control.reporter.base;
   let isStarted = false;
@@ -437,10 +443,10 @@ test('weave reset on an isolated host explains how peers can reclaim its address
   const { control, weave } = await fixture(t);
   setRouterPid(control, 42);
   const { WeaveNet: own, ...report } = control.reporter.base;
-  const Owners = [{ Peer: 'a' }, { Peer: 'b' }];
+  const owners = [{ peer: 'a' }, { peer: 'b' }];
   control.reporter.base = {
     ...report,
-    WeaveNet: { ...own, Ipam: { Owners } },
+    WeaveNet: { ...own, ipam: { owners } },
   } as unknown as typeof control.reporter.base;
   const { code, stderr } = await weave(['reset']);
   assert.match(
@@ -461,10 +467,10 @@ test('weave reset on a removed host does not advise reclaiming its addresses', a
   const { control, weave } = await fixture(t);
   setRouterPid(control, 42);
   const { WeaveNet: own, ...report } = control.reporter.base;
-  const Members = { Status: 'removed', Hosts: [{ Peer: 'a' }, { Peer: 'b' }] };
+  const members = { status: 'removed', hosts: [{ peer: 'a' }, { peer: 'b' }] };
   control.reporter.base = {
     ...report,
-    WeaveNet: { ...own, Members },
+    WeaveNet: { ...own, members },
   } as unknown as typeof control.reporter.base;
   const { code, stderr } = await weave(['reset']);
   assert.deepEqual([code, stderr], [0, '']);

@@ -220,7 +220,7 @@ test('a host cannot hide behind the nickname, peer name or fingerprint of anothe
   assert.match(ambiguous.stderr, /several hosts are named host3; .*:03 \(.*:04 \(/);
   const { stderr } = await run('remove', peerOf(4));
   assert.match(stderr, /host3 \(82:00:00:00:00:04\)\n.*\n.*\n.*host3 \(82:00:00:00:00:03\)\n/);
-  const fingerprint = rig.report().WeaveNet?.Members?.Hosts[2]?.Fingerprint ?? '';
+  const fingerprint = rig.report().WeaveNet?.members?.hosts[2]?.fingerprint ?? '';
   rig.online.set(nameOf(4), fingerprint);
   assert.match((await run('remove', '--yes', fingerprint)).stdout, /^Removed host3\./);
   rig.online.delete(nameOf(3));

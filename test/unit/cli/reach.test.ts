@@ -36,17 +36,17 @@ function meshReport(): RouterStatusReport {
     Version: 1,
     Connections,
   });
-  const Address = '192.0.2.2:6783';
-  const round = { Milliseconds: 0.3, LossPercent: 0, Probes: 9, TotalProbes: 9, TotalLost: 0 };
+  const address = '192.0.2.2:6783';
+  const round = { roundTripMs: 0.3, lost: 0, probes: 9, totalProbes: 9, totalLost: 0 };
   const own = {
-    Address,
-    Overlay: 'sleeve',
-    OverlayReason: null,
-    FastdpError: null,
-    ErrorCode: null,
-    ProtocolVersion: 3,
-    Peer: H2,
-    RoundTrip: { ...round, ReplyPath: 'datagram' },
+    address,
+    overlay: 'sleeve',
+    overlayReason: null,
+    fastdpError: null,
+    errorCode: null,
+    protocolVersion: 3,
+    peer: H2,
+    roundTrip: { ...round, answersByDatagram: true },
   };
   const entry = { Origin: H3, ContainerID: 'x', Version: 1, Tombstone: 0 };
   return {
@@ -60,7 +60,7 @@ function meshReport(): RouterStatusReport {
       ],
       Connections: [
         {
-          Address,
+          Address: address,
           Outbound: true,
           State: 'established',
           Info: '',
@@ -76,8 +76,8 @@ function meshReport(): RouterStatusReport {
       Entries: [{ ...entry, Hostname: 'web.weave.local.', Address: '10.32.0.9' }],
     },
     WeaveNet: {
-      Connections: [own],
-      Members: { Hosts: NAMES.map((Peer) => ({ Peer })), LegacyPeers: [] },
+      connections: [own],
+      members: { hosts: NAMES.map((peer) => ({ peer })), legacyPeers: [] },
     } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
   };
 }
@@ -174,10 +174,10 @@ test('weave ping rejects unknown, local and unroutable targets with a reason', a
 test('weave trace explains why a relay can read the traffic', async (t) => {
   const { control, weave } = await mesh(t);
   const report = meshReport();
-  const Members = { ...report.WeaveNet?.Members, Hosts: [{ Peer: H1 }] };
+  const members = { ...report.WeaveNet?.members, hosts: [{ peer: H1 }] };
   control.reporter.base = {
     ...report,
-    WeaveNet: { ...report.WeaveNet, Members },
+    WeaveNet: { ...report.WeaveNet, members },
   } as unknown as RouterStatusReport;
   const { stdout } = await weave(['trace', 'host1', 'host3']);
   assert.match(
@@ -186,7 +186,7 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
   );
   control.reporter.base = {
     ...report,
-    WeaveNet: { ...report.WeaveNet, Members: null },
+    WeaveNet: { ...report.WeaveNet, members: null },
   } as unknown as RouterStatusReport;
   assert.match(
     (await weave(['trace', 'host1', 'host3'])).stdout,
@@ -231,7 +231,7 @@ test('weave trace says whether access rules apply to a host', async (t) => {
   assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
   assert.equal(await policiesOf('blue', 'host2'), 'none on this host');
   const report = meshReport();
-  const WeaveNet = { ...report.WeaveNet, PodNetwork: { Role: 'only' } };
+  const WeaveNet = { ...report.WeaveNet, podNetwork: { role: 'only' } };
   control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
   assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
 });
@@ -340,7 +340,7 @@ test('weave trace explains the policies between IPv6-only pods, and reports no f
 async function clusterNode(t: Parameters<typeof fixture>[0]) {
   const made = await mesh(t, false);
   const report = meshReport();
-  const WeaveNet = { ...report.WeaveNet, PodNetwork: { Role: 'only' } };
+  const WeaveNet = { ...report.WeaveNet, podNetwork: { role: 'only' } };
   made.control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
   const reply: PolicyExplanationReply = { allowed: true, lines: ['allowed'] };
   const state = { reply, ports: new Set<string>() };
@@ -408,7 +408,7 @@ async function composeMesh(t: Parameters<typeof fixture>[0]): Promise<CliFixture
     composeContainer(H2, 'blog', 'db', ['10.32.0.4']),
   ];
   made.control.reporter.base = withWorkloads(meshReport(), workloads);
-  const { ID: id, Name: name } = local.container;
+  const { id, name } = local.container;
   made.control.attachments.attached = [
     { target: id, container: { id, name }, mac: '02:00:00:00:00:01', cidrs: ['10.32.0.1/12'] },
   ];
@@ -495,8 +495,8 @@ test('weave trace fails between a host and a container that is only on closed ne
     composeContainer(H2, 'shop', 'own', ['10.46.0.2/16']),
   ];
   const report = withWorkloads(meshReport(), containers);
-  const Docker = { Containers: [], ClosedSubnets: ['10.50.1.0/24', '10.46.0.0/16'] };
-  control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, Docker } } as typeof report;
+  const docker = { containers: [], closedSubnets: ['10.50.1.0/24', '10.46.0.0/16'] };
+  control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, docker } } as typeof report;
   for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
     control.peers.pings.set(Address, answer(0.5, Origin));
   for (const [from, to, code] of [
@@ -517,9 +517,9 @@ test('weave trace fails between a host and a container that is only on closed ne
 test('a rule is reported only if its containers are known to share no subnet', () => {
   const report = withWorkloads(meshReport(), IN_SUBNETS);
   const sources = ['prom.monitoring', 'api.shop', 'old.shop', 'any', '10.46.0.0/16'];
-  const Rules = { Rules: sources.map((source) => `${source} -> db.shop tcp/5432`) };
+  const rules = { rules: sources.map((source) => `${source} -> db.shop tcp/5432`) };
   const problems = assembleProblems(
-    { ...report, WeaveNet: { ...report.WeaveNet, Rules } } as unknown as RouterStatusReport,
+    { ...report, WeaveNet: { ...report.WeaveNet, rules } } as unknown as RouterStatusReport,
     [],
   );
   assert.deepEqual(

@@ -119,8 +119,8 @@ test('weave status reports address and rule problems in its headline', async () 
   const full = await screenOf(answersFor(withProblems(syntheticReport(2), [problem])));
   assert.match(full, /^FAULT: Both hosts are connected; there are problems with addresses\n/);
   assert.match(full, /^addresses: the range is full\n {2}-> free some$/m);
-  const Rules = { Rules: [], Unenforced: ['old-host'], Refused: [] };
-  const unenforced = await screenOf(answersFor(withExtras(syntheticReport(2), { Rules })));
+  const rules = { rules: [], unenforced: ['old-host'], refused: [] };
+  const unenforced = await screenOf(answersFor(withExtras(syntheticReport(2), { rules })));
   assert.match(
     unenforced,
     /^WARNING: .* problems with rules\n.*rules: rules are not enforced on old-host/s,

@@ -33,7 +33,7 @@ test('weave status surrounds its output with blank lines, but its subcommands do
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
-  const WeaveNet = { Ipam: { Summary: 'ready' } };
+  const WeaveNet = { ipam: { summary: 'ready' } };
   control.reporter.base = { ...JSON.parse(seen.report), WeaveNet } as RouterStatusReport;
   control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
@@ -89,26 +89,26 @@ test('commands print JSON with --output json', async (t) => {
       Connections: [{ Address: 'a:1', Outbound: true, State: 'failed', Info: 'x', Attrs: null }],
     },
     WeaveNet: {
-      Problems: [],
-      Connections: [
+      problems: [],
+      connections: [
         {
-          Address: 'a:1',
-          Overlay: null,
-          OverlayReason: null,
-          FastdpError: null,
-          ErrorCode: 'refused',
-          ProtocolVersion: 2,
-          Peer: null,
-          NickName: '',
-          RoundTrip: null,
+          address: 'a:1',
+          overlay: null,
+          overlayReason: null,
+          fastdpError: null,
+          errorCode: 'refused',
+          protocolVersion: 2,
+          peer: null,
+          nickname: '',
+          roundTrip: null,
         },
       ],
-      Counters: {},
-      Ports: null,
-      ApiRejections: {},
-      Ipam: null,
-      DataPlane: null,
-      Process: { Pid: 1 },
+      counters: {},
+      ports: null,
+      apiRejections: {},
+      ipam: null,
+      dataPlane: null,
+      pid: 1,
     },
   };
   assert.deepEqual(await json('connect', 'host2'), { changed: true });
@@ -120,19 +120,19 @@ test('commands print JSON with --output json', async (t) => {
   assert.ok(whole.stdout.includes('"UID":9856658877133865692'));
   assert.deepEqual(await json('status', 'connections'), [
     {
-      Address: 'a:1',
-      Overlay: null,
-      OverlayReason: null,
-      ErrorCode: 'refused',
-      FastdpError: null,
-      ProtocolVersion: 2,
-      Peer: null,
-      NickName: '',
-      RoundTrip: null,
-      Outbound: true,
-      State: 'failed',
-      Info: 'x',
-      Attrs: null,
+      address: 'a:1',
+      overlay: null,
+      overlayReason: null,
+      errorCode: 'refused',
+      fastdpError: null,
+      protocolVersion: 2,
+      peer: null,
+      nickname: '',
+      roundTrip: null,
+      outbound: true,
+      state: 'failed',
+      info: 'x',
+      attributes: null,
     },
   ]);
   assert.deepEqual(await json('version'), { version: 'unreleased' });

@@ -22,10 +22,10 @@ function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   return { notes, context };
 }
 
-const connectedReport = (Info: string, ErrorCode: string | null) =>
+const connectedReport = (Info: string, errorCode: string | null) =>
   ({
     Router: { Connections: [{ State: 'established', Info, Attrs: {} }], Encryption: true },
-    WeaveNet: { Connections: [{ NickName: 'host7', ErrorCode }] },
+    WeaveNet: { connections: [{ nickname: 'host7', errorCode }] },
   }) as unknown as RouterStatusReport;
 
 test('a first connection over TCP is described in one plain sentence', async () => {

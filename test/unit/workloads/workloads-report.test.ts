@@ -187,7 +187,7 @@ test('allocator status appears in the report and the metrics', async () => {
     PendingClaims: [{ Ident: 'c3', CIDR: { Addr: '10.32.0.9', PrefixLen: 24 } }],
     PendingAllocates: ['c1 10.32.0.0/25'],
   });
-  assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
+  assert.equal(WeaveNet?.ipam?.owners[0]?.unreachableMs, 90_400);
   const lines = (await metrics({ ipam })).split('\n');
   for (const expected of [
     'weave_ipam_pending_claims 1',

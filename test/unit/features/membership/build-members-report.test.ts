@@ -31,7 +31,7 @@ test('weave status members shows each key with its role and author, and the revo
   rig.online.set(nameOf(6), 'old6');
   rig.departed.add(nameOf(3));
   assert.equal(
-    rig.report().WeaveNet?.Members?.Hosts[0]?.FirstSeen,
+    rig.report().WeaveNet?.members?.hosts[0]?.firstSeen,
     new Date(START_MS).toISOString(),
   );
   rig.online.delete(nameOf(4));
@@ -73,8 +73,8 @@ test('weave status members shows shadowed and denied keys', () => {
 test('weave status members shows this host as a worker if it has lost the password', () => {
   const rig = new MemberRig();
   const report = rig.report();
-  assert.equal(report.WeaveNet?.Members?.Hosts[0]?.Role, 'admin');
-  Object.assign(report.WeaveNet?.Members ?? {}, { Role: 'worker' });
+  assert.equal(report.WeaveNet?.members?.hosts[0]?.role, 'admin');
+  Object.assign(report.WeaveNet?.members ?? {}, { role: 'worker' });
   assert.match(statusViewRenderers.get('members')?.(report) ?? '', / worker +this host/);
 });
 
@@ -125,8 +125,8 @@ test('an ephemeral host that was removed is advised to get an ephemeral token', 
   );
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const status = (): string => {
-    const Members = buildMembersReport({ ...rig.deps, members });
-    const sections = [{ extendedFields: { Members } }];
+    const section = buildMembersReport({ ...rig.deps, members });
+    const sections = [{ members: section }];
     return renderStatus(
       buildReport(sampleReportInput({ sections, mesh: mesh({ connections: [refused] }) })),
     );

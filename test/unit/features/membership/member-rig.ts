@@ -130,11 +130,9 @@ export class MemberRig {
   }
 
   report() {
-    const Members = buildMembersReport(this.deps);
+    const members = buildMembersReport(this.deps);
     const problems = this.env.health.list();
-    return buildReport(
-      sampleReportInput({ sections: [{ extendedFields: { Members } }], problems }),
-    );
+    return buildReport(sampleReportInput({ sections: [{ members }], problems }));
   }
 
   #connect(host: number): void {

@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { MulticastStreamStats } from '../../../../fastdp/status.js';
 import { buildMulticastReport } from '../../../../features/multicast/build-multicast-report.js';
 import { registerMulticastMetrics } from '../../../../features/multicast/metrics.js';
 import type { PortSecurityReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { MulticastStreamStats } from '../../../../lib/core/protocol-status.js';
 import { stringifyReportJson } from '../../../../lib/core/report-json.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
 import { buildReport } from '../../../../router/report/build-report.js';
@@ -49,9 +49,9 @@ const STATUS = {
 
 function reportInput(
   streams: readonly MulticastStreamStats[],
-  dropped: PortSecurityReport['Dropped'] = [],
+  dropped: PortSecurityReport['dropped'] = [],
 ) {
-  const ports: PortSecurityReport = { Pods: 0, Isolated: 0, Dropped: dropped };
+  const ports: PortSecurityReport = { pods: 0, isolated: 0, dropped };
   const nicknameOf = (peer: PeerName) => (peer === HOST1_PEER ? 'host1' : 'host2');
   const section = buildMulticastReport(
     { status: STATUS, workloads: WORKLOADS },
@@ -59,15 +59,15 @@ function reportInput(
     ports,
     nicknameOf,
   );
-  return { sections: [{ extendedFields: { Ports: ports, Multicast: section } }] };
+  return { sections: [{ ports, multicast: section }] };
 }
 
 test('the JSON report has an empty sender list for a multicast group without senders', () => {
   const { WeaveNet: own } = JSON.parse(
     stringifyReportJson(buildReport(sampleReportInput(reportInput([])))),
   ) as RouterStatusReport;
-  assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
-  assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
+  assert.deepEqual(own?.multicast?.groups[0]?.senders, []);
+  assert.deepEqual(own?.multicast?.groups[0]?.listeners[1]?.workloads, []);
 });
 
 test('status, dashboard and metrics show the senders and listeners of each multicast group', async () => {
@@ -96,17 +96,17 @@ test('status, dashboard and metrics show the senders and listeners of each multi
 test('weave doctor names the workload, group and rate when multicast frames are dropped', () => {
   const lossesIn = (
     changed: Partial<MulticastStreamStats>,
-    dropped?: PortSecurityReport['Dropped'],
+    dropped?: PortSecurityReport['dropped'],
   ) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
-    const findings = report.WeaveNet?.Problems ?? [];
+    const findings = report.WeaveNet?.problems ?? [];
     return findings
       .filter(({ subject }) => subject === 'multicast/camera')
       .map(({ message }) => message);
   };
   const sends = 'camera sends 25000 frames per second to 239.1.2.3';
-  const tooMany = [{ Port: 'vethwepl1', Reason: 'multicast-limit', Frames: 7 }] as const;
+  const tooMany = [{ port: 'vethwepl1', reason: 'multicast-limit', frames: 7 }] as const;
   assert.deepEqual(lossesIn({}), []);
   assert.deepEqual(lossesIn({}, tooMany), [
     `${sends}; 7 frames were dropped by the multicast rate limit`,

@@ -538,7 +538,7 @@ function findUnmatchedDb(router: Router, containers: readonly object[] = []) {
   const evaluator = router.names.createEvaluator(router.rules, 'predict');
   const known = knownTargetsOf(router, containers);
   return findUnmatchedRules(evaluator, known, router.names).find(
-    ({ Endpoint }) => Endpoint === 'db',
+    ({ endpoint }) => endpoint === 'db',
   );
 }
 
@@ -546,27 +546,27 @@ test('every host, including the publisher, reports a target name that its publis
   for (const self of [SELF, ADMIN, WORKER]) {
     const router = new Router(self);
     router.gateways = [SELF];
-    assert.equal(findUnmatchedDb(router)?.Cause, 'unseen');
+    assert.equal(findUnmatchedDb(router)?.cause, 'unseen');
     router.publish(WORKER, 'db', DB);
-    const { Cause, Reason, Fix = '' } = findUnmatchedDb(router) ?? assert.fail(`host${self}`);
-    assert.equal(Cause, 'untrusted');
-    assert.equal(Reason, `host3 published the name db, but may not name ${DB}`);
-    assert.match(Fix, /'weave dns-add 10.32.0.5 -h db.weave.local' on an admin/);
+    const { cause, reason, fix = '' } = findUnmatchedDb(router) ?? assert.fail(`host${self}`);
+    assert.equal(cause, 'untrusted');
+    assert.equal(reason, `host3 published the name db, but may not name ${DB}`);
+    assert.match(fix, /'weave dns-add 10.32.0.5 -h db.weave.local' on an admin/);
     router.publish(ADMIN, 'db', DB);
     assert.equal(findUnmatchedDb(router), undefined);
   }
 });
 
 /** Returns the problems in `weave status` if a rule is unmatched, with their advice. */
-const listProblems = (...Unmatched: unknown[]): string[] =>
-  findRuleProblems({ WeaveNet: { Rules: { Rules: [], Unmatched } } } as never).map(formatProblem);
+const listProblems = (...unmatched: unknown[]): string[] =>
+  findRuleProblems({ WeaveNet: { rules: { rules: [], unmatched } } } as never).map(formatProblem);
 
 test('a target is stopped, unreachable or never seen, also after a restart', () => {
   let router = new Router();
   const assertState = (reason: string): void => {
     for (const host of [router, Object.assign(router.restart(), { absent: router.absent })]) {
       const rule = findUnmatchedDb(host);
-      assert.deepEqual([rule?.Reason, rule?.Fix, listProblems(rule)], [reason, undefined, []]);
+      assert.deepEqual([rule?.reason, rule?.fix, listProblems(rule)], [reason, undefined, []]);
     }
   };
   router.publish(WORKER, 'db', DB, CONTAINER);
@@ -577,12 +577,12 @@ test('a target is stopped, unreachable or never seen, also after a restart', () 
   assertState('db was last seen on host3, which is unreachable');
   router = router.restart();
   router.removed.add(WORKER);
-  assert.equal(findUnmatchedDb(router)?.Cause, 'unseen');
+  assert.equal(findUnmatchedDb(router)?.cause, 'unseen');
 });
 
 test('a container that stopped before its rule was added is not mistaken for a typo', () => {
   const container = { name: 'DB', replica: null, origin: WORKER, health: 'stopped', isDown: false };
-  assert.equal(findUnmatchedDb(new Router(), [container])?.Reason, 'db has stopped on host3');
+  assert.equal(findUnmatchedDb(new Router(), [container])?.reason, 'db has stopped on host3');
 });
 
 test('a mistyped target is a problem even while a host is absent, and its rule is kept', () => {
@@ -614,7 +614,7 @@ test('an untrusted CNAME is reported as the reason why a target matches nothing'
   const router = new Router();
   router.publish(SELF, 'postgres', DB, CONTAINER);
   router.publish(WORKER, 'db', 'postgres');
-  assert.match(findUnmatchedDb(router)?.Fix ?? '', /--cname postgres.weave.local -h db.weave/);
+  assert.match(findUnmatchedDb(router)?.fix ?? '', /--cname postgres.weave.local -h db.weave/);
 });
 
 test('a demoted admin does not report the names that it published earlier as untrusted', () => {
@@ -704,8 +704,8 @@ test('a rule that names a Compose service without its project is reported with t
     router.rules = lines.map((line) => parseRule(...(line.split(' ') as [string, string])));
     const known = knownTargetsOf(router);
     const evaluator = router.names.createEvaluator(router.rules, 'predict');
-    const [{ Fix = '' } = {}] = findUnmatchedRules(evaluator, known, router.names);
-    return [...Fix.matchAll(/'weave allow (.*?)'/g)].map(([, args = '']) =>
+    const [{ fix = '' } = {}] = findUnmatchedRules(evaluator, known, router.names);
+    return [...fix.matchAll(/'weave allow (.*?)'/g)].map(([, args = '']) =>
       args.replaceAll('.weave.local', '.'),
     );
   };
@@ -756,7 +756,7 @@ test("a packet that was dropped only because it overtook its source's name is no
   drop(54);
   drop(53, SPOOFED_LOG_PREFIX);
   assert.deepEqual(
-    history.list(0).map(({ Text }) => Text),
+    history.list(0).map(({ text }) => text),
     [
       'spoofed source app.shop -> db.shop udp/53',
       'app.shop -> db.shop udp/54',

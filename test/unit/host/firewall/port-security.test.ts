@@ -94,7 +94,7 @@ test('a new pod stays isolated until its bridge port is unblocked, even across a
   await security.delete(FIRST.name);
   await security.add({ ...FIRST, pod: 'default/another' });
   security.openPorts([first]);
-  assert.equal(security.report().Isolated, 2);
+  assert.equal(security.report().isolated, 2);
   security.openPorts((security.ports() ?? []).filter(({ name }) => name === SECOND.name));
   const known = (): unknown =>
     (security.ports() ?? []).map((port) => `${port.pod} ${port.isClosed}`).sort();

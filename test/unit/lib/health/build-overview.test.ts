@@ -85,22 +85,22 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
       withProblems({ ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base),
       [],
     );
-  const Reason = 'no workload or host is called bd';
-  const Unmatched = [{ Rule: 'web -> bd', Side: 'target', Cause: 'unseen', Reason }];
-  const Rules = { Rules: ['web -> bd'], Unmatched, Unenforced: [], Denied: [] };
-  const { summary, problems, rules } = overviewWith({ Rules });
+  const reason = 'no workload or host is called bd';
+  const unmatched = [{ rule: 'web -> bd', side: 'target', cause: 'unseen', reason }];
+  const section = { rules: ['web -> bd'], unmatched, unenforced: [], denied: [] };
+  const { summary, problems, rules } = overviewWith({ rules: section });
   assert.deepEqual(summary, {
     level: 'warning',
     text: 'Both hosts are connected; there are problems with rules',
   });
-  assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${Reason}`);
-  assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: Reason }]);
-  const Denied = [{ Text: 'evil -> db tcp/5432', Packets: 3 }];
-  assert.deepEqual(overviewWith({ Rules: { ...Rules, Denied } }).denied, [
-    { flow: 'evil -> db tcp/5432', packets: 3 },
+  assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${reason}`);
+  assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: reason }]);
+  const denied = [{ text: 'evil -> db tcp/5432', packets: 3 }];
+  assert.deepEqual(overviewWith({ rules: { ...section, denied } }).denied, [
+    { text: 'evil -> db tcp/5432', packets: 3 },
   ]);
-  const untrusted = [{ ...Unmatched[0], Cause: 'untrusted', Fix: 'add the name on an admin' }];
-  const [warning] = overviewWith({ Rules: { ...Rules, Unmatched: untrusted } }).problems;
+  const untrusted = [{ ...unmatched[0], cause: 'untrusted', fix: 'add the name on an admin' }];
+  const [warning] = overviewWith({ rules: { ...section, unmatched: untrusted } }).problems;
   assert.match(JSON.stringify(warning ?? null), /protects nothing.*add the name on an admin/);
 
   const approvals = [
@@ -108,7 +108,7 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
     { gateway: 'gw2', isOffered: true, approvedBy: null },
   ];
   const route = { network: '192.168.1.0/24', gateways: [] };
-  const Routes = [
+  const offers = [
     {
       ...route,
       approvals,
@@ -119,9 +119,9 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
       returnRoutes: [],
     },
   ];
-  const blocked = overviewWith({ Rules, Routes });
+  const blocked = overviewWith({ rules: section, routes: offers });
   assert.deepEqual(blocked.routes, [{ ...route, notes: ['gw2 is waiting for approval'] }]);
-  const unenforced = overviewWith({ Rules: { ...Rules, Unenforced: ['old (Weave Net 2)'] } });
+  const unenforced = overviewWith({ rules: { ...section, unenforced: ['old (Weave Net 2)'] } });
   assert.equal(unenforced.problems[0]?.message, 'rules are not enforced on old (Weave Net 2)');
 });
 
@@ -131,7 +131,7 @@ test("the dashboard shows the router's problems with their hosts, most severe fi
   const { problems, hosts } = buildDashboardOverview(report, []);
   assert.deepEqual(
     problems.map(({ host: _, ...problem }) => problem),
-    report.WeaveNet?.Problems,
+    report.WeaveNet?.problems,
   );
   assert.deepEqual(
     problems.map(({ host, code }) => [hosts[host]?.nickname, code]),

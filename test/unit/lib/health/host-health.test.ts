@@ -63,25 +63,25 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
       })),
     },
     WeaveNet: {
-      Connections: listed.map((neighbour) => ({
-        Address: neighbour.address,
-        ErrorCode: neighbour.code ?? null,
-        OverlayReason: null,
-        Peer: neighbour.isUnknown ? null : neighbour.name,
-        RoundTrip: {
-          Milliseconds: neighbour.milliseconds ?? 0.3,
-          LossPercent: neighbour.lossPercent ?? 0,
-          Probes: neighbour.probes ?? 30,
+      connections: listed.map((neighbour) => ({
+        address: neighbour.address,
+        errorCode: neighbour.code ?? null,
+        overlayReason: null,
+        peer: neighbour.isUnknown ? null : neighbour.name,
+        roundTrip: {
+          roundTripMs: neighbour.milliseconds ?? 0.3,
+          lost: ((neighbour.lossPercent ?? 0) * (neighbour.probes ?? 30)) / 100,
+          probes: neighbour.probes ?? 30,
         },
       })),
-      Ipam: {
-        Owners: all
+      ipam: {
+        owners: all
           .filter(({ absent }) => absent !== undefined)
           .map(({ name, nickname, absent }) => ({
-            Peer: name,
-            NickName: nickname,
-            Reachable: false,
-            UnreachableSeconds: absent,
+            peer: name,
+            nickname,
+            reachable: false,
+            unreachableMs: 1000 * (absent ?? 0),
           })),
       },
     },
@@ -101,10 +101,10 @@ function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
 /** Assesses the hosts on a Kubernetes node whose other node is at 192.168.1.2. */
 function assessOnNode(neighbours: readonly Neighbour[], node: Partial<ClusterNodeReport> = {}) {
   const report = reportOf(neighbours);
-  const home = { Name: 'home.example.org', Peer: null, Addresses: ['192.168.1.2'] };
-  const Nodes = [{ ...home, HasOwnAddress: true, ...node }];
-  const PodNetwork = { Role: 'only', Pods: 0, Waiting: 0, Runtime: '', Nodes } as const;
-  const WeaveNet = { ...(report.WeaveNet ?? assert.fail()), PodNetwork };
+  const home = { name: 'home.example.org', peer: null, addresses: ['192.168.1.2'] };
+  const nodes = [{ ...home, hasOwnAddress: true, ...node }];
+  const podNetwork = { role: 'only', pods: 0, waiting: 0, runtime: '', nodes } as const;
+  const WeaveNet = { ...(report.WeaveNet ?? assert.fail()), podNetwork };
   return assessHostHealth({ ...report, WeaveNet });
 }
 
@@ -122,7 +122,7 @@ test("a Kubernetes node's private address is a problem only while nothing else r
   assert.deepEqual(findNodeFaults([stranger, home]), []);
   assert.deepEqual(findNodeFaults([target, { ...home, nickname: 'home-0101' }]), []);
   const renamed = [target, { ...home, nickname: 'renamed' }];
-  assert.deepEqual(findNodeFaults(renamed, { Peer: '82:00:00:00:01:01' }), []);
+  assert.deepEqual(findNodeFaults(renamed, { peer: '82:00:00:00:01:01' }), []);
   const absent = { nickname: 'home', absent: 60 };
   assert.deepEqual(findNodeFaults([target, absent]), ['home']);
   assert.deepEqual(findNodeFaults([stranger, absent]), ['home', target.address]);
@@ -146,7 +146,7 @@ test('the advice about a Kubernetes node uses the tools of Kubernetes', () => {
 });
 
 test('a Kubernetes node that shares its address is a problem until it has connected itself', () => {
-  const shared = { HasOwnAddress: false };
+  const shared = { hasOwnAddress: false };
   const neighbour = { nickname: 'neighbour', address: target.address, ...established };
   for (const connections of [[], [target], [neighbour]]) {
     assert.deepEqual(findNodeFaults(connections, shared), ['home.example.org']);
@@ -184,7 +184,7 @@ test('the host health report derives a state, a severity and a reason from each 
   const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
     [established, 'connected', 'ok', /^$/],
     [{ ...established, encrypted: false }, 'unencrypted', 'ok', /^$/],
-    [{ ...established, lossPercent: 12 }, 'lossy', 'warning', /^12 % packet loss$/],
+    [{ ...established, lossPercent: 12, probes: 50 }, 'lossy', 'warning', /^12 % packet loss$/],
     [{ ...established, lossPercent: 4.9 }, 'connected', 'ok', /^$/],
     // A single lost probe among the first few does not make the link lossy.
     [{ ...established, lossPercent: 33.3, probes: 3 }, 'connected', 'ok', /^$/],
@@ -240,8 +240,8 @@ test('the host health report ignores a peer address that points to the local hos
 
 test('the host health report shows the nickname of an offline member that this router has never connected to', () => {
   const report = reportOf([{ nickname: '', absent: 5 }]);
-  const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
-  const WeaveNet = { ...report.WeaveNet, Members: { LegacyPeers: [], Hosts } };
+  const hosts = [{ peer: '82:00:00:00:01:00', nickname: 'two' }];
+  const WeaveNet = { ...report.WeaveNet, members: { legacyPeers: [], hosts } };
   assert.equal(assessHostHealth({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
 });
 
@@ -287,12 +287,12 @@ test('the host health report lists each host once, even if it has several connec
   );
   const report = reportOf([{ nickname: 'two', ...established }]);
   const [connection] = report.Router.Connections ?? [];
-  const [extra] = report.WeaveNet?.Connections ?? [];
+  const [extra] = report.WeaveNet?.connections ?? [];
   const other = { ...connection, Address: '198.51.100.7:6783', State: 'failed' };
   const twice = {
     ...report,
     Router: { ...report.Router, Connections: [other, connection] },
-    WeaveNet: { ...report.WeaveNet, Connections: [{ ...extra, RoundTrip: null }, extra] },
+    WeaveNet: { ...report.WeaveNet, connections: [{ ...extra, roundTrip: null }, extra] },
   } as RouterStatusReport;
   assert.deepEqual(
     assessHostHealth(twice).map(({ state }) => state),
@@ -367,11 +367,11 @@ test('the health report shows a fault when a stopped host comes back with a diff
     Info: '',
     Attrs: null,
   };
-  const extra = { Address: call.Address, ErrorCode: 'wrong-password', Peer: null };
+  const extra = { address: call.Address, errorCode: 'wrong-password', peer: null };
   const [, host] = assessHostHealth({
     ...report,
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
-    WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },
+    WeaveNet: { ...WeaveNet, connections: [...(WeaveNet?.connections ?? []), extra] },
   } as RouterStatusReport);
   assert.equal(host?.problem?.message, 'unreachable for 5 s: the peer has a different password');
 });
@@ -381,8 +381,8 @@ test("a worker's failed connection to Weave Net 2 is a fault only if no admin re
   assert.equal(evaluateNeighbour({ ...failed, isRelayed: true }).problem, null);
   const faultsOf = (isReachable: boolean): (string | null)[] => {
     const report = reportOf([{ ...failed, isUnknown: true }]);
-    const Members = { Hosts: [], LegacyPeers: [{ Reachable: isReachable }] };
-    const WeaveNet = { ...report.WeaveNet, Members };
+    const members = { hosts: [], legacyPeers: [{ reachable: isReachable }] };
+    const WeaveNet = { ...report.WeaveNet, members };
     const hosts = assessHostHealth({ ...report, WeaveNet } as unknown as RouterStatusReport);
     return hosts.flatMap(({ problem }) => (problem === null ? [] : [problem.fix?.text ?? null]));
   };

@@ -37,7 +37,7 @@ test('a Compose container is listed once, however many names, networks and IP fa
   const local = composeContainer(LOCAL, 'shop', 'web', ['10.32.0.1', '10.33.0.1', 'fd00::1']);
   const remote = composeContainer(REMOTE, 'shop', 'web', ['10.32.0.2', 'fd00::2'], 'unhealthy');
   const other = composeContainer(REMOTE, 'blog', 'web', ['10.32.0.3'], 'healthy');
-  const container = { id: local.container.ID, name: local.container.Name };
+  const container = { id: local.container.id, name: local.container.name };
   const attachments = [
     attach('weave:expose', '10.32.0.9/24'),
     { ...attach(container.id, '10.32.0.1/24', 'fd00::1/120'), container },

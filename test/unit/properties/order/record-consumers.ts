@@ -211,7 +211,7 @@ const RULES = [
 /** A source's name can match until a later record arrives, after which it has "stopped". */
 const withoutSourceHistory = (report: AllowRulesReport | null) => ({
   ...report,
-  Unmatched: report?.Unmatched.map((it) => (it.Side === 'source' ? it.Rule : it)),
+  unmatched: report?.unmatched.map((it) => (it.side === 'source' ? it.rule : it)),
 });
 
 const rules: Consumer = {
@@ -283,8 +283,8 @@ const rules: Consumer = {
       observeLasting: async () => ({
         typos: diagnostics
           .report()
-          ?.Unmatched.filter(({ Endpoint }) => Endpoint === 'typo')
-          .map(({ Cause }) => Cause),
+          ?.unmatched.filter(({ endpoint }) => endpoint === 'typo')
+          .map(({ cause }) => cause),
         printer: tracker
           .createEvaluator(RULES, 'enforce')
           .targetsOf({ addresses: [PRINTER], labels: [] }),

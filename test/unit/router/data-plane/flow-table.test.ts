@@ -17,8 +17,8 @@ test('the flow table aggregates sampled frames into per-flow rates and lists the
   assert.deepEqual(table.busiestFlows(5), [], 'the first period is not over');
   table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(table.busiestFlows(5), [
-    { Source: 'fd00::1', Destination: 'fd00::2', Service: 'icmp', BytesPerSecond: 2000 },
-    { Source: '10.0.0.1', Destination: '10.0.0.2', Service: 'tcp/80', BytesPerSecond: 400 },
+    { from: 'fd00::1', to: 'fd00::2', service: 'icmp', bytesPerSecond: 2000 },
+    { from: '10.0.0.1', to: '10.0.0.2', service: 'tcp/80', bytesPerSecond: 400 },
   ]);
   table.handleTimeout(2 * FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(table.busiestFlows(5), [], 'no traffic');
@@ -32,7 +32,7 @@ test('the flow table records an IP fragment without port numbers and ignores tru
   for (let length = 0; length < 34; length++) table.addSample(fromHex(TCP).subarray(0, length), 1);
   table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(
-    table.busiestFlows(5).map(({ Service }) => Service),
+    table.busiestFlows(5).map(({ service }) => service),
     ['tcp'],
   );
 });

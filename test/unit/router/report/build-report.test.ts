@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { LinkStatus } from '../../../../fastdp/status.js';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { fixByCommand } from '../../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
+import type { LinkStatus } from '../../../../lib/core/protocol-status.js';
 import { stringifyReportJson } from '../../../../lib/core/report-json.js';
 import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
@@ -117,7 +117,7 @@ test('RTT and packet loss appear in weave report, weave status and the metrics',
   assert.match(page?.(report) ?? '', / encrypted=true mtu=1414 rtt=0.314ms loss=2%\n$/);
   const silent = buildReport(sampleReportInput(measured({ roundTripMs: null, lost: 150 })));
   assert.match(page?.(silent) ?? '', / rtt=unknown loss=100%\n$/);
-  assert.equal(silent.WeaveNet?.Connections[0]?.RoundTrip?.Milliseconds, null);
+  assert.equal(silent.WeaveNet?.connections[0]?.roundTrip?.roundTripMs, null);
   const legacy = buildReport(sampleReportInput(measured({ answersByDatagram: false })));
   assert.match(page?.(legacy) ?? '', / probe-loss=2%\n$/);
   const text = await renderSampleMetrics(measured({}));
@@ -222,7 +222,7 @@ test('the router metrics include all those that Weave Net 2 exported', async () 
 
 test('the router builds its status report even if the data plane does not respond', async () => {
   const report = buildReport(sampleReportInput({ dataPlane: null }));
-  assert.equal(report.WeaveNet?.DataPlane, null);
+  assert.equal(report.WeaveNet?.dataPlane, null);
   assert.deepEqual(report.Router.MACs, []);
   assert.ok((await renderSampleMetrics({ dataPlane: null })).includes('weave_connections{'));
   const unknown: PeerName = parsePeerName('::9');
@@ -291,6 +291,6 @@ test('the advice for a relayed peer names the configured port, unless none can b
   const faults = ['ports-here', 'ports-there', 'ports-both', 'silent', 'carrier-both'] as const;
   const holePunchFailures = faults.map((fault) => ({ peer: HOST2_PEER, fault }));
   const report = buildReport(sampleReportInput({ port: 443, mesh: mesh({ holePunchFailures }) }));
-  const ports = report.WeaveNet?.RelayedPeers?.map(({ Reason }) => /port (\d+)/.exec(Reason)?.[1]);
+  const ports = report.WeaveNet?.relayedPeers?.map(({ reason }) => /port (\d+)/.exec(reason)?.[1]);
   assert.deepEqual(ports, ['443', '443', '443', '443', undefined]);
 });

@@ -1,10 +1,10 @@
 /** Sample mesh and data plane status for the report tests. */
 
-import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
+import type { DataPlaneStatus } from '../../../../lib/core/protocol-status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.js';
 import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { registerPeerMetrics } from '../../../../router/peers/metrics.js';

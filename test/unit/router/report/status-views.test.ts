@@ -37,8 +37,8 @@ for (const { title, report, pages } of cases) {
   test(`status output matches output captured from Weave Net 2: ${title}`, () => {
     const data = JSON.parse(report) as RouterStatusReport;
     // The allocator supplies this line, which Weave Net 2's report lacks.
-    const Summary = /Status: (.*)/.exec(pages['/status']?.body ?? '')?.[1];
-    const withSummary = { ...data, WeaveNet: { Ipam: { Summary } } } as RouterStatusReport;
+    const summary = /Status: (.*)/.exec(pages['/status']?.body ?? '')?.[1];
+    const withSummary = { ...data, WeaveNet: { ipam: { summary } } } as RouterStatusReport;
     for (const [path, expected] of Object.entries(pages)) {
       const render = path === '/status' ? renderStatus : statusViewRenderers.get(path.slice(8));
       const page = render?.(path === '/status' ? withSummary : data);

@@ -69,7 +69,7 @@ for (const [name, [facts, expected]] of Object.entries(CASES)) {
   test(`${name} is ${expected === '' ? 'not a problem' : 'reported'}`, () => {
     const { report, problems } = assessInstallation({ ...SERVICE, ...facts });
     const found = problems.map(({ severity, code, fix }) => `${severity} ${code}: ${fix?.command}`);
-    assert.equal([...found, ...(report.IsAdoptable ? ['adoptable'] : [])].join(', '), expected);
+    assert.equal([...found, ...(report.isAdoptable ? ['adoptable'] : [])].join(', '), expected);
   });
 }
 

@@ -1,9 +1,9 @@
 /**
- * Types for a snapshot of the data plane's state. They are plain data so that they can be sent
- * between threads.
+ * The status that the data plane and the allocator report. It is plain data, which passes from its
+ * owner to other threads, the API, the CLI and the metrics under the same names.
  */
-import type { Mac } from '../lib/core/mac.js';
-import type { PeerName } from '../lib/core/peer-name.js';
+import type { Mac } from './mac.js';
+import type { PeerName } from './peer-name.js';
 
 export interface MacTableEntryStatus {
   readonly mac: Mac;
@@ -113,4 +113,21 @@ export interface DataPlaneStatus {
   /** Number of frames that were marked with ECN because their flow kept a standing queue. */
   readonly congestionMarks: number;
   readonly streams: readonly MulticastStreamStats[];
+}
+
+/** Summary of the ranges that one peer owns. */
+export interface RangeOwnerStatus {
+  readonly peer: PeerName;
+  readonly nickname: string;
+  readonly addresses: number;
+  /** Number of free addresses that the owner last reported. */
+  readonly free: number;
+  readonly reachable: boolean;
+  /**
+   * How long the peer has been unreachable, in milliseconds, or 0 if it is reachable. Time before
+   * the local router started is not counted.
+   */
+  readonly unreachableMs: number;
+  /** Whether the peer's absence is expected, for example after a clean shutdown. */
+  readonly isAbsenceExpected: boolean;
 }
