@@ -5,7 +5,7 @@
  * reach each other.
  * Source: docs/weave-net-2/host-network.md.
  */
-
+import { isDeepStrictEqual } from 'node:util';
 import {
   ALLOW_RULES_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
@@ -13,27 +13,23 @@ import {
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
+import { formatCidr, type Ip } from '../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../lib/core/limits.js';
-import { formatMac, type Mac, parseMac } from '../lib/core/mac.js';
+import { type Mac, parseMac } from '../lib/core/mac.js';
 import { fixByRunning, type Problem } from '../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
-import { Bridge } from './bridge/bridge.js';
+import { Bridge, ExternalPortRestorer } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
-import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { ExternalPortRestorer } from './bridge/external-port-restorer.js';
-import { MulticastSnooping } from './bridge/multicast-snooping.js';
-import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
+import { MIN_BRIDGE_MTU, MulticastSnooping, PortAliasRestorer } from './bridge/bridge-plan.js';
 import { HostFirewall } from './firewall/host-firewall.js';
 import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
 import { NftTableManager } from './firewall/nft-table-manager.js';
-import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
+import { PortSecurity } from './firewall/port-security.js';
 import type { BridgeSnapshot } from './firewall/port-security-rules.js';
 import { probeFirewall } from './firewall/probe-firewall.js';
-import { JobQueue } from './job-queue.js';
-import type { HostDeps } from './linux/host-deps.js';
+import type { HostNetworkContext } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
@@ -43,44 +39,10 @@ import {
   ExposedAddressManager,
   type ExposedAddressRecord,
 } from './routes/exposed-address-manager.js';
-import { HostRouteManager } from './routes/host-route-manager.js';
-import { Ipv6ForwardingChecker } from './routes/ipv6-forwarding-checker.js';
-import type { HostStore } from './state.js';
+import { HostRouteManager, Ipv6ForwardingChecker } from './routes/host-route-manager.js';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
-
-export interface HostNetworkOptions {
-  readonly bridge: string;
-  /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges: readonly string[];
-  readonly tapName: string;
-  /** The value of `--mtu`. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
-  readonly mtu: number | null;
-  /** The peer name, which is used as the bridge's MAC address. */
-  readonly peerMac: Mac;
-  /** The API's TCP ports on 127.0.0.1. */
-  readonly apiPorts: readonly number[];
-  /** The port for connections between routers (`--port`). */
-  readonly meshPort: number;
-  /** The port of the local DNS server, or null if DNS is disabled. */
-  readonly dnsPort: number | null;
-  readonly store: HostStore;
-  readonly portSecurity: PortSecurityOptions;
-  /** Whether bridged packets between workloads must traverse netfilter. */
-  readonly needsBridgeNetfilter: boolean;
-  readonly isKubernetesNode: boolean;
-  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
-  readonly trustedSubnets: readonly Cidr[];
-}
-
-export interface HostRepairCounters {
-  readonly ruleRepairs: number;
-  readonly bridgeRepairs: number;
-  readonly tapRepairs: number;
-  readonly addressRepairs: number;
-  readonly portRepairs: number;
-}
 
 export class HostNetwork {
   readonly #queue = new JobQueue(MAX_WAITING_CALLS);
@@ -103,8 +65,7 @@ export class HostNetwork {
   readonly routes: HostRouteManager;
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
-  readonly #options: HostNetworkOptions;
-  readonly #deps: HostDeps;
+  readonly #context: HostNetworkContext;
   /**
    * A callback that repairs the VXLAN device used for kernel forwarding. It returns whether a
    * repair was needed.
@@ -127,56 +88,33 @@ export class HostNetwork {
    * Creates the manager without changing the host.
    * @throws {ConfigError} If the MTU is out of range.
    */
-  constructor(options: HostNetworkOptions, deps: HostDeps) {
-    checkMtu(options.mtu);
-    const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
-    this.#options = options;
-    this.#deps = deps;
-    this.nftTables = new NftTableManager(deps);
-    this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
-    this.#netfilter = options.needsBridgeNetfilter ? new BridgeNetfilter(bridge, deps) : null;
-    const routes = { bridge, meshPort };
-    this.routes = new HostRouteManager(routes, {
-      ...deps,
-      exposures: () => this.#exposures.list(),
-      neighbours: () => this.#firewall.neighbours,
-    });
-    this.ipv6Forwarding = new Ipv6ForwardingChecker(deps);
-    this.#externalPortRestorer = new ExternalPortRestorer(options.store, deps);
-    this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, deps);
-    const onPortRepair = (): void => {
+  constructor(context: HostNetworkContext) {
+    const { bridge, mtu, expectNpc, kubernetes } = context.config;
+    checkMtu(mtu);
+    this.#context = context;
+    this.nftTables = new NftTableManager(context);
+    this.#bridge = new Bridge(context);
+    // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
+    // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
+    // replies between pods on the same node.
+    const needsNetfilter = expectNpc || kubernetes?.isSecondNetwork === false;
+    this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
+    this.#exposures = new ExposedAddressManager(context, this.#bridge);
+    this.routes = new HostRouteManager(context, this.#exposures);
+    this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
+    this.#externalPortRestorer = new ExternalPortRestorer(context);
+    this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, context);
+    this.portSecurity = new PortSecurity(context, this.nftTables, () => {
       this.#counters.portRepairs += 1;
-    };
-    this.portSecurity = new PortSecurity(options.portSecurity, deps, this.nftTables, onPortRepair);
-    this.#exposures = new ExposedAddressManager(
-      { store: options.store, isKubernetesNode: options.isKubernetesNode },
-      this.#bridge,
-      deps,
-    );
-    this.#firewall = new HostFirewall(
-      {
-        bridge,
-        apiPorts,
-        meshPort,
-        dnsPort,
-        dockerBridges: options.dockerBridges,
-        trustedSubnets: options.trustedSubnets,
-        expectNpc: options.portSecurity.expectNpc,
-        isKubernetesNode: options.isKubernetesNode,
-      },
-      {
-        ...deps,
-        nftTables: this.nftTables,
-        links: () => this.#bridge.requireLink().links,
-        exposures: () => this.#exposures.list(),
-        onRepaired: () => {
-          this.#counters.ruleRepairs += 1;
-          // A reloaded firewall has lost the accept rules too. `reconcile` retries after a failure.
-          this.#queue.run(() => this.#firewall.apply()).catch(() => {});
-        },
-      },
-    );
-    deps.env.health.watch(() => this.#findProblems());
+    });
+    const { nftTables, routes } = this;
+    const parts = { nftTables, routes, bridge: this.#bridge, exposures: this.#exposures };
+    this.#firewall = new HostFirewall({ ...context, ...parts }, () => {
+      this.#counters.ruleRepairs += 1;
+      // A reloaded firewall has lost the accept rules too. `reconcile` retries after a failure.
+      this.#queue.run(() => this.#firewall.apply()).catch(() => {});
+    });
+    context.env.health.watch(() => this.#findProblems());
   }
 
   /**
@@ -222,7 +160,9 @@ export class HostNetwork {
       this.ensureBridgeNetfilter();
       const bridge = guardedBridge(this.#bridge.requireLink().bridge, links);
       await this.portSecurity.setUp(linkNames(links), () => this.#workloadScanner.list(), bridge);
-      await this.#deps.offloadGuard.reconcile(listWorkloadEntrances(this.#options.bridge, links));
+      await this.#context.offloadGuard.reconcile(
+        listWorkloadEntrances(this.#context.config.bridge, links),
+      );
       this.routes.check();
       this.#isUp = true;
     });
@@ -315,7 +255,7 @@ export class HostNetwork {
    * ICMP errors about the paths to these addresses.
    */
   setNeighbours(addresses: readonly Ip[]): void {
-    this.#firewall.setNeighbours(addresses);
+    this.routes.setNeighbours(addresses);
     this.#hasNewNeighbours = true;
   }
 
@@ -340,7 +280,7 @@ export class HostNetwork {
    * Restores the host's network configuration if another program has changed it. Returns whether
    * anything was repaired. Call this every few seconds.
    */
-  reconcile(nowMs = this.#deps.env.clock.nowMs()): Promise<boolean> {
+  reconcile(nowMs = this.#context.env.clock.nowMs()): Promise<boolean> {
     return this.#queue.run(() => this.#reconcile(nowMs));
   }
 
@@ -350,7 +290,7 @@ export class HostNetwork {
    */
   checkUnannouncedState(): boolean {
     if (!this.#isUp) return false;
-    const { netns, sysctl } = this.#deps;
+    const { netns, sysctl } = this.#context;
     if (this.#hasNewNeighbours || netns.readIptablesLegacyFilter(netns.host) !== null) return true;
     if (this.repairKernelPort()) this.#counters.tapRepairs += 1;
     sysctl.retryFailedWrites();
@@ -362,14 +302,13 @@ export class HostNetwork {
     // Do not repair anything before `setUp` has finished or after `tearDown`.
     if (!this.#isUp) return false;
     this.#hasNewNeighbours = false;
+    const { config, env, ip, netns, sysctl, offloadGuard } = this.#context;
     const counters = this.#counters;
-    const before = totalRepairs(counters);
+    const before = this.counters();
     let links = this.#bridge.links();
-    const wanted = (link: LinkState): boolean => link.name === this.#options.bridge;
+    const wanted = (link: LinkState): boolean => link.name === config.bridge;
     if (!links.some(wanted)) {
-      this.#deps.env.log.warn('the bridge has disappeared; recreating it', {
-        bridge: this.#options.bridge,
-      });
+      env.log.warn('the bridge has disappeared; recreating it', { bridge: config.bridge });
       await this.#bridge.setUp();
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
@@ -379,7 +318,7 @@ export class HostNetwork {
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
     if (this.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkPorts(links);
-    this.#deps.sysctl.retryFailedWrites();
+    sysctl.retryFailedWrites();
     const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;
     if (this.#externalPortRestorer.repair(bridge, links)) {
       counters.bridgeRepairs += 1;
@@ -391,26 +330,29 @@ export class HostNetwork {
     );
     if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
     this.ensureBridgeNetfilter();
-    const { ip, netns } = this.#deps;
     ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
     await this.portSecurity.reconcile(linkNames(links), guarded);
-    await this.#deps.offloadGuard.reconcile(listWorkloadEntrances(this.#options.bridge, links));
+    await offloadGuard.reconcile(listWorkloadEntrances(config.bridge, links));
     this.routes.repair();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
-    return totalRepairs(counters) > before;
+    return !isDeepStrictEqual(counters, before);
   }
 
   /** Whether the kernel routes IPv4 packets that arrive on the bridge. */
   get forwardsIpv4(): boolean {
-    const { sysctl, netns } = this.#deps;
-    return sysctl.read(netns.host, `net/ipv4/conf/${this.#options.bridge}/forwarding`) !== '0';
+    const { sysctl, netns } = this.#context;
+    return (
+      sysctl.read(netns.host, `net/ipv4/conf/${this.#context.config.bridge}/forwarding`) !== '0'
+    );
   }
 
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
   get hasLostIpv6(): boolean {
-    return this.#deps.ipv6Mapping.range !== null && (this.#checkedMtu ?? Infinity) < IPV6_MIN_MTU;
+    return (
+      this.#context.ipv6Mapping.range !== null && (this.#checkedMtu ?? Infinity) < IPV6_MIN_MTU
+    );
   }
 
   #findProblems(): Problem[] {
@@ -424,7 +366,7 @@ export class HostNetwork {
       const text = `network policies and Services do not work between pods on this host: ${this.policyProblem}`;
       problems.push(PROTECTION_FAILED.create('bridge', text, 'the router keeps trying'));
     }
-    const { failure } = this.#deps.offloadGuard;
+    const { failure } = this.#context.offloadGuard;
     if (failure !== null && this.#restrictsWorkloads()) {
       const text = `VMs and workloads with NET_RAW can bypass filters, because offload requests are not checked on ${failure}`;
       problems.push(OFFLOADS_UNCHECKED.create('firewall/offloads', text));
@@ -436,7 +378,7 @@ export class HostNetwork {
   #restrictsWorkloads(): boolean {
     if (this.portSecurity.ports()?.length) return true;
     const hasRules =
-      this.#options.portSecurity.expectNpc || this.nftTables.isMaintaining(ALLOW_RULES_NFT_TABLE);
+      this.#context.config.expectNpc || this.nftTables.isMaintaining(ALLOW_RULES_NFT_TABLE);
     return hasRules && this.#bridge.links().some(leadsToWorkload);
   }
 
@@ -450,10 +392,14 @@ export class HostNetwork {
    * @throws {RequestError} If the kernel cannot trace packets.
    */
   probeFirewall(queries: readonly ProbePacket[]): Promise<PacketVerdict[]> {
-    const { bridge } = this.#options;
+    const { bridge } = this.#context.config;
     return this.#probeQueue.run(async () => {
       const workloads = await this.attachments();
-      return probeFirewall(queries, { bridge, links: this.#bridge.links(), workloads }, this.#deps);
+      return probeFirewall(
+        queries,
+        { bridge, links: this.#bridge.links(), workloads },
+        this.#context,
+      );
     });
   }
 
@@ -480,13 +426,13 @@ export class HostNetwork {
       this.routes.stop();
       await this.nftTables.stop();
       this.#exposures.forget();
-      const leftovers = listRemovableHostResources(this.#options.bridge, this.#deps);
+      const leftovers = listRemovableHostResources(this.#context.config.bridge, this.#context);
       const problems = await removeLeftoverResources(leftovers);
       if (problems.length > 0) throw new WeaveError('reset-incomplete', problems.join('; '));
     });
   }
 
-  counters(): HostRepairCounters {
+  counters() {
     return { ...this.#counters };
   }
 }
@@ -524,13 +470,44 @@ const listWorkloadEntrances = (bridge: string, links: readonly LinkState[]): Lin
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>
   new Set(links.map(({ name }) => name));
 
-function totalRepairs(counters: HostRepairCounters): number {
-  const { ruleRepairs, bridgeRepairs, tapRepairs, addressRepairs, portRepairs } = counters;
-  return ruleRepairs + bridgeRepairs + tapRepairs + addressRepairs + portRepairs;
-}
-
 function checkMtu(mtu: number | null): void {
   if (mtu === null) return;
   if (Number.isInteger(mtu) && mtu >= MIN_BRIDGE_MTU && mtu <= 65535) return;
   throw new ConfigError('--mtu', `expected an MTU between ${MIN_BRIDGE_MTU} and 65535, got ${mtu}`);
+}
+
+/**
+ * A bounded FIFO queue that runs one job at a time. It yields to the event loop between jobs,
+ * because a job can block in the kernel for several milliseconds.
+ */
+export class JobQueue {
+  readonly #maxJobs: number;
+  #tail: Promise<unknown> = Promise.resolve();
+  /**
+   * The number of jobs that are queued or running. New jobs are rejected once it reaches
+   * `#maxJobs`.
+   */
+  #jobCount = 0;
+
+  constructor(limit: number) {
+    this.#maxJobs = limit;
+  }
+
+  /**
+   * Queues a job and returns its result.
+   * @throws {RequestError} `host-busy` (503) if too many jobs are pending.
+   */
+  run<T>(job: () => Promise<T>): Promise<T> {
+    if (this.#jobCount >= this.#maxJobs) {
+      const text = 'too many pending changes to the host network; try again';
+      return Promise.reject(new RequestError('host-busy', text, 503));
+    }
+    this.#jobCount += 1;
+    const result = this.#tail.then(job).finally(() => {
+      this.#jobCount -= 1;
+    });
+    // A failed job rejects only its own caller, and does not stop the queue.
+    this.#tail = result.catch(() => {}).then(() => new Promise(setImmediate));
+    return result;
+  }
 }

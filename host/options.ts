@@ -2,8 +2,10 @@
  * Defines the command-line options of the host network and builds their configuration. The options
  * are split into several tables because `--help` lists them under different headings.
  */
+
 import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
 import { DEFAULT_MTU } from '../lib/core/limits.js';
+import type { ListenAddress } from '../lib/core/listen-address.js';
 import {
   createOptionSchema,
   enumOptionSchema,
@@ -65,7 +67,11 @@ type HostValues = ParsedOptions<
     typeof procPathOptions
 >;
 
-export type HostNetworkSettings = Readonly<ReturnType<typeof buildHostConfig>>;
+/** The host network's options, and the API addresses that its firewall protects. */
+export interface HostConfig extends Readonly<ReturnType<typeof buildHostConfig>> {
+  readonly http: ListenAddress | null;
+  readonly status: ListenAddress | null;
+}
 
 export function buildHostConfig(values: HostValues) {
   return {

@@ -42,14 +42,14 @@ import {
   resolveHostPath,
 } from '../lib/core/io/netns-resolv-conf.js';
 import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
-import type { NftChainInfo } from '../lib/core/nftables-types.js';
+import type { NftChainInfo, NftTableName } from '../lib/core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
 import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
-import type { HostDeps, NftTableName } from './linux/host-deps.js';
+import type { HostDeps } from './linux/host-deps.js';
 import {
   isWorkloadBridgePort,
   OVERLAY_INTERFACE_GROUP,

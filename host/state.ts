@@ -20,7 +20,7 @@ export const hostStateSchema = z.object({
     )
     .nullable()
     .default(null),
-  /** The bridge ports that Weave Net did not create. See bridge/external-port-restorer.ts. */
+  /** The bridge ports that Weave Net did not create. See `ExternalPortRestorer`. */
   externalPorts: z
     .array(
       z.object({

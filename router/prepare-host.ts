@@ -1,7 +1,8 @@
 /** The steps that come before the router changes the host or replaces a running router. */
 
 import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
-import { createHostNetworkFeature, type HostFeature } from '../host/index.js';
+import type { HostContext } from '../host/context.js';
+import { addHostNetwork, readBridgeMac } from '../host/index.js';
 import { removeStateFiles } from '../lib/api/io/state-files.js';
 import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.js';
 import { formatMac, type Mac } from '../lib/core/mac.js';
@@ -78,22 +79,17 @@ export async function lockAndLoadState(
 }
 
 /**
- * Inspects the host without changing it.
+ * Inspects the host without changing it, and returns the context with the host network added.
  * @throws {WeaveError} If the allocation range overlaps a network that the host already uses.
  */
-export async function inspectHost(context: RouterContext): Promise<HostFeature> {
-  const { config, store, env } = context;
+export async function inspectHost(context: RouterContext) {
+  const { config } = context;
   const { ipam, procPath, engineSockets } = config;
   const engines = createContainerEngines(
     engineSockets,
     config.kubernetes === null ? undefined : () => listPodNamesBySandboxId(procPath),
   );
-  const found = createHostNetworkFeature(config, {
-    env,
-    store,
-    engines,
-    choosePeerName: (bridgeMac) => chooseName(context, bridgeMac),
-  });
+  const found = addHostNetwork(context, engines, (bridgeMac) => chooseName(context, bridgeMac));
   if (ipam !== null) await checkRangeOverlap(ipam, found.host, config.kubernetes !== null);
   return found;
 }
@@ -114,10 +110,10 @@ function chooseName({ config, store, env }: RouterContext, bridgeMac: Mac | null
 }
 
 /** Returns the checks that the new settings must pass before they replace a running router. */
-export function createTakeOverChecks(context: RouterContext, host: HostFeature): TakeOverChecks {
+export function createTakeOverChecks(context: RouterContext & HostContext): TakeOverChecks {
   let probeOptions: HandshakeProbeOptions | null = null;
   return {
-    dryRun: () => tryDryRun(context, host),
+    dryRun: () => tryDryRun(context),
     // The node list is not a setting that could be wrong, and its nodes may all be behind NAT.
     newPeers: () => (context.kubernetes?.connectsToNodes ? [] : newPeers(context)),
     probePeer: (address) => {
@@ -131,9 +127,9 @@ export function createTakeOverChecks(context: RouterContext, host: HostFeature):
  * Tests the new settings by starting a temporary, isolated router. Returns null if that router
  * becomes ready. Otherwise returns a message that explains the failure.
  */
-async function tryDryRun(context: RouterContext, host: HostFeature): Promise<string | null> {
+async function tryDryRun(context: RouterContext & HostContext): Promise<string | null> {
   const { bridge, dbPrefix, socketPath } = context.config;
-  if (!host.hasBridge()) {
+  if (readBridgeMac(bridge, context.hostDeps) === null) {
     return `the bridge ${bridge} is not in this process's network namespace; run the new router in the host's namespace`;
   }
   if (isUnprivilegedRelay()) {

@@ -20,7 +20,7 @@ import {
   startAllowRulesFeature,
 } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
-import { removeStaleTables } from '../host/index.js';
+import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import { StateFileName } from '../lib/api/host-resource-names.js';
 import type { ResetReply } from '../lib/api/router-client.js';
 import type { RouterFeature } from '../lib/api/router-feature.js';
@@ -84,9 +84,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const { ipam, previousRange } = resolveAllocationRange(base);
   const config = { ...base.config, ipam };
 
-  const hostFeature = add('firewall', await inspectHost({ ...base, config }));
-  const { peerName: localPeer, host, hostDeps } = hostFeature;
-  const hostContext = { ...base, config, localPeer, host, hostDeps };
+  const hostContext = await inspectHost({ ...base, config });
+  const { localPeer, host, hostDeps } = hostContext;
 
   const onIdentityChange = (change: IdentityChange) =>
     lifecycle.changeIdentity(change, hostContext);
@@ -106,7 +105,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   if (takeOver.isPending) await preload();
   // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
   // router cannot linger. The kernel keeps forwarding without a router.
-  const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext, hostFeature), {
+  const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext), {
     linger: !dataPlane.mayUseKernelForwarding,
   });
   store.load();
@@ -340,7 +339,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   peers.saveNameAndTargets();
   peers.startHostChecks();
 
-  hostFeature.startPeriodicChecks((hasLegacyContainers) =>
+  startHostRepairs(hostContext, (hasLegacyContainers) =>
     multicast.setReceiveAllGroups('workloads', hasLegacyContainers ? 'legacy-containers' : null),
   );
   lifecycle.phase = 'ready';

@@ -35,7 +35,7 @@ export function findTransportProtocol(protocol: number): TransportProtocol | nul
 /**
  * The position of a frame's transport header according to the frame itself, which is where the
  * firewall has read it. Offloads are applied after the firewall, and the sender chooses their
- * offsets, so they must be checked against this position. host/firewall/offload-guard.ts applies
+ * offsets, so they must be checked against this position. host/linux/offload-guard.ts applies
  * the same rules in the kernel.
  */
 export class TransportHeader {

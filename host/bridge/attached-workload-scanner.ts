@@ -8,8 +8,10 @@
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
 import { formatCidr } from '../../lib/core/ip.js';
-import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../linux/host-deps.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
+import type { DiscoveredNetns } from '../linux/netns-manager.js';
+import type { NetnsHandle } from '../linux/run-inside-netns.js';
 import type { Bridge } from './bridge.js';
 
 /**

@@ -15,7 +15,7 @@ const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 
 export class BridgeNetfilter {
   readonly #bridge: string;
-  readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>;
+  readonly #deps: HostDeps;
   /** Whether the module may still be loaded. Loading is attempted only once. */
   #mayLoadModule = true;
   #isEnabled = false;
@@ -25,7 +25,7 @@ export class BridgeNetfilter {
    */
   problem: string | null = null;
 
-  constructor(bridge: string, deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>) {
+  constructor(bridge: string, deps: HostDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
   }

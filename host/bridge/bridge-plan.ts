@@ -1,13 +1,15 @@
 /**
- * Plans the setup of the Weave bridge. The plan either creates a new bridge or adopts an existing
- * bridge from a previous run or from Weave Net 2.
+ * Plans the setup and the repairs of the Weave bridge. The setup either creates a new bridge or
+ * adopts an existing bridge from a previous run or from Weave Net 2.
  * Source: docs/weave-net-2/host-network.md 1, 2, 3.
  */
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { WeaveError } from '../../lib/core/errors.js';
 import { DEFAULT_MTU } from '../../lib/core/limits.js';
 import {
+  DEFAULT_TAP_NAME,
   DOCKER_VETH_NAME_PREFIXES,
+  isWorkloadBridgePort,
   LEGACY_BRIDGE_VETH_NAME,
   LEGACY_PCAP_VETH_NAME,
   WORKLOAD_INTERFACE_GROUP,
@@ -19,9 +21,8 @@ import type { NetworkConfigChange } from '../linux/network-config-change.js';
 /** The minimum IPv4 MTU (RFC 791). */
 export const MIN_BRIDGE_MTU = 68;
 
-export interface BridgeOptions {
+interface BridgeOptions {
   readonly bridge: string;
-  readonly tapName: string;
   /** The MTU in bytes. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
   readonly mtu: number | null;
   /** The peer name in the form `aa:bb:cc:dd:ee:ff`. It is also the bridge's MAC address. */
@@ -62,7 +63,7 @@ export function planBridgeSetup(
   const { bridge } = options;
   const existing = observed.links.find((link) => link.name === bridge);
   rejectNonBridge(bridge, existing);
-  rejectSecondRouter(options, observed);
+  rejectSecondRouter(bridge, observed);
   const legacyCleanup = removeLegacyPort(bridge, observed);
   const mtuBytes = Math.min(options.mtu ?? existing?.mtu ?? DEFAULT_MTU, MAX_BRIDGE_MTU);
   if (existing !== undefined)
@@ -119,17 +120,14 @@ function rejectNonBridge(bridge: string, existing: LinkState | undefined): void 
  * Throws if another router is using the bridge. Opening the TAP device would fail too, but with a
  * less helpful error.
  */
-function rejectSecondRouter(
-  { bridge, tapName }: BridgeOptions,
-  observed: HostInterfaceSnapshot,
-): void {
-  const tap = observed.links.find((link) => link.name === tapName);
+function rejectSecondRouter(bridge: string, observed: HostInterfaceSnapshot): void {
+  const tap = observed.links.find((link) => link.name === DEFAULT_TAP_NAME);
   const inUse = tap?.up === true && tap.carrier && !observed.ownsTap;
   const capture = observed.links.find((link) => link.name === LEGACY_PCAP_VETH_NAME);
   const captured = capture !== undefined && observed.hasPacketCapture(capture);
   if (!inUse && !captured) return;
   const message = inUse
-    ? `another router is already using the bridge "${bridge}" (device "${tapName}" is open); stop it first`
+    ? `another router is already using the bridge "${bridge}" (device "${DEFAULT_TAP_NAME}" is open); stop it first`
     : `another router is already using the bridge "${bridge}" (Weave Net 2 is capturing packets on "${LEGACY_PCAP_VETH_NAME}"); stop it first`;
   throw new WeaveError('router-running', message);
 }
@@ -170,10 +168,8 @@ export const isDetachedWorkloadPort = (link: LinkState): boolean =>
  * workload group when it first comes up. The ports of Weave Net 2 never join it.
  */
 export function isDisabledWorkloadPort(link: LinkState): boolean {
-  const { name, alias, group, up } = link;
-  const isLegacy =
-    name.startsWith(DOCKER_VETH_NAME_PREFIXES[1]) ||
-    (name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '');
+  const { name, group, up } = link;
+  const isLegacy = name.startsWith(DOCKER_VETH_NAME_PREFIXES[1]) || isLegacyPort(link);
   return isWorkloadPort(link) && !up && (group === WORKLOAD_INTERFACE_GROUP || isLegacy);
 }
 
@@ -187,3 +183,95 @@ export const planPortReattachment = (link: LinkState, bridge: string): NetworkCo
   hairpin: link.alias.startsWith(CNI_ATTACHMENT_ID_PREFIX),
   ...(!isDisabledWorkloadPort(link) && { up: true }),
 });
+
+/**
+ * How long to wait before re-enabling IGMP snooping after the kernel has disabled it. The kernel
+ * does so when the bridge's multicast database is full.
+ *
+ * The delay lets stale entries expire. A stale entry would block traffic to workloads that joined
+ * the group while snooping was off.
+ */
+const SNOOPING_PAUSE_MS = 300_000;
+
+type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'isMulticastRouter'>;
+
+/**
+ * Maintains IGMP snooping on the bridge, so that IPv4 multicast is only sent to bridge ports that
+ * have joined the group. Without snooping, flooding one video stream to a hundred workloads would
+ * occupy several CPUs.
+ *
+ * The bridge only filters multicast while it sees IGMP queries. The Weave router sends a query
+ * every minute. A group membership expires after 260 s without a report.
+ *
+ * Traffic to 224.0.0.0/24 is always flooded. IPv6 multicast is always flooded too, because
+ * host/firewall/port-security-rules.ts hides MLD queries from the bridge. In addition, some bridge
+ * ports receive every group (see `needsAllGroups`).
+ *
+ * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
+ */
+export class MulticastSnooping {
+  #disabledSinceMs: number | null = null;
+  /** Whether the bridge has containers that were attached by Weave Net 2. */
+  hasLegacyContainers = false;
+
+  /**
+   * Returns the changes needed to keep snooping working. Call this every few seconds with all of
+   * the host's links.
+   */
+  planRepairs(
+    { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,
+    links: readonly Port[],
+    nowMs: number,
+  ): NetworkConfigChange[] {
+    const ports = links.filter(({ master }) => master === name);
+    this.hasLegacyContainers = ports.some(isLegacyPort);
+    const changes: NetworkConfigChange[] = ports
+      .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
+      .map((port) => ({ setLink: port.name, isMulticastRouter: true }));
+    this.#disabledSinceMs = multicastSnooping ? null : (this.#disabledSinceMs ?? nowMs);
+    if (this.#disabledSinceMs !== null && nowMs - this.#disabledSinceMs >= SNOOPING_PAUSE_MS) {
+      changes.push({ setBridge: name, snoopsMulticast: true });
+    }
+    return changes;
+  }
+}
+
+/**
+ * Returns whether a bridge port belongs to a container that Weave Net 2 attached. Such ports are
+ * recognised by their empty interface alias. IGMP snooping does not work for these containers,
+ * because their iptables rules drop IGMP queries.
+ */
+const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
+  name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '';
+
+/**
+ * Returns whether the port must receive all multicast traffic. This includes ports that lead to
+ * other hosts or to VMs, because some hosts and VMs ignore the router's IGMP queries.
+ */
+const needsAllGroups = (port: Port): boolean =>
+  !isWorkloadBridgePort(port.name) || isLegacyPort(port);
+
+/**
+ * Restores the interface aliases of workload ports. An alias identifies the workload behind a port,
+ * but some monitoring tools overwrite the aliases of all interfaces.
+ */
+export class PortAliasRestorer {
+  /** The first non-empty alias of each bridge port, keyed by interface index. */
+  #aliasesByIndex: ReadonlyMap<number, string> = new Map();
+
+  planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {
+    const ports = links.filter(
+      ({ master, name }) => master === bridge && isWorkloadBridgePort(name),
+    );
+    const known = new Map(
+      ports.map(({ index, alias }) => [index, this.#aliasesByIndex.get(index) || alias] as const),
+    );
+    this.#aliasesByIndex = known;
+    return ports.flatMap(({ index, name, alias }) => {
+      const expectedAlias = known.get(index);
+      return expectedAlias === undefined || expectedAlias === alias
+        ? []
+        : [{ setLink: name, alias: expectedAlias }];
+    });
+  }
+}

@@ -2,17 +2,22 @@
  * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
-
-import { WeaveError } from '../../lib/core/errors.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
 import { fixByRunning, type Problem } from '../../lib/core/problem.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { OVERLAY_INTERFACE_GROUP } from '../linux/interface-names.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
+import {
+  DEFAULT_TAP_NAME,
+  isWeaveBridgePort,
+  OVERLAY_INTERFACE_GROUP,
+} from '../linux/interface-names.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { NetworkConfigChange } from '../linux/network-config-change.js';
 import { BRIDGE_MISCONFIGURED } from '../problems.js';
 import {
-  type BridgeOptions,
   isDetachedWorkloadPort,
   isDisabledWorkloadPort,
   planBridgeMacChange,
@@ -35,17 +40,13 @@ const MAX_LEARNED_ADDRESSES = 65_536;
  * Returns the bridge's MAC address, or null if there is no bridge. Both this router and Weave Net 2
  * set the MAC address to the peer name, so the previous peer name can be recovered from it.
  */
-export function readBridgeMac(
-  bridge: string,
-  { ip, netns }: Pick<HostDeps, 'ip' | 'netns'>,
-): Mac | null {
+export function readBridgeMac(bridge: string, { ip, netns }: HostDeps): Mac | null {
   const found = ip.links(netns.host).find((link) => link.name === bridge && link.kind === 'bridge');
   return found === undefined ? null : parseMac(found.mac);
 }
 
 export class Bridge {
-  readonly #options: BridgeOptions;
-  readonly #deps: HostDeps;
+  readonly #context: HostNetworkContext;
   #ownsTap = false;
   /** The result of the last `checkPorts` call. */
   #portProblems: readonly Problem[] = [];
@@ -63,14 +64,13 @@ export class Bridge {
    */
   onKernelPortLost: () => void = () => {};
 
-  constructor(options: BridgeOptions, deps: HostDeps) {
-    this.#options = options;
-    this.#deps = deps;
-    deps.env.health.watch(() => this.#portProblems);
+  constructor(context: HostNetworkContext) {
+    this.#context = context;
+    context.env.health.watch(() => this.#portProblems);
   }
 
   links(): LinkState[] {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     return ip.links(netns.host);
   }
 
@@ -80,7 +80,7 @@ export class Bridge {
    */
   requireLink(): { bridge: LinkState; links: LinkState[] } {
     const links = this.links();
-    const { bridge: name } = this.#options;
+    const { bridge: name } = this.#context.config;
     const bridge = links.find((link) => link.name === name);
     if (bridge !== undefined) return { bridge, links };
     throw new WeaveError('bridge-missing', `the bridge "${name}" does not exist`);
@@ -93,16 +93,16 @@ export class Bridge {
    * @throws {WeaveError} See `planBridgeSetup`.
    */
   async setUp(isTapHandedOver = false): Promise<boolean> {
-    const { ip, netns, sysctl } = this.#deps;
-    const { log } = this.#deps.env;
-    const { bridge } = this.#options;
+    const { ip, netns, sysctl, env, config } = this.#context;
+    const { bridge } = config;
     const links = this.links();
-    const plan = planBridgeSetup(this.#options, {
+    const options = { ...config, peerMac: formatPeerName(this.#context.localPeer) };
+    const plan = planBridgeSetup(options, {
       links,
       ownsTap: this.#ownsTap || isTapHandedOver,
       hasPacketCapture: (link) => netns.hasPacketCapture(netns.host, link.index),
     });
-    for (const warning of plan.warnings) log.warn(warning, { bridge });
+    for (const warning of plan.warnings) env.log.warn(warning, { bridge });
     for (const index of plan.linkIndexesToRemove) await ip.remove(index);
     ip.change(netns.host, plan.changes);
     ip.change(netns.host, [
@@ -120,8 +120,8 @@ export class Bridge {
     // address with a gratuitous ARP if the interface is up.
     const isUp = links.some(({ name, up }) => name === bridge && up);
     const bringUp: NetworkConfigChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
-    ip.change(netns.host, [...bringUp, ...planBridgeMacChange(this.#options, links)]);
-    log.info(plan.adoptsExistingBridge ? 'adopted the existing bridge' : 'created the bridge', {
+    ip.change(netns.host, [...bringUp, ...planBridgeMacChange(options, links)]);
+    env.log.info(plan.adoptsExistingBridge ? 'adopted the existing bridge' : 'created the bridge', {
       bridge,
       mtu: plan.mtuBytes,
     });
@@ -137,37 +137,39 @@ export class Bridge {
    * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
   async attachTap(kernelPort = this.#vxlanDeviceName): Promise<void> {
-    const { ip, netns, sysctl } = this.#deps;
-    const { bridge, tapName } = this.#options;
+    const { ip, netns, sysctl, config } = this.#context;
+    const { bridge } = config;
     const { links } = this.requireLink();
-    const tap = links.find((link) => link.name === tapName);
+    const tap = links.find((link) => link.name === DEFAULT_TAP_NAME);
     if (tap === undefined) {
       throw new WeaveError(
         'tap-missing',
-        `the data plane's TAP device "${tapName}" does not exist`,
+        `the data plane's TAP device "${DEFAULT_TAP_NAME}" does not exist`,
       );
     }
     this.#ownsTap = true;
     this.#vxlanDeviceName = kernelPort;
-    const devices = kernelPort === null ? [tapName] : [tapName, kernelPort];
+    const devices = kernelPort === null ? [DEFAULT_TAP_NAME] : [DEFAULT_TAP_NAME, kernelPort];
     sysctl.writeAll(netns.host, devices.flatMap(buildBridgePortSysctls));
-    const port = links.find((link) => link.name === (kernelPort ?? tapName));
+    const port = links.find((link) => link.name === (kernelPort ?? DEFAULT_TAP_NAME));
     const changes: NetworkConfigChange[] = [
-      { setLink: kernelPort ?? tapName, group: OVERLAY_INTERFACE_GROUP },
+      { setLink: kernelPort ?? DEFAULT_TAP_NAME, group: OVERLAY_INTERFACE_GROUP },
     ];
     // After a router restart, the device is usually still configured correctly. Change only the
     // settings that differ.
-    if (tap.mtu !== MAX_BRIDGE_MTU) changes.push({ setLink: tapName, mtu: MAX_BRIDGE_MTU });
-    if (port !== tap && tap.master !== null) changes.push({ setLink: tapName, master: null });
+    if (tap.mtu !== MAX_BRIDGE_MTU)
+      changes.push({ setLink: DEFAULT_TAP_NAME, mtu: MAX_BRIDGE_MTU });
+    if (port !== tap && tap.master !== null)
+      changes.push({ setLink: DEFAULT_TAP_NAME, master: null });
     if (port?.master !== bridge || !port.up) {
       changes.push({
-        setLink: kernelPort ?? tapName,
+        setLink: kernelPort ?? DEFAULT_TAP_NAME,
         master: bridge,
         isMulticastRouter: true,
         up: true,
       });
     }
-    if (port !== tap && !tap.up) changes.push({ setLink: tapName, up: true });
+    if (port !== tap && !tap.up) changes.push({ setLink: DEFAULT_TAP_NAME, up: true });
     ip.change(netns.host, changes);
     this.checkPorts(this.links());
   }
@@ -178,14 +180,14 @@ export class Bridge {
    * whether a repair was made.
    */
   async repairTap(links: readonly LinkState[]): Promise<boolean> {
-    const { bridge, tapName } = this.#options;
-    const tap = links.find((link) => link.name === tapName);
+    const { bridge } = this.#context.config;
+    const tap = links.find((link) => link.name === DEFAULT_TAP_NAME);
     // The data plane recreates the TAP device if it is missing.
     if (!this.#ownsTap || tap === undefined) return false;
-    const port = links.find((link) => link.name === (this.#vxlanDeviceName ?? tapName));
+    const port = links.find((link) => link.name === (this.#vxlanDeviceName ?? DEFAULT_TAP_NAME));
     if (port === undefined) {
       const fields = { device: this.#vxlanDeviceName };
-      this.#deps.env.log.error(
+      this.#context.env.log.error(
         'VXLAN device was deleted; falling back to userspace forwarding',
         fields,
       );
@@ -207,18 +209,17 @@ export class Bridge {
    * workload.
    */
   async repairState(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns } = this.#deps;
-    const { log } = this.#deps.env;
-    const found = links.find(({ name }) => name === this.#options.bridge);
+    const { ip, netns, env } = this.#context;
+    const found = links.find(({ name }) => name === this.#context.config.bridge);
     if (found === undefined) return false;
     const { name: bridge, up, isRestricted } = found;
     if (up && isRestricted) return false;
     if (!isRestricted) {
-      log.warn("another program changed the bridge's options; restoring them", { bridge });
+      env.log.warn("another program changed the bridge's options; restoring them", { bridge });
       ip.change(netns.host, [{ setBridge: bridge, isRestricted: true }]);
     }
     if (!up) {
-      log.warn('bridge was brought down by another program; bringing it back up', { bridge });
+      env.log.warn('bridge was brought down by another program; bringing it back up', { bridge });
       ip.change(netns.host, [{ setLink: bridge, up: true }]);
     }
     return true;
@@ -229,13 +230,12 @@ export class Bridge {
    * interface was reattached.
    */
   async repairPorts(links: readonly LinkState[]): Promise<boolean> {
-    const { ip, netns } = this.#deps;
-    const { log } = this.#deps.env;
-    const { bridge } = this.#options;
+    const { ip, netns, env, config } = this.#context;
+    const { bridge } = config;
     const lost = links.filter(isDetachedWorkloadPort);
     if (lost.length === 0) return false;
     const ports = lost.map(({ name }) => name).join(' ');
-    log.warn(
+    env.log.warn(
       'workload interfaces were detached from the bridge by another program; reattaching them',
       { ports },
     );
@@ -251,7 +251,7 @@ export class Bridge {
    * workload's port down to cut it off. Hairpin mode on the TAP or VXLAN device causes a loop.
    */
   checkPorts(links: readonly LinkState[]): void {
-    const overlayPort = this.#vxlanDeviceName ?? this.#options.tapName;
+    const overlayPort = this.#vxlanDeviceName ?? DEFAULT_TAP_NAME;
     this.#portProblems = links.flatMap((link) => {
       const { name } = link;
       if (name === overlayPort && link.hairpin) {
@@ -265,5 +265,61 @@ export class Bridge {
       const advice = `if that is not intended, run 'ip link set ${name} up'`;
       return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, advice);
     });
+  }
+}
+
+/**
+ * Reattaches the ports of VMs and physical networks after the bridge has been deleted. Unlike the
+ * ports that Weave Net creates, they cannot be recognised by name, so they are recorded in the
+ * stored state. A port that leaves a bridge that still exists was detached on purpose, and is
+ * forgotten.
+ */
+export class ExternalPortRestorer {
+  readonly #context: HostNetworkContext;
+  readonly #bootId = readKernelBootId();
+  /** The ports that the last `repair` call could not attach. */
+  #failures: readonly Problem[] = [];
+
+  constructor(context: HostNetworkContext) {
+    this.#context = context;
+    context.env.health.watch(() => this.#failures);
+  }
+
+  /**
+   * Attaches the ports of an earlier bridge, and records the current ports. Returns whether any
+   * port was attached. A port that cannot be attached is reported, and retried by the next call.
+   */
+  repair(bridge: LinkState, links: readonly LinkState[]): boolean {
+    const { ip, netns, env, store } = this.#context;
+    const stored = store.state.externalPorts;
+    const orphans = stored.filter(({ bridgeIndex }) => bridgeIndex !== bridge.index);
+    const ports: typeof stored = [];
+    const problems: Problem[] = [];
+    let isRepaired = false;
+    for (const link of links.filter(({ name }) => !isWeaveBridgePort(name))) {
+      const { name, index, mac, master, hairpin, isIsolated, addresses } = link;
+      // The MAC address tells interfaces apart if the network namespace was recreated.
+      const key = `${this.#bootId}/${index}/${mac}`;
+      if (master === bridge.name) {
+        ports.push({ key, bridgeIndex: bridge.index, hairpin, isIsolated });
+      }
+      const orphan = orphans.find((port) => port.key === key);
+      // An interface that now has another master or an address has been put to a different use.
+      if (orphan === undefined || master !== null || addresses.length > 0) continue;
+      try {
+        const options = { hairpin: orphan.hairpin, isIsolated: orphan.isIsolated };
+        ip.change(netns.host, [{ setLink: name, master: bridge.name, ...options }]);
+        env.log.warn('reattached a port of the deleted bridge', { port: name });
+        ports.push({ ...orphan, bridgeIndex: bridge.index });
+        isRepaired = true;
+      } catch (error) {
+        const text = `${name} was on the bridge when that was deleted, and cannot be reattached: ${errorText(error)}`;
+        problems.push(OPERATION_FAILED.create(`bridge/${name}`, text));
+        ports.push(orphan);
+      }
+    }
+    this.#failures = problems;
+    if (JSON.stringify(ports) !== JSON.stringify(stored)) store.update({ externalPorts: ports });
+    return isRepaired;
   }
 }

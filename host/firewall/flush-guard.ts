@@ -22,6 +22,7 @@ import {
 } from '../../lib/api/host-resource-names.js';
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import { errorText } from '../../lib/core/errors.js';
+import type { NftTableName } from '../../lib/core/nftables-types.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../lib/core/problems.js';
 import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
@@ -34,7 +35,8 @@ import {
   type NftExpression,
   setPriorityBit,
 } from '../../lib/sys/netlink/nftables-batch.js';
-import type { HostDeps, NftSocket, NftTableName } from '../linux/host-deps.js';
+import type { HostDeps } from '../linux/host-deps.js';
+import type { NftSocket } from '../linux/nft-tool.js';
 
 /**
  * The trailing space keeps the output of `nft list ruleset` loadable. The kernel would reject the
@@ -86,7 +88,7 @@ export interface GuardedTables {
 }
 
 export class FlushGuard {
-  readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env' | 'hasIpv6'>;
+  readonly #deps: HostDeps;
   readonly #guarded: Iterable<GuardedTables>;
   readonly #families: readonly GuardedFamily[];
   readonly #canaries: readonly NftTableName[];
@@ -108,10 +110,7 @@ export class FlushGuard {
   #timer: NodeJS.Timeout | undefined;
 
   /** @param guarded A live collection of the tables that must be intact for traffic to flow. */
-  constructor(
-    guarded: Iterable<GuardedTables>,
-    deps: Pick<HostDeps, 'nft' | 'netns' | 'env' | 'hasIpv6'>,
-  ) {
+  constructor(guarded: Iterable<GuardedTables>, deps: HostDeps) {
     this.#guarded = guarded;
     this.#deps = deps;
     this.#families = deps.hasIpv6 ? ['ip', 'ip6', 'bridge'] : ['ip', 'bridge'];

@@ -4,16 +4,19 @@
  * calls them through its queue.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
-
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, cidrContains, parseCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
-import type { HostDeps } from '../linux/host-deps.js';
+import type { Bridge } from '../bridge/bridge.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { ExposedAddressManager } from '../routes/exposed-address-manager.js';
+import type { HostRouteManager } from '../routes/host-route-manager.js';
+import { ARP_TABLE } from './host-protection-rules.js';
 import {
   buildHostGuardRules,
   buildHostTables,
@@ -30,7 +33,6 @@ import {
 } from './isolation-rules.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
-import { ARP_TABLE } from './port-input-rules.js';
 import { ThirdPartyChainManager } from './third-party-chain-manager.js';
 import { buildTransitTables, TRANSIT_TABLES } from './transit-rules.js';
 
@@ -49,43 +51,19 @@ const isTransient = (error: unknown): boolean =>
   isResourceExhaustion(error) ||
   /memory|No buffer space/i.test(errorText(error));
 
-export interface HostFirewallOptions {
-  readonly bridge: string;
-  /** The names of Docker's bridges (`--docker-bridge`). */
-  readonly dockerBridges: readonly string[];
-  readonly apiPorts: readonly number[];
-  readonly meshPort: number;
-  /** The port of the local DNS server, or null if DNS is disabled. */
-  readonly dnsPort: number | null;
-  /** Whether network policies are enabled. */
-  readonly expectNpc: boolean;
-  readonly isKubernetesNode: boolean;
-  /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
-  readonly trustedSubnets: readonly Cidr[];
-}
-
-export interface HostFirewallDeps extends HostDeps {
+interface FirewallContext extends HostNetworkContext {
   readonly nftTables: NftTableManager;
-  /** Lists the host's interfaces. It throws if the bridge is missing. */
-  readonly links: () => readonly LinkState[];
-  /** Lists this host's overlay addresses. Call `HostFirewall.apply` when they change. */
-  readonly exposures: () => readonly {
-    readonly cidr: string;
-    readonly masquerade: boolean;
-    readonly automatic: boolean;
-    readonly open: boolean;
-  }[];
-  /** Called after another program's change to the tables has been reverted. */
-  readonly onRepaired: () => void;
+  readonly bridge: Bridge;
+  /** This host's overlay addresses. Call `HostFirewall.apply` when they change. */
+  readonly exposures: ExposedAddressManager;
+  readonly routes: HostRouteManager;
 }
 
 export class HostFirewall {
-  readonly #options: HostFirewallOptions;
-  readonly #deps: HostFirewallDeps;
+  readonly #context: FirewallContext;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   /** The ARP table has its own transactions, because a kernel may lack the `arp` family. */
   readonly #arpTable: ManagedNftTables<readonly NftTableSpec[]>;
-  #neighbours: readonly Ip[] = [];
   #lans = NO_ROUTED_LAN_SUBNETS;
   #dnsRedirect: DnsRedirect | null = null;
   /**
@@ -106,16 +84,16 @@ export class HostFirewall {
   /** The bridge's addresses at that time, including those that another program has added. */
   #bridgeAddresses: readonly Cidr[] = [];
 
-  constructor(options: HostFirewallOptions, deps: HostFirewallDeps) {
-    const { nftTables, links, onRepaired } = deps;
-    this.#options = options;
-    this.#deps = deps;
-    this.#thirdPartyChains = new ThirdPartyChainManager(options, deps);
+  /** @param onRepaired Called after another program's change to the tables has been reverted. */
+  constructor(context: FirewallContext, onRepaired: () => void) {
+    const { nftTables } = context;
+    this.#context = context;
+    this.#thirdPartyChains = new ThirdPartyChainManager(context);
     const compile = (): NftTableSpec[] => {
-      const current = links();
-      this.#rulesetInput = this.#inputFor(current);
-      this.#bridgeAddresses = current.find(({ name }) => name === options.bridge)?.addresses ?? [];
-      nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, current));
+      const { bridge, links } = context.bridge.requireLink();
+      this.#rulesetInput = this.#inputFor(links);
+      this.#bridgeAddresses = bridge.addresses;
+      nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, links));
       return buildHostTables(this.#rulesetInput);
     };
     this.#managedTables = nftTables.manage({
@@ -133,7 +111,7 @@ export class HostFirewall {
         onRepaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'nftables rules were modified by another program; restored them';
-          deps.env.log.warn(text, { table: NFT_TABLE, sinceMs });
+          context.env.log.warn(text, { table: NFT_TABLE, sinceMs });
         },
       },
     });
@@ -150,8 +128,8 @@ export class HostFirewall {
     });
     this.#transitTables.handleSynced();
     const what = 'the bridge rules that stop other hosts from routing through this host';
-    deps.env.health.watch(() => this.#transitTables.findFailure('firewall/transit', what));
-    deps.env.health.watch(() => this.#findDnsRedirectProblem());
+    context.env.health.watch(() => this.#transitTables.findFailure('firewall/transit', what));
+    context.env.health.watch(() => this.#findDnsRedirectProblem());
   }
 
   /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
@@ -160,9 +138,11 @@ export class HostFirewall {
     this.#arpTable.start();
     await this.apply();
     await this.#arpTable.settle().catch((error: unknown) => {
-      this.#deps.env.log.warn('failed to filter ARP on bridge ports', { error: errorText(error) });
+      this.#context.env.log.warn('failed to filter ARP on bridge ports', {
+        error: errorText(error),
+      });
     });
-    await this.#deps.nftTables.flushGuard.start();
+    await this.#context.nftTables.flushGuard.start();
   }
 
   /**
@@ -170,7 +150,8 @@ export class HostFirewall {
    * to be changed.
    */
   async repair(links: readonly LinkState[]): Promise<boolean> {
-    if (this.#deps.env.clock.nowMs() >= this.#dnsRedirectRetryAtMs) this.#dnsRedirectError = null;
+    if (this.#context.env.clock.nowMs() >= this.#dnsRedirectRetryAtMs)
+      this.#dnsRedirectError = null;
     await this.#managedTables.settle();
     await this.#applyTransitRules();
     return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
@@ -205,18 +186,6 @@ export class HostFirewall {
     return this.#managedTables.isSettled && JSON.stringify(wanted) === JSON.stringify(current);
   }
 
-  /**
-   * Sets the underlay addresses of the other hosts. The next `repair` call applies them to the
-   * firewall.
-   */
-  setNeighbours(addresses: readonly Ip[]): void {
-    this.#neighbours = [...new Set(addresses)].sort();
-  }
-
-  get neighbours(): readonly Ip[] {
-    return this.#neighbours;
-  }
-
   /** Resolves once the kernel's rules match the current settings and overlay addresses. */
   async apply(): Promise<void> {
     // Do nothing until `start` has been called. Until then, the rules of the previous router
@@ -224,7 +193,8 @@ export class HostFirewall {
     if (!this.#managedTables.isRunning) return;
     await this.#managedTables.settle();
     const knewNat = this.#thirdPartyChains.hasNat;
-    await this.#thirdPartyChains.apply(this.#networks(), this.#deps.links(), this.#lans);
+    const { links } = this.#context.bridge.requireLink();
+    await this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
     // The router's own rules depend on whether other programs use NAT. If that has just changed,
     // apply the router's rules again.
     if (this.#thirdPartyChains.hasNat !== knewNat) await this.#managedTables.settle();
@@ -249,7 +219,7 @@ export class HostFirewall {
     if (isTransient(error)) return false;
     const hadRedirect = this.#hasDnsRedirect;
     this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
-    this.#dnsRedirectRetryAtMs = this.#deps.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
+    this.#dnsRedirectRetryAtMs = this.#context.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
     return hadRedirect;
   }
 
@@ -262,37 +232,38 @@ export class HostFirewall {
 
   #compileTransitTables(): NftTableSpec[] {
     if (this.#rulesetInput === null) return [];
+    const { config, hasIpv6 } = this.#context;
     const { bridge, bridgeMac, exposures, isWorkloadGateway = false } = this.#rulesetInput;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
     return buildTransitTables({
       bridge,
       bridgeMac,
-      hasIpv6: this.#deps.hasIpv6,
+      hasIpv6,
       overlayCidrs: [...exposures.map(({ cidr }) => cidr), ...this.#bridgeAddresses],
-      isKubernetesNode: this.#options.isKubernetesNode || this.#options.expectNpc,
+      isKubernetesNode: config.kubernetes !== null || config.expectNpc,
       lans: this.#lans,
       usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),
     });
   }
 
   #inputFor(links: readonly LinkState[]): HostRulesetInput {
-    const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
-    const { trustedSubnets, dnsPort } = this.#options;
+    const { config, exposures, routes, hasIpv6 } = this.#context;
+    const { bridge, http, status } = config;
     const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = listContainerBridges(links, dockerBridges).filter(
+    const containerBridges = listContainerBridges(links, config.dockerBridges).filter(
       (name) => name !== bridge,
     );
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
-    const lanBridgeIndexes = listLanBridges(links, dockerBridges);
+    const lanBridgeIndexes = listLanBridges(links, config.dockerBridges);
     return {
       bridge,
-      apiPorts,
-      meshPort,
-      dnsPort,
-      trustedSubnets,
+      apiPorts: [http, status].flatMap((api) => (api?.kind === 'tcp' ? api.port : [])),
+      meshPort: config.port,
+      dnsPort: config.dns?.listen.port ?? null,
+      trustedSubnets: config.trustedSubnets,
       routerUid: process.geteuid?.() ?? 0,
       containerBridges,
       lanBridgeIndexes,
@@ -303,12 +274,12 @@ export class HostFirewall {
       bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
       exposures: this.#withDerivedIpv6(),
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
-      isWorkloadGateway: this.#deps.exposures().some(({ automatic }) => !automatic),
+      isWorkloadGateway: exposures.list().some(({ automatic }) => !automatic),
       lans: this.#lans,
       unmasqueradedRanges: this.#unmasqueradedRanges,
-      hasNetworkPolicies: expectNpc,
-      neighbours: this.#neighbours,
-      hasIpv6: this.#deps.hasIpv6,
+      hasNetworkPolicies: config.expectNpc,
+      neighbours: routes.neighbours,
+      hasIpv6,
       dnsRedirect: this.#hasDnsRedirect ? this.#dnsRedirect : null,
       hasThirdPartyNat: this.#thirdPartyChains.hasNat,
       canUntrackVxlan: this.#thirdPartyChains.isInputOpen && hasKernelPort,
@@ -321,8 +292,8 @@ export class HostFirewall {
    * one such interface.
    */
   #findUnderlayLink(links: readonly LinkState[]): LinkState | null {
-    const { ip, netns } = this.#deps;
-    const [neighbour] = this.#neighbours;
+    const { ip, netns, routes } = this.#context;
+    const [neighbour] = routes.neighbours;
     const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
     // Peer addresses are unknown for the first 30 s after startup. Until then, use the first
     // interface that has an address.
@@ -336,8 +307,8 @@ export class HostFirewall {
    * are never masqueraded.
    */
   #withDerivedIpv6(): readonly ExposedHostAddress[] {
-    const { ipv6Mapping, exposures } = this.#deps;
-    return exposures().flatMap(({ cidr: text, masquerade, open }) =>
+    const { ipv6Mapping, exposures } = this.#context;
+    return exposures.list().flatMap(({ cidr: text, masquerade, open }) =>
       ipv6Mapping.withDerived([parseCidr(text)]).map((cidr) => ({
         cidr,
         open,

@@ -25,12 +25,16 @@ import {
   matchProtocol,
   matchReservedMac,
 } from '../../lib/sys/netlink/nftables-batch.js';
-import type { MulticastSourceFilter } from '../linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
+import type { MulticastSourceFilter } from '../linux/nft-tool.js';
 import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';
 import type { FlushGuardRule } from './flush-guard.js';
-import { buildTrustedSubnetChains, renderForgedIcmpDropRules } from './host-anti-forgery-rules.js';
+import {
+  buildPortInputChain,
+  buildTrustedSubnetChains,
+  renderForgedIcmpDropRules,
+} from './host-protection-rules.js';
 import {
   buildIsolationRules,
   DOCKER_GATEWAY_BRIDGE,
@@ -44,7 +48,6 @@ import {
   type NftTableSpec,
   toIndexKey,
 } from './nft-table-spec.js';
-import { buildPortInputChain } from './port-input-rules.js';
 import {
   buildLocalTransitChains,
   buildNoMasqueradeChain,
@@ -213,7 +216,7 @@ function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): Flush
     ...(family === 'ip' ? [parseCidr('127.0.0.0/8')] : []),
   ];
   const inbound = [
-    // These frames skip the bridge's hooks, and arrive on the port (port-input-rules.ts).
+    // These frames skip the bridge's hooks, and arrive on the port (host-protection-rules.ts).
     matchReservedMac(),
     ...fromWorkloads,
     ...internalAddresses.map((to) => [

@@ -23,7 +23,7 @@
 
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import type { NftSetElementUpdate } from '../linux/host-deps.js';
+import type { NftSetElementUpdate } from '../../lib/core/nftables-types.js';
 
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
 export interface NftRuleCompiler<State> {

@@ -3,7 +3,7 @@
  * tables into another. Unchanged chains and sets are not recreated, because a packet that arrives
  * while a base chain is being replaced can bypass both the old and the new chain.
  */
-import type { NftTableName } from '../linux/host-deps.js';
+import type { NftTableName } from '../../lib/core/nftables-types.js';
 import type { NftRuleCompiler } from './nft-rule-enforcer.js';
 
 export interface NftSetSpec {

@@ -1,7 +1,7 @@
 /**
  * Builds the nftables bridge table that filters frames entering the bridge. Frames are filtered by
  * ingress port, before the bridge learns their source address and before any other filter sees
- * them. Frames that skip the bridge's hooks are dropped by the rules in port-input-rules.ts.
+ * them. Frames that skip the bridge's hooks are dropped by the rules in host-protection-rules.ts.
  *
  *    all ports       Drop IPv6 router advertisements, redirects and DHCPv6 replies, including those
  *                    from other hosts, because they could reconfigure every workload.
@@ -30,8 +30,11 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
 import { DEFAULT_MTU } from '../../lib/core/limits.js';
-import type { NftBaseChainSpec, NftSetElement } from '../../lib/core/nftables-types.js';
-import type { NftSetElementUpdate } from '../linux/host-deps.js';
+import type {
+  NftBaseChainSpec,
+  NftSetElement,
+  NftSetElementUpdate,
+} from '../../lib/core/nftables-types.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
 import {
   IIF,
@@ -49,11 +52,34 @@ import {
   type PodBridgePort,
   type PortSecuritySetElement,
 } from './port-security-set-elements.js';
-import {
-  BRIDGE_LOOP_MAX_FRAMES_PER_SECOND,
-  BRIDGE_PORT_RATE_LIMITS,
-  type BridgePortRateLimits,
-} from './traffic-limit-monitor.js';
+
+/** The rate limits for each bridge port, in frames per second. */
+export interface BridgePortRateLimits {
+  /**
+   * The rate limit for broadcast frames (including ARP) and for multicast frames that are flooded
+   * to all ports. The burst size is one second's worth of frames.
+   */
+  readonly broadcasts: number;
+  /**
+   * The rate limit for IPv4 multicast frames that the bridge delivers only to group members (IGMP
+   * snooping). The burst size is one second's worth of frames.
+   */
+  readonly multicasts: number;
+  /**
+   * The rate limit for new source MAC addresses from a workload that is not a pod. The burst size
+   * is ten times the rate, because a single workload may host many VMs.
+   */
+  readonly newSources: number;
+}
+
+const BRIDGE_PORT_RATE_LIMITS: BridgePortRateLimits = {
+  broadcasts: 10_000,
+  multicasts: 50_000,
+  newSources: 100,
+};
+/** The maximum frames per second accepted from a port that is part of a bridge loop. */
+export const BRIDGE_LOOP_MAX_FRAMES_PER_SECOND = 1000;
+
 /**
  * The destination MAC address and interval of the probe frames that detect bridge loops (see
  * workloads/vms/bridge-loop-watch.ts). The destination is a locally administered multicast address.

@@ -4,7 +4,6 @@
  * are applied. The state is stored in an nftables table, from which it is read back after a router
  * restart.
  */
-
 import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import type { PortSecurityReport } from '../../lib/api/status-report.js';
 import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
@@ -12,9 +11,10 @@ import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';
-import type { HostDeps } from '../linux/host-deps.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
 import type { AttachedWorkload } from '../linux/link-state.js';
+import type { PortTrafficCounters } from '../linux/netns-manager.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import {
   type BridgeSnapshot,
@@ -31,16 +31,6 @@ import {
   decodePodBridgePorts,
   type PodBridgePort,
 } from './port-security-set-elements.js';
-import { PortTrafficLimitMonitor } from './traffic-limit-monitor.js';
-
-export interface PortSecurityOptions {
-  /** Whether pods are restricted to their assigned source addresses (`--port-security`). */
-  readonly checksPods: boolean;
-  /** Whether new pods are isolated until their network policies are applied (`--expect-npc`). */
-  readonly expectNpc: boolean;
-  /** Whether workloads may act as IPv6 routers (`--allow-ipv6-routers`). */
-  readonly allowsIpv6Routers: boolean;
-}
 
 /** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
@@ -48,8 +38,7 @@ const PENALTY_MS = 10_000;
 type DropReason = PortSecurityReport['dropped'][number]['reason'];
 
 export class PortSecurity {
-  readonly #options: PortSecurityOptions;
-  readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>;
+  readonly #context: HostNetworkContext;
   readonly #managedTables: ManagedNftTables<PortSecurityRuleState>;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
@@ -71,14 +60,8 @@ export class PortSecurity {
   /** Called whenever a pod's bridge port is added, removed or unblocked. */
   onPortsChanged: () => void = () => {};
 
-  constructor(
-    options: PortSecurityOptions,
-    deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>,
-    filter: NftTableManager,
-    onRepaired: () => void,
-  ) {
-    this.#options = options;
-    this.#deps = deps;
+  constructor(context: HostNetworkContext, filter: NftTableManager, onRepaired: () => void) {
+    this.#context = context;
     this.#managedTables = filter.manage({
       tables: [{ family: 'bridge', name: BRIDGE_PORT_NFT_TABLE }],
       debounceMs: 0,
@@ -97,13 +80,13 @@ export class PortSecurity {
         onRepaired: ({ sinceMs }) => {
           onRepaired();
           const text = 'port security rules were modified by another program; restored them';
-          deps.env.log.warn(text, { sinceMs });
+          context.env.log.warn(text, { sinceMs });
         },
       },
     });
     this.#managedTables.handleSynced();
     const what = 'the port security rules, which stop workloads from spoofing source addresses';
-    deps.env.health.watch(() => this.#managedTables.findFailure('firewall/ports', what));
+    context.env.health.watch(() => this.#managedTables.findFailure('firewall/ports', what));
   }
 
   /**
@@ -119,7 +102,7 @@ export class PortSecurity {
     attached: () => Promise<readonly AttachedWorkload[]>,
     bridge = this.#bridge,
   ): Promise<void> {
-    const { checksPods, expectNpc } = this.#options;
+    const { portSecurity: checksPods, expectNpc } = this.#context.config;
     this.#bridge = bridge;
     const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
     const isUntracked = (name: string): boolean =>
@@ -144,10 +127,10 @@ export class PortSecurity {
    * @throws {WeaveError} If the kernel rejects the update.
    */
   async add(port: Omit<PodBridgePort, 'isClosed'>): Promise<void> {
-    if (!this.#options.checksPods) return;
+    if (!this.#context.config.portSecurity) return;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
-    const isClosed = isSame ? known.isClosed : this.#options.expectNpc && this.#isInstalled;
+    const isClosed = isSame ? known.isClosed : this.#context.config.expectNpc && this.#isInstalled;
     this.#ports.set(port.name, { ...port, isClosed });
     this.#recentlyAddedPorts.add(port.name);
     // If the kernel has never accepted the table, let the pod start without port security. `weave
@@ -167,7 +150,9 @@ export class PortSecurity {
 
   /** Returns the ports of local pods, or null if port security is disabled or not installed. */
   ports(): readonly PodBridgePort[] | null {
-    return this.#options.checksPods && this.#isInstalled ? [...this.#ports.values()] : null;
+    return this.#context.config.portSecurity && this.#isInstalled
+      ? [...this.#ports.values()]
+      : null;
   }
 
   /**
@@ -226,7 +211,7 @@ export class PortSecurity {
    * applied. Otherwise, the port would be unblocked too early when the temporary block expires.
    */
   checkTraffic(): boolean {
-    const { netns } = this.#deps;
+    const { netns } = this.#context;
     const traffic = netns.readPortTraffic(netns.host);
     this.#lastTrafficCheckMs = traffic.atMs;
     this.#floodingPorts = this.#trafficMonitor
@@ -239,16 +224,15 @@ export class PortSecurity {
   }
 
   #blockTemporarily(names: readonly string[]): void {
-    const { nft, netns } = this.#deps;
-    const { log } = this.#deps.env;
+    const { nft, netns, env } = this.#context;
     try {
       const added = names.map((name) => buildTemporaryPortBlock(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
       const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
-      log.warn(text, { ports: names.join(' ') });
+      env.log.warn(text, { ports: names.join(' ') });
     } catch (error) {
       // Another program has probably just deleted the table. The rule enforcer will restore it.
-      log.debug('failed to block ports that exceeded the traffic limit', {
+      env.log.debug('failed to block ports that exceeded the traffic limit', {
         error: errorText(error),
       });
     }
@@ -262,8 +246,8 @@ export class PortSecurity {
       isOldNft: this.#isOldNft,
       hasClosedPorts:
         ports.some(({ isClosed }) => isClosed) || this.#lastTrafficCheckMs < this.#penaltyEndMs,
-      isForPods: this.#options.expectNpc,
-      allowsIpv6Routers: this.#options.allowsIpv6Routers,
+      isForPods: this.#context.config.expectNpc,
+      allowsIpv6Routers: this.#context.config.allowsIpv6Routers,
     };
   }
 
@@ -274,7 +258,7 @@ export class PortSecurity {
     if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
     this.#isOldNft = true;
     const message = 'nft is older than 1.0.3, so pods cannot send ICMP errors or IPv6 packets';
-    this.#deps.env.log.info(message, { error: text });
+    this.#context.env.log.info(message, { error: text });
     return true;
   }
 
@@ -327,7 +311,7 @@ export class PortSecurity {
    * table. Returns the result of `read`, or null if the table does not exist.
    */
   #listSetElements<T>(read: (list: (set: string) => readonly NftSetElementInfo[]) => T): T | null {
-    const { nft, netns } = this.#deps;
+    const { nft, netns } = this.#context;
     try {
       return read((set) => nft.listElements(netns.host, BRIDGE_PORT_NFT_TABLE, set));
     } catch (error) {
@@ -369,4 +353,31 @@ function toPodPorts({ target, portName, mac, cidrs }: AttachedWorkload): PodBrid
   if (!target.startsWith('cni:')) return [];
   const addresses = cidrs.map((cidr) => parseCidr(cidr).address);
   return [{ name: portName, mac: parseMac(mac), addresses, pod: '', isClosed: false }];
+}
+
+/** The maximum number of frames and bytes per second that a workload may send into the bridge. */
+export const PORT_TRAFFIC_LIMITS_PER_SECOND = { frames: 1_000_000, bytes: 12_500_000_000 } as const;
+
+/**
+ * Detects bridge ports that exceed `PORT_TRAFFIC_LIMITS_PER_SECOND`. It polls the kernel's
+ * interface counters, because an nftables rate limit on every packet would use too much CPU.
+ */
+export class PortTrafficLimitMonitor {
+  #previousCounters: PortTrafficCounters = { atMs: 0, ports: new Map() };
+
+  /** Returns the ports that exceeded a limit since the previous call. */
+  check(now: PortTrafficCounters): string[] {
+    const last = this.#previousCounters;
+    this.#previousCounters = now;
+    const seconds = (now.atMs - last.atMs) / 1000;
+    if (seconds <= 0) return [];
+    return [...now.ports].flatMap(([name, { frames, bytes }]) => {
+      const before = last.ports.get(name);
+      if (before === undefined) return [];
+      const isAbove =
+        frames - before.frames > PORT_TRAFFIC_LIMITS_PER_SECOND.frames * seconds ||
+        bytes - before.bytes > PORT_TRAFFIC_LIMITS_PER_SECOND.bytes * seconds;
+      return isAbove ? [name] : [];
+    });
+  }
 }

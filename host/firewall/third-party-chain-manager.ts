@@ -17,7 +17,8 @@ import { errorText } from '../../lib/core/errors.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
 import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { HostDeps, IptablesLegacyFilter } from '../linux/host-deps.js';
+import type { IptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
+import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { FIREWALL_LOCKED } from '../problems.js';
 import {
@@ -46,11 +47,9 @@ const MAX_CHAINS = 32;
 
 export class ThirdPartyChainManager {
   readonly #bridge: string;
-  readonly #dockerBridges: readonly string[];
   /** The port on which the DNS server listens, or null if DNS is disabled. */
   dnsPort: number | null;
-  readonly #expectNpc: boolean;
-  readonly #deps: HostDeps;
+  readonly #context: HostNetworkContext;
   /**
    * The accept rules that were installed for each third-party chain. `text` is the configuration as
    * JSON, and `fingerprint` is a hash of the resulting rules. Holds at most MAX_CHAINS entries.
@@ -69,26 +68,11 @@ export class ThirdPartyChainManager {
   /** The problems that the last `apply` call found. */
   #problems: readonly Problem[] = [];
 
-  constructor(
-    {
-      bridge,
-      dockerBridges,
-      dnsPort,
-      expectNpc,
-    }: {
-      readonly bridge: string;
-      readonly dockerBridges: readonly string[];
-      readonly dnsPort: number | null;
-      readonly expectNpc: boolean;
-    },
-    deps: HostDeps,
-  ) {
-    this.#bridge = bridge;
-    this.#dockerBridges = dockerBridges;
-    this.dnsPort = dnsPort;
-    this.#expectNpc = expectNpc;
-    this.#deps = deps;
-    deps.env.health.watch(() => this.#problems);
+  constructor(context: HostNetworkContext) {
+    this.#bridge = context.config.bridge;
+    this.dnsPort = context.config.dns?.listen.port ?? null;
+    this.#context = context;
+    context.env.health.watch(() => this.#problems);
   }
 
   /**
@@ -102,6 +86,7 @@ export class ThirdPartyChainManager {
     links: readonly LinkState[],
     { offeredLans, unmasqueraded = [] }: AcceptRuleConfig['lans'],
   ): Promise<boolean> {
+    const { config, nft, netns } = this.#context;
     let repaired = false;
     const wanted = {
       bridge: this.#bridge,
@@ -109,16 +94,15 @@ export class ThirdPartyChainManager {
       networks,
       lans: { offeredLans, unmasqueraded },
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
-      dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
+      dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, config.dockerBridges),
     };
-    const { nft, netns } = this.#deps;
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(isThirdPartySnatChain);
     const chains = managedChains(listed);
     // Keep Weave Net 2's network policy rules until this router's policy table exists, because the
     // old rules still protect running pods.
     const arePoliciesReplaced =
-      !this.#expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
+      !config.expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
     for (const known of [...this.#appliedByChain.keys()]) {
       if (!chains.some(({ key }) => key === known)) this.#appliedByChain.delete(known);
     }
@@ -180,7 +164,7 @@ export class ThirdPartyChainManager {
     // filter if this host has an IPv6 overlay address, because the host then has a route back to
     // them.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
-    const { nft, netns } = this.#deps;
+    const { nft, netns } = this.#context;
     // firewalld 1 selects the zone in the `_ZONES` chain, and firewalld 2 in the `_POLICIES` chain.
     return ['ZONES', 'POLICIES']
       .flatMap((suffix) => nft.readRules(netns.host, { family, table, name: `${name}_${suffix}` }))
@@ -216,7 +200,7 @@ export class ThirdPartyChainManager {
    * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
    */
   #readIptablesLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
-    const { netns } = this.#deps;
+    const { netns } = this.#context;
     try {
       return netns.readIptablesLegacyFilter(netns.host);
     } catch (error) {
@@ -280,13 +264,12 @@ export class ThirdPartyChainManager {
     chain: ThirdPartyNftChain,
     rules: readonly NftRuleInfo[],
   ): Promise<boolean> {
-    const { nft, netns } = this.#deps;
-    const { log } = this.#deps.env;
+    const { nft, netns, env } = this.#context;
     const legacyRules = findLegacyNetworkPolicyRules(rules, this.#bridge);
     if (legacyRules.length === 0) return false;
     await nft.apply(netns.host, renderRuleDeletionScript(chain, legacyRules));
     const text = 'removed Weave Net 2 network policy rules that would block new workloads';
-    log.info(text, { chain: chain.key, rules: legacyRules.length });
+    env.log.info(text, { chain: chain.key, rules: legacyRules.length });
     return true;
   }
 
@@ -296,8 +279,7 @@ export class ThirdPartyChainManager {
     rules: readonly NftRuleInfo[],
     wanted: AcceptRuleConfig,
   ): Promise<boolean> {
-    const { nft, netns } = this.#deps;
-    const { log } = this.#deps.env;
+    const { nft, netns, env } = this.#context;
     const acceptChain = getAcceptChainRef(this.#bridge, chain);
     const read = (): string => fingerprintRules(nft.readRules(netns.host, acceptChain));
     const text = JSON.stringify(wanted);
@@ -316,7 +298,7 @@ export class ThirdPartyChainManager {
     if (applied === undefined || isSame) {
       const added =
         'added accept rules for workload traffic to a firewall chain that drops packets by default';
-      log.info(added, { chain: chain.key });
+      env.log.info(added, { chain: chain.key });
     }
     return true;
   }
@@ -333,7 +315,7 @@ export class ThirdPartyChainManager {
     this.#appliedByChain.delete(chain.key);
     const acceptChain = listed.find((info) => toThirdPartyChainRef(info)?.key === key);
     if (acceptChain === undefined) return false;
-    await removeAcceptChain(acceptChain, listed, this.#deps);
+    await removeAcceptChain(acceptChain, listed, this.#context);
     return true;
   }
 }
@@ -342,7 +324,7 @@ export class ThirdPartyChainManager {
 export async function removeAcceptChain(
   acceptChain: NftChainInfo,
   listed: readonly NftChainInfo[],
-  { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
+  { nft, netns }: HostDeps,
 ): Promise<void> {
   const lines = listed
     .filter(({ family, table }) => family === acceptChain.family && table === acceptChain.table)

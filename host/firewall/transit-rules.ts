@@ -19,7 +19,7 @@ import {
 } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../lib/core/ip.js';
-import type { NftTableName } from '../linux/host-deps.js';
+import type { NftTableName } from '../../lib/core/nftables-types.js';
 import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
 import type { NftChains, NftTableSpec } from './nft-table-spec.js';

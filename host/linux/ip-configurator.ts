@@ -1,34 +1,57 @@
-/** Implements `IpConfigurator` over netlink. Source: rtnetlink(7). */
+/**
+ * Reads and changes interfaces, addresses and routes over netlink. Unless stated otherwise, a
+ * failed request throws a `SysError`. Source: rtnetlink(7).
+ */
 
+import { randomInt } from 'node:crypto';
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import type { Family, Ip } from '../../lib/core/ip.js';
+import type { Mac } from '../../lib/core/mac.js';
 import { Errno } from '../../lib/sys/libc.js';
 import { hasErrno } from '../../lib/sys/netlink/netlink.js';
-import { type NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { BatchedLinkRemover } from './batched-link-remover.js';
-import type { IpConfigurator, NetnsHandle, VethPairSpec } from './host-deps.js';
-import { syncLanRoutes } from './lan-routes.js';
-import { limitBandwidth } from './limit-bandwidth.js';
-import { MAX_BRIDGE_MTU } from './link-state.js';
-import type { LinkSettings, NetworkConfigChange } from './network-config-change.js';
+import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import {
-  readEgressDevice,
-  readLink,
-  readLinks,
-  readRoutes,
-  setFixedBridgeMtu,
-} from './read-links-and-routes.js';
-import { syncReplyRoutes } from './reply-routes.js';
-import { runInsideNetns } from './run-inside-netns.js';
-import { UnderlayRouteManager } from './underlay-routes.js';
+  type InterfaceAddress,
+  type NetlinkLink,
+  RouteNetlink,
+} from '../../lib/sys/netlink/rtnetlink.js';
+import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
+import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.js';
+import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
+import type { LinkSettings, NetworkConfigChange } from './network-config-change.js';
+import { syncLanRoutes, syncReplyRoutes } from './policy-routing.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
+
+/**
+ * Describes a veth pair between a host bridge and a namespace. Both ends are created in the down
+ * state.
+ */
+interface VethPairSpec {
+  /** The name of the veth's host-side interface, which is attached to the bridge. */
+  readonly portName: string;
+  readonly bridge: string;
+  /** The name of the veth's workload-side interface, which is created in `netns`. */
+  readonly name: string;
+  readonly netns: NetnsHandle;
+  /** The MAC address of the workload-side interface, or null for a random address. */
+  readonly mac: Mac | null;
+  /** The MTU of both ends, or null to use the bridge's MTU. */
+  readonly mtu: number | null;
+  /** The alias of the host-side interface, at most 255 bytes. */
+  readonly alias?: string;
+}
+
+export type IpConfigurator = ReturnType<typeof createIpConfigurator>;
 
 /**
  * Creates an `IpConfigurator` that creates veth pairs and deletes interfaces in the `host`
  * namespace.
  * @param minVethMtu The lowest MTU that a veth pair inherits from the bridge.
  */
-export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0): IpConfigurator {
+export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0) {
   const underlay = new UnderlayRouteManager();
   const removal = new BatchedLinkRemover(() => runInsideNetns(host, () => new RouteNetlink()));
   return {
@@ -39,16 +62,41 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0): IpConfi
     pinMtu: setFixedBridgeMtu,
     syncReplyRoutes,
     syncLanRoutes,
-    syncUnderlayRoutes: (netns, plan) => underlay.sync(netns, plan),
-    change: (netns, changes) => {
+    /**
+     * Installs routing rules that keep the mesh's own traffic off the overlay. Call this at startup
+     * and whenever routes change. Idempotent.
+     */
+    syncUnderlayRoutes: (netns: NetnsHandle, plan: UnderlayRoutingPlan) =>
+      underlay.sync(netns, plan),
+    /**
+     * Applies the changes in order, and stops at the first failure without rolling back.
+     * @throws {WeaveError} `ip-failed`, naming the interface and the cause.
+     */
+    change(netns: NetnsHandle, changes: readonly NetworkConfigChange[]): void {
       if (changes.length === 0) return;
       withNetlink(netns, (netlink) => {
         for (const change of changes) applyChange(netlink, change);
       });
     },
-    addVethPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan, minVethMtu)),
-    limitBandwidth: (portName, limits) => limitBandwidth(host, portName, limits),
-    remove: (index) => removal.remove(index),
+    /**
+     * Creates a veth pair, and returns the index and MAC address of its host end.
+     * @throws {SysError} `EEXIST` if either name is in use.
+     * @throws {WeaveError} `ip-failed` for any other failure.
+     */
+    addVethPair: (plan: VethPairSpec) =>
+      withNetlink(host, (netlink) => addPair(netlink, plan, minVethMtu)),
+    /**
+     * Limits the bandwidth of the workload behind a bridge port. An egress limit creates the device
+     * `deriveIfbName(portName)`, which the caller must delete together with the port. Idempotent.
+     * @throws {WeaveError} `ip-failed` if the kernel cannot apply a limit.
+     */
+    limitBandwidth: (portName: string, limits: BandwidthLimits) =>
+      limitBandwidth(host, portName, limits),
+    /**
+     * Deletes a host interface and its veth peer. The method is asynchronous because the kernel
+     * takes several milliseconds. It succeeds even if the interface no longer exists.
+     */
+    remove: (index: number) => removal.remove(index),
   };
 }
 
@@ -144,5 +192,182 @@ function setAliasOrDelete(netlink: RouteNetlink, index: number, alias: string): 
   } catch (error) {
     netlink.deleteLink(index);
     throw error;
+  }
+}
+
+type NameOf = (index: number) => string | null;
+
+/** Returns all interfaces in the namespace. */
+export const readLinks = (netns: NetnsHandle): LinkState[] =>
+  withNetlink(netns, (netlink) => {
+    const links = netlink.links();
+    const names = new Map(links.map(({ index, name }) => [index, name]));
+    const addresses = netlink.addresses();
+    return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, addresses));
+  });
+
+/**
+ * Returns one interface by name or index, or null if it does not exist. This avoids listing all
+ * interfaces.
+ */
+export const readLink = (netns: NetnsHandle, nameOrIndex: string | number): LinkState | null =>
+  withNetlink(netns, (netlink) => {
+    const link = findLink(netlink, nameOrIndex);
+    if (link === null) return null;
+    return toLinkState(
+      link,
+      (index) => findLink(netlink, index)?.name ?? null,
+      netlink.addresses(),
+    );
+  });
+
+const findLink = (netlink: RouteNetlink, nameOrIndex: string | number): NetlinkLink | null =>
+  nameOrIndex === 0 ? null : ignoreMissing(() => netlink.link(nameOrIndex));
+
+/**
+ * Returns the result of `work`, or null on ENODEV. The kernel deletes a veth automatically when its
+ * peer's namespace is destroyed.
+ */
+function ignoreMissing<T>(work: () => T): T | null {
+  try {
+    return work();
+  } catch (error) {
+    if (hasErrno(error, Errno.ENODEV)) return null;
+    throw error;
+  }
+}
+
+// Copy the fields explicitly, because object spread is too slow for thousands of interfaces.
+const toLinkState = (
+  link: NetlinkLink,
+  nameOf: NameOf,
+  addresses: readonly InterfaceAddress[],
+): LinkState => ({
+  index: link.index,
+  name: link.name,
+  kind: link.kind,
+  mac: link.mac,
+  mtu: link.mtu,
+  up: link.isUp,
+  carrier: link.hasCarrier,
+  alias: link.alias,
+  group: link.group,
+  hairpin: link.isHairpin,
+  isMulticastRouter: link.isMulticastRouter,
+  isIsolated: link.isIsolated,
+  master: nameOf(link.masterIndex),
+  peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
+  peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,
+  peerNetnsId: link.kind === 'veth' ? link.peerNetnsId : null,
+  isRestricted: link.bridge?.isRestricted === true,
+  multicastSnooping: link.bridge?.multicastSnooping === true,
+  filtersPackets: link.bridge?.usesBridgeNetfilter === true,
+  addresses: addresses
+    .filter(({ interfaceIndex, isGlobal }) => isGlobal && interfaceIndex === link.index)
+    .map(({ address, prefixLength }) => ({ address, prefixLength })),
+});
+
+/** Returns the routes in the main table. */
+export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[] =>
+  withNetlink(netns, (netlink) => {
+    const routes = netlink.routes(family);
+    const devices = new Set(routes.map(({ interfaceIndex }) => interfaceIndex));
+    const names = new Map(
+      [...devices].map((index) => [index, findLink(netlink, index)?.name ?? '']),
+    );
+    return routes.map(({ destination, interfaceIndex, gateway }) => ({
+      destination,
+      device: names.get(interfaceIndex) ?? '',
+      gateway,
+    }));
+  });
+
+/**
+ * Sets a bridge's MTU, and stops the kernel from deriving the MTU from the bridge's ports. The
+ * kernel only stops doing so once the MTU has been explicitly changed to a different value, so this
+ * function first sets a temporary value (see `br_change_mtu`).
+ */
+export const setFixedBridgeMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): void =>
+  withNetlink(netns, (netlink) => {
+    const { index } = netlink.link(bridge);
+    netlink.setMtu(index, mtuBytes < MAX_BRIDGE_MTU ? mtuBytes + 1 : mtuBytes - 1);
+    netlink.setMtu(index, mtuBytes);
+  });
+
+/**
+ * Returns the name of the egress interface for an address, taking policy routing into account.
+ * Returns an empty string if there is no route.
+ */
+const readEgressDevice = (netns: NetnsHandle, address: Ip, ports?: RouteLookupPorts): string =>
+  withNetlink(netns, (netlink) => {
+    try {
+      return netlink.link(netlink.findOutputInterface(address, ports)).name;
+    } catch {
+      return '';
+    }
+  });
+
+/** The netlink operations needed to delete interfaces. */
+type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
+
+/**
+ * The lowest interface group number to use for deleting interfaces. A batch of interfaces is
+ * deleted by moving them into one group and then deleting that group. The number must be above the
+ * groups that bridge ports use.
+ */
+const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
+const GROUPS_END = 2 ** 31;
+
+/**
+ * Deletes interfaces in batches without blocking the event loop. The kernel needs several
+ * milliseconds for each batch, regardless of its size. Requests that arrive while one batch is
+ * being deleted are therefore collected into the next batch.
+ */
+export class BatchedLinkRemover {
+  readonly #openNetlink: () => LinkRemovalOperations;
+  /** The indexes of the interfaces that will be deleted in the next batch. */
+  #queuedIndexes = new Set<number>();
+  #nextBatch: Promise<void> | null = null;
+  #runningBatch: Promise<void> = Promise.resolve();
+
+  /**
+   * Creates the batch remover.
+   * @param open Opens a netlink socket for one batch.
+   */
+  constructor(open: () => LinkRemovalOperations) {
+    this.#openNetlink = open;
+  }
+
+  /**
+   * Deletes an interface. This also succeeds if the interface is already gone.
+   * @throws {SysError} If the deletion fails.
+   */
+  async remove(index: number): Promise<void> {
+    this.#queuedIndexes.add(index);
+    if (this.#nextBatch === null) {
+      this.#nextBatch = this.#runningBatch.then(() => this.#removeQueued());
+      // Ignore the error here, so that the next batch still runs. The callers that are waiting for
+      // this batch receive the error through `#nextBatch`.
+      this.#runningBatch = this.#nextBatch.catch(() => {});
+    }
+    await this.#nextBatch;
+  }
+
+  async #removeQueued(): Promise<void> {
+    const indexes = this.#queuedIndexes;
+    this.#queuedIndexes = new Set();
+    this.#nextBatch = null;
+    // Put each batch into a random interface group. If a fixed group were reused, deleting it would
+    // also delete interfaces that were left in it by a failed batch.
+    const group = randomInt(FIRST_GROUP, GROUPS_END);
+    const netlink = this.#openNetlink();
+    try {
+      for (const index of indexes) ignoreMissing(() => netlink.setGroup(index, group));
+      await netlink.deleteGroup(group);
+    } catch (error) {
+      if (!hasErrno(error, Errno.ENODEV)) throw error;
+    } finally {
+      netlink.close();
+    }
   }
 }

@@ -4,8 +4,7 @@ import { setTimeout } from 'node:timers/promises';
 import type { Ip } from '../../lib/core/ip.js';
 import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.js';
 import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.js';
-import type { NetnsHandle } from './host-deps.js';
-import { runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 
 export interface LanProber {
   /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */

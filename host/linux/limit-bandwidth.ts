@@ -16,10 +16,21 @@ import {
   setTokenBucket,
   type TbfParameters,
 } from '../../lib/sys/netlink/traffic-control.js';
-import type { BandwidthLimits, NetnsHandle, RateLimit } from './host-deps.js';
 import { deriveIfbName } from './interface-names.js';
-import { runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 import { withNetlink } from './with-netlink.js';
+
+export interface RateLimit {
+  readonly bitsPerSecond: number;
+  /** The amount that may be sent at full speed, or null to derive it from the rate. */
+  readonly burstBits: number | null;
+}
+
+/** The limits for traffic to (ingress) and from (egress) a workload. Null means unlimited. */
+export interface BandwidthLimits {
+  readonly ingress: RateLimit | null;
+  readonly egress: RateLimit | null;
+}
 
 /** The size of the tbf queue and of the default burst, in seconds of traffic at the rate limit. */
 const BUFFER_SECONDS = 0.1;
@@ -29,7 +40,7 @@ const MAX_BUFFER_BYTES = 64 * 1024 * 1024;
 /** The size of an Ethernet header with a VLAN tag. */
 const FRAME_OVERHEAD_BYTES = 18;
 
-/** Implements `IpConfigurator.limitBandwidth`. */
+/** Applies the limits to a bridge port. See `IpConfigurator.limitBandwidth`. */
 export function limitBandwidth(
   host: NetnsHandle,
   portName: string,

@@ -1,5 +1,5 @@
 /**
- * Types that describe the state of interfaces and routes. read-links-and-routes.ts reads them from
+ * Types that describe the state of interfaces and routes. ip-configurator.ts reads them from
  * the kernel.
  */
 import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';

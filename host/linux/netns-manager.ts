@@ -1,6 +1,6 @@
 /**
- * Implements `NetnsManager` using procfs, /run/netns and `setns`. Source: namespaces(7),
- * ip-netns(8).
+ * Finds, opens and inspects network namespaces, using procfs, /run/netns and `setns`.
+ * Source: namespaces(7), ip-netns(8).
  */
 
 import {
@@ -15,14 +15,12 @@ import {
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorCode, isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
 import { libc } from '../../lib/sys/libc.js';
-import { getNetnsId } from '../../lib/sys/netlink/netns-id.js';
-import { withNetns } from '../../lib/sys/netns.js';
-import type { DiscoveredNetns, NetnsHandle, NetnsManager } from './host-deps.js';
+import { getNetnsId, withNetns } from '../../lib/sys/netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
-import { runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
@@ -39,60 +37,109 @@ const namedDirsOf = (procPath: string): readonly string[] =>
 const PORT_WAIT_MS = 1500;
 const PORT_POLL_MS = 2;
 
-export interface NetnsManagerOptions {
-  /** The mount point of the host's /proc (`--proc-path`). */
-  readonly procPath: string;
-  /**
-   * A network namespace to use instead of the router's own. Tests use it to simulate several hosts.
-   */
-  readonly hostNetnsPath?: string;
+export interface DiscoveredNetns {
+  /** The namespace's name in /run/netns, or null if it is only reachable through a process. */
+  readonly name: string | null;
+  /** The namespace's name if it has one, and otherwise the PID of a process in it. */
+  readonly target: string;
+  readonly path: string;
+  readonly inode: number;
 }
 
-export function createNetnsManager({ procPath, hostNetnsPath }: NetnsManagerOptions): NetnsManager {
+/** The cumulative receive counters of each bridge port, sampled at time `atMs`. */
+export interface PortTrafficCounters {
+  readonly atMs: number;
+  readonly ports: ReadonlyMap<string, { readonly frames: number; readonly bytes: number }>;
+}
+
+export type NetnsManager = ReturnType<typeof createNetnsManager>;
+
+/** @param procPath The mount point of the host's /proc (`--proc-path`). */
+export function createNetnsManager(procPath: string, hostNetnsPath?: string) {
   const namedDirs = namedDirsOf(procPath);
   const host = hostNetnsPath === undefined ? ownNetns() : openNetns(hostNetnsPath);
   return {
+    /**
+     * The host's network namespace, in which the router runs. Tests can substitute another
+     * namespace.
+     */
     host,
+    /**
+     * Opens the namespace at `path`. Resource exhaustion errors are rethrown unchanged (see
+     * `isResourceExhaustion`).
+     * @throws {WeaveError} `netns-not-found` or `netns-invalid`.
+     */
     open: openNetns,
-    findNamed: (name) => findNamed(namedDirs, name),
-    findProcess: (pid) => {
+    /** Returns the path of a namespace created by `ip netns add`, or null if there is none. */
+    findNamed: (name: string) => findNamed(namedDirs, name),
+    /** Returns the path of a process's network namespace, or null if there is no such process. */
+    findProcess: (pid: number) => {
       const path = `${procPath}/${pid}/ns/net`;
       return inodeOf(path) === null ? null : path;
     },
-    nameOf: (inode) => nameOf(namedDirs, inode),
-    containerOf: (pid) => {
+    /** Returns the `ip netns` name of a namespace, or null if it has none. */
+    nameOf: (inode: number) => nameOf(namedDirs, inode),
+    /**
+     * Returns the full ID of a process's container, or null if it has none or that is ambiguous.
+     */
+    containerOf: (pid: number) => {
       // The router's own container, and any around it, are not workloads.
       const own = listContainerIds(`${procPath}/self/cgroup`);
       const ids = listContainerIds(`${procPath}/${pid}/cgroup`).filter((id) => !own.includes(id));
       // A second ID is a nested container, or a cgroup that a container named after another one.
       return ids.length === 1 ? (ids[0] as string) : null;
     },
-    idOf: (netns) => runInsideNetns(host, () => idOf(netns)),
-    list: () => listNetns(namedDirs, procPath),
-    async announceAddresses(netns, interfaceName): Promise<void> {
+    /**
+     * Returns the namespace's ID (nsid) as seen from the host, or null if no ID is assigned. The ID
+     * equals the `peerNetnsId` of host veths that lead into the namespace.
+     */
+    idOf: (netns: NetnsHandle) => runInsideNetns(host, () => idOf(netns)),
+    /**
+     * Returns every network namespace that is named in /run/netns or used by a process, without
+     * duplicates. Throws if the host is out of file descriptors or memory.
+     */
+    list: (): readonly DiscoveredNetns[] => listNetns(namedDirs, procPath),
+    /**
+     * Sends gratuitous ARP requests for an interface's addresses, after waiting for its bridge port
+     * to start forwarding.
+     */
+    async announceAddresses(netns: NetnsHandle, interfaceName: string): Promise<void> {
       const endMs = performance.now() + PORT_WAIT_MS;
       while (isComingUp(host, netns, interfaceName) && performance.now() < endMs) {
         await delay(PORT_POLL_MS);
       }
       withNetlink(netns, (netlink) => netlink.triggerGratuitousArp(netlink.link(interfaceName)));
     },
-    // Looking up a non-existent interface makes the kernel try to load a module with that name.
-    // Source: linux/net/core/dev_ioctl.c, `dev_load`.
-    loadModule: (name) => void libc.ifNameToIndex(name),
-    readPortTraffic: (netns) =>
+    /**
+     * Asks the kernel to load a module through the host's modprobe. This has no effect without the
+     * required privileges.
+     */
+    loadModule(name: string): void {
+      // Looking up a non-existent interface makes the kernel try to load a module with that name.
+      // Source: linux/net/core/dev_ioctl.c, `dev_load`.
+      libc.ifNameToIndex(name);
+    },
+    /** Returns the receive counters of all interfaces. */
+    readPortTraffic: (netns: NetnsHandle): PortTrafficCounters =>
       withNetlink(netns, (netlink) => ({
         atMs: performance.now(),
         ports: netlink.receiveCounters(),
       })),
-    // Read from /proc/thread-self rather than /proc/self, because only the current thread has
-    // entered the network namespace.
-    hasPacketCapture: (netns, interfaceIndex) =>
+    /** Returns whether any process is capturing packets on the interface. */
+    hasPacketCapture: (netns: NetnsHandle, interfaceIndex: number) =>
+      // Read from /proc/thread-self rather than /proc/self, because only the current thread has
+      // entered the network namespace.
       runInsideNetns(netns, () => readFileSync('/proc/thread-self/net/packet', 'utf8'))
         .split('\n')
         .slice(1)
         .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
-    readTableUsage: (netns) => runInsideNetns(netns, readTables),
-    readIptablesLegacyFilter: (netns) =>
+    /** Returns the usage of the kernel's neighbour and conntrack tables. */
+    readTableUsage: (netns: NetnsHandle) => runInsideNetns(netns, readTables),
+    /**
+     * Returns a summary of the iptables-legacy `filter` table, or null if it does not exist.
+     * @throws {SysError} If the table cannot be read.
+     */
+    readIptablesLegacyFilter: (netns: NetnsHandle) =>
       runInsideNetns(netns, () =>
         readLegacyTables().includes('filter') ? readIptablesLegacyFilter() : null,
       ),
@@ -228,10 +275,4 @@ function entries(dir: string): string[] {
   }
 }
 
-function inodeOf(path: string): number | null {
-  try {
-    return statSync(path).ino;
-  } catch {
-    return null;
-  }
-}
+const inodeOf = (path: string): number | null => readOrNull(() => statSync(path).ino);

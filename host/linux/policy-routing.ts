@@ -1,9 +1,10 @@
 /**
  * Installs, lists and removes all of the router's policy routing rules and routing tables. The
- * module for each purpose describes what it wants as a `PolicyRoutingSpec`.
+ * code for each purpose describes what it wants as a `PolicyRoutingSpec`.
  *
  * All functions throw a `SysError` if a netlink request fails.
  */
+
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
@@ -18,6 +19,7 @@ import {
   type Family,
   formatCidr,
   ipFamily,
+  networkOf,
   parseCidr,
 } from '../../lib/core/ip.js';
 import { Errno } from '../../lib/sys/libc.js';
@@ -28,7 +30,8 @@ import {
   RT_TABLE_MAIN,
 } from '../../lib/sys/netlink/route-messages.js';
 import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { NetnsHandle } from './host-deps.js';
+import type { RouteState } from './link-state.js';
+import type { NetnsHandle } from './run-inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
@@ -254,3 +257,98 @@ const ruleKey = (rule: RoutingRule): string =>
 
 const routeKey = ({ destination, interfaceIndex, gateway }: KernelRouteEntry): string =>
   `${formatCidr(destination)} ${interfaceIndex} ${gateway}`;
+
+// Maintains a separate routing table for the LANs behind other hosts (`weave route`). Packets that
+// this host sends from its underlay address do not use the table. This way, adding a route does not
+// disconnect an administrator who is logged in from one of those LANs.
+
+export interface LanRoutingPlan {
+  /** The IPv4 routes to install. */
+  readonly routes: readonly RouteState[];
+  /** The source networks to which the routes apply. They also apply to new outgoing connections. */
+  readonly sources: readonly Cidr[];
+  /** Whether to keep all installed routes and rules, and only add the missing ones. */
+  readonly keepsExistingRoutes?: boolean;
+}
+
+/** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
+export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>
+  withNetlink(netns, (netlink) => {
+    const table = LAN_ROUTING_TABLE;
+    const { priority } = POLICY_ROUTING.lan;
+    const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
+      return {
+        destination,
+        gateway,
+        interfaceIndex: device === '' ? 0 : netlink.link(device).index,
+      };
+    });
+    const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
+    const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
+    if (plan.keepsExistingRoutes) {
+      routes.unshift(...netlink.routes(4, table));
+      rules.unshift(...readRules(netlink, 'lan', 4));
+    }
+    return syncPolicyRouting(netlink, {
+      purpose: 'lan',
+      families: [4],
+      routes: { [table]: routes },
+      rules,
+    });
+  });
+
+// Keeps this host reachable by external clients whose addresses fall within the overlay range. Once
+// the host has an overlay address, it routes the whole range to the bridge. Replies to those
+// clients would be lost, which could lock out an administrator.
+//
+// With the routing rules below, the host uses the bridge only for connections that it initiates and
+// for packets from its overlay address. Replies from its other addresses use a separate table,
+// which holds a copy of the default route:
+//
+//    from 0.0.0.0 to RANGE            main      locally initiated connections
+//    from OVERLAY_ADDRESS to RANGE    main
+//    to RANGE, sent by this host      main      more specific routes only, such as a VPN's
+//    to RANGE, sent by this host      TABLE     default via …
+
+/**
+ * Installs or removes the reply routing rules. Idempotent.
+ * @param overlayAddress This host's overlay address, or null to remove the rules.
+ * @param routesChanged Whether the default route may have changed since the last call. If not, the
+ *   slow read of the routing table is skipped.
+ * @throws {SysError} If a netlink request fails.
+ */
+export const syncReplyRoutes = (
+  netns: NetnsHandle,
+  overlayAddress: Cidr | null,
+  routesChanged: boolean,
+): void =>
+  withNetlink(netns, (netlink) => {
+    const scope = { purpose: 'reply', families: [4] } as const;
+    const rules = overlayAddress === null ? [] : buildReplyRules(overlayAddress);
+    const needsDefaultRoute = overlayAddress !== null && routesChanged;
+    if (!needsDefaultRoute && hasExactRules(netlink, { ...scope, rules })) return;
+    const defaultRoute = netlink
+      .routes(4)
+      .find(
+        ({ destination, interfaceIndex }) => destination.prefixLength === 0 && interfaceIndex !== 0,
+      );
+    syncPolicyRouting(
+      netlink,
+      overlayAddress === null || defaultRoute === undefined
+        ? { ...scope, routes: {}, rules: [] }
+        : { ...scope, routes: { [REPLY_ROUTING_TABLE]: [defaultRoute] }, rules },
+    );
+  });
+
+function buildReplyRules(overlayAddress: Cidr): readonly RoutingRule[] {
+  const { address, prefixLength } = overlayAddress;
+  const destination = networkOf(overlayAddress);
+  return [
+    { table: RT_TABLE_MAIN, source: NO_SOURCE },
+    { table: RT_TABLE_MAIN, source: { address, prefixLength: 32 } },
+    { table: RT_TABLE_MAIN, isLocalOrigin: true, suppressPrefixLength: prefixLength },
+    { table: REPLY_ROUTING_TABLE, isLocalOrigin: true },
+  ].map((fields, i) =>
+    createRoutingRule(4, { ...fields, destination, priority: POLICY_ROUTING.reply.priority + i }),
+  );
+}

@@ -6,10 +6,10 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode } from '../../lib/core/errors.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
-import type { NetnsHandle, SysctlFiles } from './host-deps.js';
-import { runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 
 /**
  * Returns the last component of a sysctl path, for example `accept_ra` for
@@ -17,7 +17,9 @@ import { runInsideNetns } from './run-inside-netns.js';
  */
 const settingOf = (key: string): string => key.slice(key.lastIndexOf('/') + 1);
 
-export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env): SysctlFiles {
+export type SysctlFiles = ReturnType<typeof createSysctlFiles>;
+
+export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env) {
   const pathOf = (key: string): string => `${procPath}/sys/${key}`;
   const log = new RateLimitedLog(env);
   /** The writes to retry, by key. The size is limited by the number of the host's interfaces. */
@@ -49,17 +51,21 @@ export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env)
     }
   };
   return {
-    read(netns, key): string | null {
-      try {
-        return runInsideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim();
-      } catch {
-        return null;
-      }
-    },
-    writeAll: (netns, settings) =>
+    /**
+     * Returns the trimmed value of a sysctl, or null if it does not exist.
+     * @param key The path relative to /proc/sys, such as `net/ipv4/ip_forward`.
+     */
+    read: (netns: NetnsHandle, key: string): string | null =>
+      readOrNull(() => runInsideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim()),
+    /**
+     * Writes each sysctl that does not already have the given value. A failed write is reported or
+     * logged instead of thrown, because forwarding works without these settings.
+     */
+    writeAll: (netns: NetnsHandle, settings: readonly (readonly [key: string, value: string])[]) =>
       runInsideNetns(netns, () => {
         for (const [key, value] of settings) write(netns, key, value);
       }),
+    /** Repeats the writes to the host's sysctls that have failed. */
     retryFailedWrites(): void {
       for (const [key, { value }] of [...failures])
         runInsideNetns(host, () => write(host, key, value));

@@ -13,6 +13,7 @@ import {
 import {
   type Cidr,
   cidrContains,
+  type Endpoint,
   FAMILIES,
   type Family,
   formatCidr,
@@ -29,7 +30,6 @@ import {
   type RoutingRule,
 } from '../../lib/sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { NetnsHandle, UnderlayRoutingPlan } from './host-deps.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
@@ -37,6 +37,7 @@ import {
   syncPolicyRouting,
   uniqueByDestination,
 } from './policy-routing.js';
+import type { NetnsHandle } from './run-inside-netns.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
@@ -58,6 +59,21 @@ const KNOWN_TABLES = [...BUILTIN_ROUTING_TABLE_IDS, REPLY_ROUTING_TABLE, UNDERLA
  * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
  */
 const MAX_OWN_ADDRESSES = 16;
+
+export interface UnderlayRoutingPlan {
+  /** The name of the overlay bridge. */
+  readonly bridge: string;
+  /** The overlay subnets in which this host has an address. */
+  readonly overlayNetworks: readonly Cidr[];
+  /**
+   * The router's base port number (`--port`). The router also uses the port numbers that follow it.
+   */
+  readonly meshPort: number;
+  /** The destination ports that this router uses to connect to other hosts. */
+  readonly peerPorts: readonly number[];
+  /** The peers that this router has dialled on a port other than the default. */
+  readonly peerEndpoints?: readonly Endpoint[];
+}
 
 /**
  * Maintains the underlay routing table. It remembers the host's underlay routes, so that they

@@ -1,7 +1,6 @@
 /** Provides a temporary rtnetlink socket in a given network namespace. */
 import { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { NetnsHandle } from './host-deps.js';
-import { runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 
 /**
  * Calls `work` with a netlink socket in the namespace, and then closes the socket. `work` must be

@@ -1,9 +1,9 @@
 /**
  * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods
- * are not reentrant, so `HostNetwork` calls them through its queue.
+ * are not reentrant, so `HostNetwork` calls them through its queue. The caller flushes the stored
+ * addresses to disk before it reports success.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
-
 import { isDeepStrictEqual } from 'node:util';
 import {
   cidrListIncludesAddress,
@@ -15,10 +15,9 @@ import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
-import type { HostDeps } from '../linux/host-deps.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
 import { OVERLAY_SHADOWED } from '../problems.js';
-import type { HostStore } from '../state.js';
 
 /**
  * Maximum number of overlay addresses that the host may have. Each address adds firewall rules to
@@ -49,16 +48,9 @@ export interface ExposedAddressRecord {
  */
 export type AddressConflictChecker = (cidr: Cidr) => string | null;
 
-export interface ExposedAddressManagerOptions {
-  /** The stored addresses. The caller flushes them to disk before it reports success. */
-  readonly store: HostStore;
-  readonly isKubernetesNode: boolean;
-}
-
 export class ExposedAddressManager {
-  readonly #options: ExposedAddressManagerOptions;
   readonly #bridge: Bridge;
-  readonly #deps: HostDeps;
+  readonly #context: HostNetworkContext;
   /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
   readonly #exposures = new Map<
     string,
@@ -70,11 +62,10 @@ export class ExposedAddressManager {
    */
   #withheldReasons: ReadonlyMap<string, string> = new Map();
 
-  constructor(options: ExposedAddressManagerOptions, bridge: Bridge, deps: HostDeps) {
-    this.#options = options;
+  constructor(context: HostNetworkContext, bridge: Bridge) {
     this.#bridge = bridge;
-    this.#deps = deps;
-    deps.env.health.watch(() =>
+    this.#context = context;
+    context.env.health.watch(() =>
       [...this.#withheldReasons]
         .filter(([cidr]) => this.#exposures.has(cidr))
         .map(([cidr, why]) =>
@@ -88,12 +79,7 @@ export class ExposedAddressManager {
   }
 
   list(): ExposedAddressRecord[] {
-    return [...this.#exposures].map(([cidr, { masquerade, automatic, open }]) => ({
-      cidr,
-      masquerade,
-      automatic,
-      open,
-    }));
+    return [...this.#exposures].map(([cidr, exposure]) => ({ ...exposure, cidr }));
   }
 
   /**
@@ -104,19 +90,19 @@ export class ExposedAddressManager {
    *   addresses replace the saved ones.
    */
   adopt(isLegacyBridge: boolean): void {
-    const { log } = this.#deps.env;
+    const { config, store, ip, netns, ipv6Mapping, env } = this.#context;
     const { bridge } = this.#bridge.requireLink();
-    const stored = isLegacyBridge ? null : this.#options.store.state.exposures;
+    const stored = isLegacyBridge ? null : store.state.exposures;
     // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
     // operator ran `weave expose`, and may rely on routing through this host.
-    const open = isLegacyBridge && !this.#options.isKubernetesNode;
-    const found = this.#deps.ipv6Mapping
+    const open = isLegacyBridge && config.kubernetes === null;
+    const found = ipv6Mapping
       .withoutDerived(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
       .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false, open }));
     for (const { cidr, ...rest } of (stored ?? found).slice(0, MAX_EXPOSURES)) {
       this.#exposures.set(cidr, { cidr: parseCidr(cidr), ...rest });
-      log.info('Re-exposing', {
+      env.log.info('Re-exposing', {
         cidr,
         bridge: bridge.name,
         masquerade: rest.masquerade,
@@ -124,8 +110,7 @@ export class ExposedAddressManager {
       });
     }
     if (isLegacyBridge || (stored === null && found.length > 0))
-      this.#options.store.update({ exposures: [...this.list()] });
-    const { ip, netns, ipv6Mapping } = this.#deps;
+      store.update({ exposures: this.list() });
     const { stale } = ipv6Mapping.diffDerived(
       bridge.addresses,
       this.list().map(({ cidr }) => parseCidr(cidr)),
@@ -153,8 +138,7 @@ export class ExposedAddressManager {
     options: Omit<ExposedAddressRecord, 'cidr'>,
     applyFirewall: () => Promise<void>,
   ): Promise<boolean> {
-    const { netns } = this.#deps;
-    const { log } = this.#deps.env;
+    const { netns, store, env } = this.#context;
     const cidr = parseInterfaceCidr(text);
     const key = formatCidr(cidr);
     const { bridge } = this.#bridge.requireLink();
@@ -177,11 +161,11 @@ export class ExposedAddressManager {
       else this.#exposures.set(key, before);
       throw error;
     }
-    this.#options.store.update({ exposures: [...this.list()] });
+    store.update({ exposures: this.list() });
     try {
       await netns.announceAddresses(netns.host, bridge.name);
     } catch (error) {
-      log.warn("failed to send a gratuitous ARP for this host's overlay address", {
+      env.log.warn("failed to send a gratuitous ARP for this host's overlay address", {
         address: key,
         error: errorText(error),
       });
@@ -191,7 +175,7 @@ export class ExposedAddressManager {
 
   /** Removes an exposed address. Returns false if it was neither exposed nor on the bridge. */
   hide(text: string): boolean {
-    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
+    const { ip, netns, sysctl, ipv6Mapping, store } = this.#context;
     const cidr = parseInterfaceCidr(text);
     const { bridge } = this.#bridge.requireLink();
     const others = this.list().filter((other) => other.cidr !== formatCidr(cidr));
@@ -215,7 +199,7 @@ export class ExposedAddressManager {
       );
     }
     const wasExposed = this.#exposures.delete(formatCidr(cidr));
-    this.#options.store.update({ exposures: [...this.list()] });
+    store.update({ exposures: this.list() });
     return wasExposed || present.length > 0;
   }
 
@@ -227,7 +211,7 @@ export class ExposedAddressManager {
     const restored = this.#restoreMissing(bridge, createCheck);
     const text =
       'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
-    for (const cidr of restored) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
+    for (const cidr of restored) this.#context.env.log.warn(text, { cidr, bridge: bridge.name });
     return restored.length;
   }
 
@@ -260,7 +244,7 @@ export class ExposedAddressManager {
    * omitted if the bridge's MTU is too low for IPv6.
    */
   #missingAddresses({ addresses, mtu }: LinkState, exposed: Cidr): readonly Cidr[] {
-    return this.#deps.ipv6Mapping
+    return this.#context.ipv6Mapping
       .withDerived([exposed])
       .filter(({ address }) => mtu >= IPV6_MIN_MTU || !isIpv6(address))
       .filter(
@@ -270,7 +254,7 @@ export class ExposedAddressManager {
   }
 
   #add({ name }: LinkState, addresses: readonly Cidr[]): void {
-    const { ip, netns, sysctl } = this.#deps;
+    const { ip, netns, sysctl } = this.#context;
     sysctl.writeAll(netns.host, buildNeighbourSysctls(name, addresses));
     ip.change(
       netns.host,
@@ -279,7 +263,7 @@ export class ExposedAddressManager {
   }
 
   #addAllOrNone(bridge: LinkState, addresses: readonly Cidr[]): void {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     try {
       this.#add(bridge, addresses);
     } catch (error) {

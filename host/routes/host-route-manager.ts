@@ -1,5 +1,4 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
-
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
@@ -17,9 +16,9 @@ import {
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import type { RouteState } from '../linux/link-state.js';
-import type { AddressConflictChecker, ExposedAddressRecord } from './exposed-address-manager.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
+import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.js';
 import {
   describeAddressConflicts,
   describeIpRulesShadowingOverlay,
@@ -41,20 +40,13 @@ const MAX_PEER_ENDPOINTS = 256;
 /** The kernel rejects a routing rule for this port. */
 const UNMATCHABLE_PORT = 65_535;
 
-export interface HostRouteManagerDeps
-  extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
-  /** Returns this host's overlay addresses. */
-  readonly exposures: () => readonly ExposedAddressRecord[];
-  /** Returns the underlay addresses of the other hosts in the mesh. */
-  readonly neighbours: () => readonly Ip[];
-}
-
 export class HostRouteManager {
   readonly #bridge: string;
-  readonly #meshPort: number;
-  readonly #deps: HostRouteManagerDeps;
+  readonly #exposures: ExposedAddressManager;
+  readonly #context: HostNetworkContext;
   #hasTooManyRoutes = false;
   #isStopped = false;
+  #neighbours: readonly Ip[] = [];
   /** The routes and rules that diverted overlay traffic at the last `check`. */
   #conflicts: readonly Problem[] = [];
   readonly #update: WatchedOperation;
@@ -65,14 +57,11 @@ export class HostRouteManager {
   /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
   onNewPeerEndpoint: () => void = () => {};
 
-  constructor(
-    { bridge, meshPort }: { readonly bridge: string; readonly meshPort: number },
-    deps: HostRouteManagerDeps,
-  ) {
-    this.#bridge = bridge;
-    this.#meshPort = meshPort;
-    this.#deps = deps;
-    const { health } = deps.env;
+  constructor(context: HostNetworkContext, exposures: ExposedAddressManager) {
+    this.#bridge = context.config.bridge;
+    this.#exposures = exposures;
+    this.#context = context;
+    const { health } = context.env;
     health.watch(() => (this.#hasTooManyRoutes ? null : this.#conflicts));
     this.#update = health.watchOperation((reason) =>
       OPERATION_FAILED.create(
@@ -80,6 +69,15 @@ export class HostRouteManager {
         `failed to install routing rules (${reason}), so this host may be unreachable for its peers, or for external clients with addresses in the overlay range`,
       ),
     );
+  }
+
+  /** Sets the underlay addresses of the other hosts. The firewall reads them when it repairs. */
+  setNeighbours(addresses: readonly Ip[]): void {
+    this.#neighbours = [...new Set(addresses)].sort();
+  }
+
+  get neighbours(): readonly Ip[] {
+    return this.#neighbours;
   }
 
   /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
@@ -127,7 +125,7 @@ export class HostRouteManager {
   }
 
   #syncAll(): void {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     const all = this.#routes();
     const foreign = this.#nonOverlayRoutes(all);
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
@@ -149,8 +147,7 @@ export class HostRouteManager {
    * address makes the kernel recreate its route.
    */
   #restore(exposed: readonly Cidr[], routes: readonly RouteState[]): void {
-    const { ip, netns } = this.#deps;
-    const { log } = this.#deps.env;
+    const { ip, netns, env } = this.#context;
     const dev = this.#bridge;
     const destinations = routes.map(({ destination }) => destination);
     const bare = exposed.filter(
@@ -165,7 +162,7 @@ export class HostRouteManager {
       ? bridge.addresses.filter((cidr) => cidrListIncludesCidr(bare, cidr))
       : [];
     if (lost.length === 0) return;
-    log.warn('overlay route was removed by another program; restoring it');
+    env.log.warn('overlay route was removed by another program; restoring it');
     ip.change(netns.host, [
       ...lost.map((cidr) => ({ deleteAddress: cidr, dev })),
       ...lost.map((cidr) => ({ addAddress: cidr, dev })),
@@ -177,11 +174,11 @@ export class HostRouteManager {
    * this host.
    */
   #syncUnderlayRoutes(exposed: readonly Cidr[]): void {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     ip.syncUnderlayRoutes(netns.host, {
       bridge: this.#bridge,
       overlayNetworks: exposed,
-      meshPort: this.#meshPort,
+      meshPort: this.#context.config.port,
       peerPorts: this.#peerPorts,
       peerEndpoints: this.peerEndpoints,
     });
@@ -195,8 +192,8 @@ export class HostRouteManager {
    * traffic for workloads, and the rules would mistake those workloads for external clients.
    */
   #syncReplyRoutes(routesChanged: boolean): void {
-    const { ip, netns, exposures } = this.#deps;
-    const all = exposures();
+    const { ip, netns } = this.#context;
+    const all = this.#exposures.list();
     const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
     // Reply routes are only needed for IPv4, because external clients never have addresses in the
     // overlay's IPv6 prefix.
@@ -215,7 +212,7 @@ export class HostRouteManager {
    * address to the bridge.
    */
   overlayNetworkOf(address: Ip): Cidr | null {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     const network = this.#exposedCidrs()
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
@@ -228,7 +225,7 @@ export class HostRouteManager {
    * such as "another host in the mesh" for use in an error message, or null if it is neither.
    */
   describeUnderlayOwner(address: Ip): string | null {
-    const { ip, netns, neighbours } = this.#deps;
+    const { ip, netns } = this.#context;
     const local = ip
       .links(netns.host)
       .find(
@@ -236,16 +233,16 @@ export class HostRouteManager {
           link.name !== this.#bridge && link.addresses.some((cidr) => cidr.address === address),
       );
     if (local !== undefined) return `this host (interface "${local.name}")`;
-    return neighbours().includes(address) ? 'another host in the mesh' : null;
+    return this.#neighbours.includes(address) ? 'another host in the mesh' : null;
   }
 
   /** Returns a function that checks addresses against a snapshot of the host's current routes. */
   createConflictChecker(): AddressConflictChecker {
-    const { ip, netns, neighbours } = this.#deps;
+    const { ip, netns } = this.#context;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const local = others.flatMap(({ addresses }) => addresses);
     const foreign = this.#nonOverlayRoutes();
-    return (cidr) => findSubnetConflict(cidr, foreign, local, neighbours());
+    return (cidr) => findSubnetConflict(cidr, foreign, local, this.#neighbours);
   }
 
   /**
@@ -271,16 +268,58 @@ export class HostRouteManager {
   }
 
   #exposedCidrs(): readonly Cidr[] {
-    const { ipv6Mapping, exposures } = this.#deps;
-    return ipv6Mapping.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
+    const { ipv6Mapping } = this.#context;
+    return ipv6Mapping.withDerived(this.#exposures.list().map(({ cidr }) => parseCidr(cidr)));
   }
 
   #routes(): readonly RouteState[] {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context;
     return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
   }
 
   #nonOverlayRoutes(routes = this.#routes()): readonly RouteState[] {
     return routes.filter(({ device }) => device !== this.#bridge);
+  }
+}
+
+const IPV6_FORWARDING = 'net/ipv6/conf/all/forwarding';
+
+/**
+ * Checks whether this host forwards IPv6 between the overlay and other networks. The router never
+ * enables forwarding itself, because the setting affects all of the host's networks.
+ */
+export class Ipv6ForwardingChecker {
+  readonly #context: HostNetworkContext;
+
+  constructor(context: HostNetworkContext) {
+    this.#context = context;
+  }
+
+  get isEnabled(): boolean {
+    return this.#read(IPV6_FORWARDING) === '1';
+  }
+
+  /**
+   * A warning that tells the user how to enable IPv6 forwarding. It is null if forwarding is
+   * already enabled or the host has no IPv6 default route.
+   *
+   * The suggested command also sets `accept_ra` to 2. Without that setting, enabling forwarding
+   * would remove default routes that were learned from router advertisements.
+   */
+  get warning(): string | null {
+    const { ip, netns } = this.#context;
+    const routes = ip.routes(netns.host, 6).filter(isDefaultRoute);
+    const devices = [...new Set(routes.flatMap(({ device }) => device || []))];
+    if (devices.length === 0 || this.#read(IPV6_FORWARDING) !== '0') return null;
+    const settings = devices
+      .map((device) => `net/ipv6/conf/${device}/accept_ra`)
+      .filter((key) => this.#read(key) === '1')
+      .map((key) => `${key}=2`);
+    return `IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${[...settings, `${IPV6_FORWARDING}=1`].join(' ')}"`;
+  }
+
+  #read(key: string): string | null {
+    const { sysctl, netns } = this.#context;
+    return sysctl.read(netns.host, key);
   }
 }

@@ -80,12 +80,12 @@ export const DOCKER_PORT_NFT_TABLE = 'weave-docker-ports';
 export const ROUTING_RULE_PROTOCOL_ID = 87;
 /**
  * ID of the policy routing table for reply traffic. The number is "WN" in ASCII. See
- * host/linux/reply-routes.ts.
+ * host/linux/policy-routing.ts.
  */
 export const REPLY_ROUTING_TABLE = 0x574e;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
-/** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
+/** ID of the routing table for `weave route`. See host/linux/policy-routing.ts. */
 export const LAN_ROUTING_TABLE = 0x5750;
 /**
  * IDs of the routing tables for `weave route use`. See features/gateway/exit-node/exit-routes.ts.

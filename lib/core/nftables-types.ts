@@ -3,6 +3,12 @@
  * Source: linux/netfilter/nf_tables.h.
  */
 
+/** Identifies an nftables table by family and name. */
+export interface NftTableName {
+  readonly family: 'ip' | 'ip6' | 'inet' | 'arp' | 'bridge';
+  readonly name: string;
+}
+
 /** An nftables chain as listed by the kernel. It may belong to any program. */
 export interface NftChainInfo {
   /** The numeric address family, such as 2 for `ip`. */
@@ -61,6 +67,18 @@ export interface NftSetElement {
   readonly comment?: string;
   /** Time after which the kernel removes the element. The set must have `flags timeout`. */
   readonly timeoutMs?: number;
+}
+
+/** An atomic update to the set elements of `bridge` family tables. */
+export interface NftSetElementUpdate {
+  /** Elements to delete. Elements that do not exist are ignored. */
+  readonly removed: readonly NftSetElement[];
+  readonly added: readonly NftSetElement[];
+  /**
+   * Base chains to change in the same transaction. The chains are attached to their netfilter hooks
+   * if `isHooked` is true, and are removed otherwise.
+   */
+  readonly hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean };
 }
 
 /** A set element as listed by the kernel. */

@@ -52,7 +52,7 @@ const FIRST_UNPRIVILEGED_PORT = 1024;
 const DROP = -1;
 const ACCEPT = -2;
 
-export interface IptablesLegacyFilterSummary {
+export interface IptablesLegacyFilter {
   /** Whether the INPUT chain's policy is DROP. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
@@ -75,7 +75,7 @@ interface AllowedUdpPortRange {
  * Reads and summarises the `filter` table. As a side effect, the kernel creates the table if it
  * does not exist.
  */
-export function readIptablesLegacyFilter(): IptablesLegacyFilterSummary {
+export function readIptablesLegacyFilter(): IptablesLegacyFilter {
   const fd = checkSyscall(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
   try {
     const info = new NativeMemory(INFO_BYTES);
@@ -99,7 +99,7 @@ function getOption(fd: number, option: number, value: NativeMemory): void {
   checkSyscall(result, 'getsockopt', 'iptables-legacy filter table');
 }
 
-function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilterSummary {
+function parse(info: NativeMemory, entries: NativeMemory): IptablesLegacyFilter {
   const verdictAt = (entry: number): number | null => {
     const target = entry + entries.getShort(entry + ENTRY.targetOffset);
     return entries.getText(target + TARGET.name, 1) === ''

@@ -5,7 +5,8 @@
  */
 
 import type { MembershipStore } from '../../features/membership/index.js';
-import { type HostFeature, type HostNetwork, isWorkloadInterface } from '../../host/index.js';
+import type { HostContext } from '../../host/context.js';
+import { type HostNetwork, isWorkloadInterface } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
@@ -81,7 +82,7 @@ export interface PeerManagementContext {
 export interface PeerConnectionServiceDeps {
   readonly localPeer: PeerName;
   readonly host: HostNetwork;
-  readonly hostDeps: Pick<HostFeature['hostDeps'], 'ipv6Mapping'>;
+  readonly hostDeps: Pick<HostContext['hostDeps'], 'ipv6Mapping'>;
   readonly dataPlane: Pick<DataPlaneFeature, 'sleeve' | 'lanes' | 'kernelForwarding'>;
   /** Called when the router must restart with another peer name or host key. */
   readonly onIdentityChange: (change: IdentityChange) => void;

@@ -1,7 +1,7 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
 import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../lib/core/bytes.js';
+import type { X25519KeyPair } from '../../lib/core/crypto/nacl.js';
 import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../lib/core/crypto/noise.js';
-import type { X25519KeyPair } from '../../lib/core/crypto/x25519-key-pair.js';
 import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
 import { GobDecoder, gob, type Schema } from '../../lib/core/gob/index.js';
 import { parseIp } from '../../lib/core/ip.js';

@@ -8,7 +8,7 @@ import {
   getDriverName,
   hasTxChecksumOffload,
   setTxChecksumOffload,
-} from '../../../lib/sys/ethernet/ethtool.js';
+} from '../../../lib/sys/ethernet/interface-ioctl.js';
 import type { RouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 
 /**

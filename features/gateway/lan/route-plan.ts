@@ -7,8 +7,8 @@
  */
 import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
 import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
-import type { LanRoutingPlan } from '../../../host/linux/host-deps.js';
 import type { RouteState } from '../../../host/linux/link-state.js';
+import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
 import type { RoutedNetwork } from '../../../host/routes/routed-network.js';
 import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
@@ -26,9 +26,9 @@ import {
 } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
-import type { Gateway } from '../route-record.js';
 import {
   EMPTY_RECORD,
+  type Gateway,
   MAX_OFFERS,
   MAX_ROUTES,
   parseRoutedNetwork,

@@ -4,17 +4,17 @@
  * replies to a LAN machine would otherwise leave through the wrong interface.
  *
  * The next hop of each route is this host, which forwards the traffic to the LAN's gateway. The
- * routes are in a separate routing table (see host/linux/lan-routes.ts), so they do not affect the
+ * routes are in a separate routing table (see `syncLanRoutes`), so they do not affect the
  * workload's own routes or its replies on published ports.
  */
 
 import { readCarrierChanges } from '../../../host/linux/carrier-changes.js';
-import type { LanRoutingPlan } from '../../../host/linux/host-deps.js';
 import {
   type AttachedWorkload,
   isDefaultRoute,
   type RouteState,
 } from '../../../host/linux/link-state.js';
+import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
 import { errorText } from '../../../lib/core/errors.js';
 import {
   type Cidr,

@@ -20,7 +20,7 @@ import {
 import { ByteWriter, concatBytes, encodeUtf8, fromHex } from '../bytes.js';
 import type { PeerName } from '../peer-name.js';
 import { HOST_ID_BYTES } from './host-id-size.js';
-import { X25519KeyPair } from './x25519-key-pair.js';
+import { X25519KeyPair } from './nacl.js';
 
 /** Size of a host's public key, which is a 32-byte Ed25519 key followed by a 32-byte X25519 key. */
 export const HOST_KEY_BYTES = 64;

@@ -15,8 +15,7 @@ import {
   sysError,
 } from '../libc.js';
 import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
-import { closeInBackground } from './background-close.js';
-import { NETLINK_NETFILTER } from './netlink-event-socket.js';
+import { closeInBackground, NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   type NetlinkWriter,

@@ -12,7 +12,7 @@ import {
   parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
-import { NFTABLES_GROUP } from './nftables-change-monitor.js';
+import { NFTABLES_GROUP } from './nftables-events.js';
 
 const RTNLGRP = {
   link: 1,

@@ -17,7 +17,7 @@ const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
 import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge-netfilter.js';
-import { createHostDeps } from '${distRoot}/host/create-host-deps.js';
+import { createHostDeps } from '${distRoot}/host/linux/host-deps.js';
 import { testEnv } from '${distRoot}/test/support/env.js';
 const say = (text) => console.log(text);
 const log = { error: say, warn: say, info: say, debug: say };

@@ -8,7 +8,7 @@ import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
-import { createHostDeps } from '../../../host/create-host-deps.js';
+import { createHostDeps } from '../../../host/linux/host-deps.js';
 import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { parseIp } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
@@ -174,9 +174,7 @@ test("a pod's veth is added back to the bridge, with its firewall rules, if it i
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
-  const network = await rig.up({
-    portSecurity: { checksPods: true, expectNpc: false, allowsIpv6Routers: false },
-  });
+  const network = await rig.up({ portSecurity: true });
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.interfaceManager.attach(b, ['10.2.1.2/24'], PLAIN);
   const [pod] = await network.attachments();

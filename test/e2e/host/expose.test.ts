@@ -128,9 +128,7 @@ test('traffic between workloads through a service IP keeps its source address', 
   const a = await rig.addNetns('a');
   const b = await rig.addNetns('b');
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
-  const policies = {
-    portSecurity: { checksPods: false, expectNpc: true, allowsIpv6Routers: false },
-  };
+  const policies = { expectNpc: true };
   const network = await rig.up(policies);
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.interfaceManager.attach(b, ['10.2.1.130/24'], PLAIN);

@@ -623,7 +623,7 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
     return;
   }
   await legacy('-A', 'INPUT', '-p', 'udp', '--dport', '6783:6784', '-j', 'ACCEPT');
-  const network = await rig.up({ dnsPort: 6787 });
+  const network = await rig.up({ dns: { listen: { port: 6787, clientPort: 53 } } });
   await network.interfaceManager.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
   // Redirect port 53 to 6787, as when another DNS server is using port 53.
@@ -696,9 +696,7 @@ test('leftover Weave Net 2 policy rules are removed once the new policy table is
   // A similar rule that belongs to the user, which must be kept.
   await iptables('-A', 'FORWARD', '-i', 'up1', '-o', 'weave', '-j', 'DROP');
   for (const rule of LEGACY_POLICY_RULES) await iptables(...rule.split(' '));
-  const network = await rig.up({
-    portSecurity: { checksPods: false, expectNpc: true, allowsIpv6Routers: false },
-  });
+  const network = await rig.up({ expectNpc: true });
   await network.interfaceManager.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true, open: true });
   assert.equal(await rig.pings(site.external, '10.2.1.1'), false);

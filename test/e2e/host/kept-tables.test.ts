@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { createHostDeps } from '../../../host/create-host-deps.js';
 import type { NftRuleObserver } from '../../../host/firewall/nft-rule-enforcer.js';
 import {
   type ManagedNftTables,
   NftTableManager,
 } from '../../../host/firewall/nft-table-manager.js';
+import { createHostDeps } from '../../../host/linux/host-deps.js';
 import { systemClock } from '../../../lib/core/clock.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';

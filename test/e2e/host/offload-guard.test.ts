@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BpfOffloadGuard } from '../../../host/firewall/offload-guard.js';
+import { BpfOffloadGuard } from '../../../host/linux/offload-guard.js';
 import { setSocketBufferSizes } from '../../../lib/sys/socket-options.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';

@@ -6,20 +6,17 @@
 import { execFile } from 'node:child_process';
 import type { TestContext } from 'node:test';
 import { promisify } from 'node:util';
-import { createHostDeps } from '../../../host/create-host-deps.js';
-import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
-import { DEFAULT_BRIDGE_NAME } from '../../../lib/api/host-resource-names.js';
+import { HostNetwork } from '../../../host/host-network.js';
+import type { HostNetworkContext } from '../../../host/linux/host-deps.js';
+import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
 import type { Cidr } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
-import { parseMac } from '../../../lib/core/mac.js';
 import { PodNetwork } from '../../../workloads/cni/pod-network.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
 import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';
 import { newHealth, testEnv } from '../../support/env.js';
-import { memoryHostStore } from '../../support/fakes/host-store.js';
+import { type HostOverrides, hostNetworkContext } from '../../support/fakes/host-store.js';
 import { generousTimeoutMs } from '../../support/wait.js';
 
 const execute = promisify(execFile);
@@ -33,10 +30,10 @@ export class FixtureNetwork extends HostNetwork {
   readonly interfaceManager: WorkloadInterfaceManager;
   readonly pods: PodNetwork;
 
-  constructor(options: HostNetworkOptions, deps: HostDeps) {
-    super(options, deps);
+  constructor(deps: HostNetworkContext) {
+    super(deps);
     const { portSecurity } = this;
-    const { bridge } = options;
+    const { bridge } = deps.config;
     const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
     this.interfaceManager = new WorkloadInterfaceManager(connector, deps);
     this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...deps, connector });
@@ -87,7 +84,7 @@ export class HostFixture {
 
   /** Creates a HostNetwork as a newly started router would, without setting it up. */
   network(
-    options: Partial<HostNetworkOptions> = {},
+    options: HostOverrides = {},
     engineSockets: readonly string[] = [],
     adapt: (deps: HostDeps) => HostDeps = (deps) => deps,
   ): FixtureNetwork {
@@ -100,28 +97,18 @@ export class HostFixture {
       testEnv({ log: this.#log, health: this.health }),
     );
     this.#deps.push(deps);
-    const defaults: HostNetworkOptions = {
-      bridge: DEFAULT_BRIDGE_NAME,
-      tapName: DEFAULT_TAP_NAME,
-      mtu: null,
-      peerMac: parseMac(PEER_MAC),
-      apiPorts: [6784],
-      meshPort: 6783,
-      dnsPort: 53,
-      dockerBridges: [],
-      isKubernetesNode: false,
-      trustedSubnets: [],
-      portSecurity: { checksPods: false, expectNpc: false, allowsIpv6Routers: false },
-      needsBridgeNetfilter: false,
-      store: memoryHostStore(null),
+    const defaults: HostOverrides = {
+      http: { kind: 'tcp', host: '127.0.0.1', port: 6784 },
+      dns: { listen: { port: 53, clientPort: 53 } },
     };
-    const network = new FixtureNetwork({ ...defaults, ...options }, adapt(deps));
+    const context = hostNetworkContext(adapt(deps), { ...defaults, ...options });
+    const network = new FixtureNetwork(context);
     this.#networks.push(network);
     return network;
   }
 
   /** Simulates a router restart by stopping all earlier networks and setting up a new one. */
-  async up(options: Partial<HostNetworkOptions> = {}): Promise<FixtureNetwork> {
+  async up(options: HostOverrides = {}): Promise<FixtureNetwork> {
     await this.end();
     const network = this.network(options);
     await network.setUp();

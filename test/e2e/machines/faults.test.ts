@@ -8,7 +8,7 @@
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
-import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/traffic-limit-monitor.js';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/port-security-rules.js';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';

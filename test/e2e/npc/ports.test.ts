@@ -17,11 +17,11 @@ import {
 } from '../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import { renderRuleset } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
 import {
+  type BridgePortRateLimits,
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from '../../../host/firewall/port-security-rules.js';
-import type { BridgePortRateLimits } from '../../../host/firewall/traffic-limit-monitor.js';
 import { parseIp } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
 import { e2e } from '../../support/e2e.js';

@@ -8,7 +8,7 @@
 import { isMainThread } from 'node:worker_threads';
 
 /**
- * The timeout for external commands in run-program.ts. It is not scaled, because those commands run
+ * The timeout for external commands in nft-tool.ts. It is not scaled, because those commands run
  * in real time.
  */
 const PROGRAM_LIMIT_MS = 20_000;

@@ -1,9 +1,25 @@
-/** An in-memory replacement for the host network's section of `state.json`. */
+/** The host network's context, with its section of `state.json` in memory. */
+
+import type { HostDeps, HostNetworkContext } from '../../../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
 import type { HostStore, StoredHostState } from '../../../host/state.js';
+import { parsePeerName } from '../../../lib/core/peer-name.js';
+import { testContext } from '../context.js';
 
 /** Returns a store that initially contains `exposures` and no external ports. */
 export function memoryHostStore(exposures: readonly ExposedAddressRecord[] | null): HostStore {
   const state: StoredHostState = { exposures: exposures && [...exposures], externalPorts: [] };
   return { state, update: (change) => void Object.assign(state, change) };
+}
+
+export type HostOverrides = Partial<HostNetworkContext['config']> & { readonly store?: HostStore };
+
+/** Returns the context of peer 82:00:00:00:00:01, by default without API, DNS or port security. */
+export function hostNetworkContext(
+  deps: HostDeps,
+  { store = memoryHostStore(null), ...options }: HostOverrides = {},
+): HostNetworkContext {
+  const disabled = { http: null, status: null, dns: null, portSecurity: false };
+  const config = { ...testContext().config, ...disabled, ...options };
+  return { ...deps, config, store, localPeer: parsePeerName('82:00:00:00:00:01') };
 }

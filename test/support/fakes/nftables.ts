@@ -1,6 +1,5 @@
 /** Host dependencies whose nftables calls a test supplies. They do not touch the kernel. */
-import { createHostDeps } from '../../../host/create-host-deps.js';
-import type { HostDeps, NftTool } from '../../../host/linux/host-deps.js';
+import { createHostDeps, type HostDeps, type NftTool } from '../../../host/linux/host-deps.js';
 import type { Env } from '../../../lib/core/env.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 

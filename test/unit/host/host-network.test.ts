@@ -2,16 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { createHostDeps } from '../../../host/create-host-deps.js';
 import { HostNetwork } from '../../../host/host-network.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
+import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
 import { WeaveError } from '../../../lib/core/errors.js';
 import { parseCidr } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../support/env.js';
-import { memoryHostStore } from '../../support/fakes/host-store.js';
+import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';
 import { requireNetns } from '../../support/requirements.js';
 import { addNetns } from '../lib/sys/netns-lab.js';
@@ -31,24 +29,7 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
     testEnv({ health }),
   );
   const deps: HostDeps = { ...real, nft: { ...real.nft }, ip: { ...real.ip } };
-  const network = new HostNetwork(
-    {
-      bridge: 'weave',
-      tapName: 'vethwe-tap',
-      mtu: null,
-      peerMac: parseMac('82:00:00:00:00:01'),
-      apiPorts: [],
-      meshPort: 6783,
-      dnsPort: null,
-      store: memoryHostStore(stored),
-      dockerBridges: [],
-      isKubernetesNode: false,
-      trustedSubnets: [],
-      portSecurity: { checksPods: false, expectNpc: false, allowsIpv6Routers: false },
-      needsBridgeNetfilter: false,
-    },
-    deps,
-  );
+  const network = new HostNetwork(hostNetworkContext(deps, { store: memoryHostStore(stored) }));
   t.after(async () => {
     await network.nftTables.stop();
     real.netns.host.close();

@@ -5,6 +5,7 @@
  * The last test scans the product for the signs of a wait. Each one must be covered by an entry of
  * `WAITS`, or be listed in `EXEMPT` under the reason why other changes cannot prolong it.
  */
+
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,9 +13,8 @@ import { type TestContext, test } from 'node:test';
 import { RuleEnforcement } from '../../../features/rules/rule-enforcement.js';
 import { allowRulesStateSchema } from '../../../features/rules/state.js';
 import { NftTableManager } from '../../../host/firewall/nft-table-manager.js';
-import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
-import { JobQueue } from '../../../host/job-queue.js';
-import { BatchedLinkRemover } from '../../../host/linux/batched-link-remover.js';
+import { HostNetwork, JobQueue } from '../../../host/host-network.js';
+import { BatchedLinkRemover } from '../../../host/linux/ip-configurator.js';
 import { IpamClient } from '../../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../../ipam/io/ipam-runner.js';
 import { HandshakeQueue } from '../../../ipam/peers/handshake-queue.js';
@@ -33,7 +33,7 @@ import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { SimNetwork } from '../../sim/world/sim-network.js';
 import type { SimNode } from '../../sim/world/sim-node.js';
 import { testEnv } from '../../support/env.js';
-import { memoryHostStore } from '../../support/fakes/host-store.js';
+import { hostNetworkContext } from '../../support/fakes/host-store.js';
 import { withFakeNftables } from '../../support/fakes/nftables.js';
 import { projectRoot } from '../../support/vectors.js';
 import { ScriptedAllocator } from '../ipam/io/scripted-machine.js';
@@ -44,21 +44,7 @@ const MAX_ROUNDS = 500;
 const IO_ROUNDS = 3;
 const realSetTimeout = setTimeout;
 
-const HOST_OPTIONS: HostNetworkOptions = {
-  bridge: 'weave',
-  tapName: 'vethwe-tap',
-  mtu: null,
-  peerMac: parseMac('82:00:00:00:00:01'),
-  apiPorts: [],
-  meshPort: 6783,
-  dnsPort: null,
-  store: memoryHostStore([]),
-  dockerBridges: [],
-  isKubernetesNode: false,
-  trustedSubnets: [],
-  portSecurity: { checksPods: true, expectNpc: true, allowsIpv6Routers: false },
-  needsBridgeNetfilter: false,
-};
+const HOST_OPTIONS = { portSecurity: true, expectNpc: true };
 
 /** Runs rounds. Each advances the fake timers, and completes the I/O operations that are due. */
 class World {
@@ -224,7 +210,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     covers: ['host/firewall/port-security.ts #settle'],
     async create(world) {
       const { deps, assertApplied } = createSlowHost(world);
-      const security = new HostNetwork(HOST_OPTIONS, deps).portSecurity;
+      const security = new HostNetwork(hostNetworkContext(deps, HOST_OPTIONS)).portSecurity;
       await security.setUp(new Set(), async () => []);
       let count = 0;
       const add = async (name = `vethwepl${++count}`): Promise<string> => {
@@ -254,7 +240,12 @@ const WAITS: Readonly<Record<string, Wait>> = {
       const store = { state, update, flush: async () => {}, saveError: null };
       const enforcement = new RuleEnforcement(
         { bridge: 'weave', dnsPort: null, exemption: null },
-        { host: new HostNetwork(HOST_OPTIONS, hostDeps), hostDeps, env: world.env, store },
+        {
+          host: new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS)),
+          hostDeps,
+          env: world.env,
+          store,
+        },
       );
       await enforcement.start();
       const sources = { own: 0, other: 0 };
@@ -325,7 +316,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   "a job in the host's queue": {
-    covers: ['host/job-queue.ts #tail'],
+    covers: ['host/host-network.ts #tail'],
     create(world) {
       const queue = new JobQueue(MAX_ROUNDS);
       return queueing(world, (job) => queue.run(job));
@@ -342,7 +333,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'the removal of a link': {
-    covers: ['host/linux/batched-link-remover.ts #runningBatch'],
+    covers: ['host/linux/ip-configurator.ts #runningBatch'],
     create(world) {
       const counter = createCounter(world);
       const remover = new BatchedLinkRemover(() => {
@@ -469,8 +460,8 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/second-network/second-network-controller.ts #startWaiters',
     'lib/api/router-client.ts waitForAllocator',
     'lib/sys/netlink/netlink-event-socket.ts waitReadable',
-    'lib/sys/netlink/nftables-change-monitor.ts wait',
-    'lib/sys/netlink/nftables-trace-reader.ts wait',
+    'lib/sys/netlink/nftables-events.ts wait',
+    'lib/sys/netlink/nftables-events.ts wait',
     'workloads/names/split-dns.ts settled',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
@@ -499,7 +490,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is an event loop or a measure of silence, for which no caller waits': [
     'features/kubernetes/client/resource-watcher.ts while',
-    'host/firewall/nft-tool.ts while',
+    'host/linux/nft-tool.ts while',
     'ipam/peers/handshake-epoch.ts QUIET_MS',
     'ipam/peers/range-handshake.ts UNKNOWN_PEER_QUIET_MS',
     'mesh/io/tcp-session.ts #stallTimer',

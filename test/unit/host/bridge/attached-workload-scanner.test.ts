@@ -2,13 +2,15 @@
  * Tests that a workload is not reported as gone just because one of its processes exited or the
  * host ran out of resources.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.js';
-import type { Bridge } from '../../../../host/bridge/bridge.js';
-import type { DiscoveredNetns, HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
+import type { HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
+import type { DiscoveredNetns } from '../../../../host/linux/netns-manager.js';
 import { RequestError, SysError } from '../../../../lib/core/errors.js';
 import { targetNetnsExists } from '../../../../workloads/registry/workload-target.js';
+import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';
 
@@ -51,8 +53,8 @@ function rig(open: (pid: string) => boolean) {
     findProcess: () => null,
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
-  const required = { requireLink: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
+  const deps = fake<HostDeps>({ netns, ip, env: testEnv() });
+  const required = { requireLink: () => ({ bridge, links: [bridge, port] }) };
   return { attachments: new AttachedWorkloadScanner(required, deps), deps };
 }
 
@@ -102,14 +104,14 @@ test('listing many workloads queries each namespace once and yields to the event
     nameOf: () => assert.fail('scanned all names for a single lookup'),
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
+  const deps = fake<HostDeps>({ netns, ip, env: testEnv() });
   const bridge = { requireLink: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
   let turns = 0;
   const others = async (): Promise<void> => {
     for (; turns < count; turns++) await new Promise(setImmediate);
   };
   void others();
-  const found = await new AttachedWorkloadScanner(bridge as unknown as Bridge, deps).list();
+  const found = await new AttachedWorkloadScanner(bridge, deps).list();
   assert.deepEqual(
     found.map(({ ident }) => ident),
     indexes.map((index) => `c${count - 1 - index}`),

@@ -25,7 +25,7 @@ function plan(
   facts: Partial<HostInterfaceSnapshot> = {},
 ): BridgeSetupPlan {
   return planBridgeSetup(
-    { bridge: 'weave', tapName: 'vethwe-tap', mtu, peerMac: PEER_MAC },
+    { bridge: 'weave', mtu, peerMac: PEER_MAC },
     { links, ownsTap: false, hasPacketCapture: () => false, ...facts },
   );
 }

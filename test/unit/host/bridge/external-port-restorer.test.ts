@@ -2,14 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
-import type { HostDeps } from '../../../../host/linux/host-deps.js';
+import { ExternalPortRestorer } from '../../../../host/bridge/bridge.js';
+import type { HostNetworkContext } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
+import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { memoryHostStore } from '../../../support/fakes/host-store.js';
 
 const link = (name: string, index: number, master: string | null = null) =>
-  ({
+  fake<LinkState>({
     name,
     index,
     master,
@@ -17,14 +18,14 @@ const link = (name: string, index: number, master: string | null = null) =>
     hairpin: false,
     isIsolated: true,
     addresses: [],
-  }) as unknown as LinkState;
+  });
 
 test('a port that cannot be reattached is reported until a later attempt succeeds', () => {
   const env = testEnv();
   let isBusy = true;
   const changes: unknown[] = [];
-  const deps = {
-    netns: { host: null },
+  const context = fake<HostNetworkContext>({
+    netns: {},
     ip: {
       change(_netns: unknown, batch: readonly unknown[]) {
         if (isBusy) throw new Error('device is busy');
@@ -32,9 +33,9 @@ test('a port that cannot be reattached is reported until a later attempt succeed
       },
     },
     env,
-  } as unknown as HostDeps;
-  const store = memoryHostStore(null);
-  const restorer = new ExternalPortRestorer(store, deps);
+    store: memoryHostStore(null),
+  });
+  const restorer = new ExternalPortRestorer(context);
   restorer.repair(link('weave', 2), [link('tap1', 5, 'weave')]);
   assert.equal(env.health.list().length, 0);
 

@@ -5,18 +5,18 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { createHostDeps } from '../../../../host/create-host-deps.js';
 import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
-import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/port-security-rules.js';
-import type { NftTool } from '../../../../host/linux/host-deps.js';
+import { createHostDeps, type NftTool } from '../../../../host/linux/host-deps.js';
+import { nftTool } from '../../../../host/linux/nft-tool.js';
 import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.js';
 import { SysError, WeaveError } from '../../../../lib/core/errors.js';
 import { parseIp } from '../../../../lib/core/ip.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
 import { newHealth, testEnv } from '../../../support/env.js';
+import { hostNetworkContext } from '../../../support/fakes/host-store.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { problemLines } from '../../../support/problems.js';
 import { requireNetns } from '../../../support/requirements.js';
@@ -62,8 +62,8 @@ class Fixture {
     this.#t.after(() => deps.netns.host.close());
     const adapted = { ...deps, nft: { ...deps.nft, ...overrides } };
     this.#writer = new NftTableManager(adapted);
-    const options = { checksPods: true, expectNpc: true, allowsIpv6Routers: false };
-    const security = new PortSecurity(options, adapted, this.#writer, () => {
+    const context = hostNetworkContext(adapted, { portSecurity: true, expectNpc: true });
+    const security = new PortSecurity(context, this.#writer, () => {
       this.repairs += 1;
     });
     await security.setUp(present, async () => []);

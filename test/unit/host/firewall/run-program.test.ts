@@ -1,8 +1,8 @@
 /** Tests running external commands, including ones that are missing. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { runProgram } from '../../../../host/firewall/run-program.js';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
+import { runProgram } from '../../../../host/linux/nft-tool.js';
 
 const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
 const of = (program: string, args: string[], input = '') =>

@@ -16,7 +16,7 @@ test('a container cannot pose as another one by naming a cgroup after it', (t) =
       mkdirSync(join(procPath, pid), { recursive: true });
       writeFileSync(join(procPath, pid, 'cgroup'), `1:cpu:${path}\n0::${path}\n`);
     }
-    return createNetnsManager({ procPath }).containerOf(7);
+    return createNetnsManager(procPath).containerOf(7);
   };
   assert.equal(identify('/weave.service', `/docker-${OWN}.scope/init.scope`), OWN);
   assert.equal(identify('/weave.service', `/docker-${OWN}.scope/${OTHER}`), null);

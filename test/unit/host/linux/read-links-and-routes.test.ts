@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
-import type { LinkState } from '../../../../host/linux/link-state.js';
 import {
   readLinks,
   readRoutes,
   setFixedBridgeMtu,
-} from '../../../../host/linux/read-links-and-routes.js';
+} from '../../../../host/linux/ip-configurator.js';
+import type { LinkState } from '../../../../host/linux/link-state.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns } from '../../lib/sys/netns-lab.js';

@@ -5,8 +5,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { X25519KeyPair } from '../../../../lib/core/crypto/nacl.js';
 import { MessageCipher } from '../../../../lib/core/crypto/noise.js';
-import { X25519KeyPair } from '../../../../lib/core/crypto/x25519-key-pair.js';
 import { systemRandom } from '../../../../lib/sys/random.js';
 import type { SessionCiphers } from '../../../../mesh/peer/frame-codec.js';
 import {

@@ -19,13 +19,13 @@ import {
 import { concatBytes, encodeUtf8 } from '../../../../../lib/core/bytes.js';
 import { deriveKey } from '../../../../../lib/core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../../../lib/core/crypto/host-key.js';
-import { KEM_PUBLIC_KEY_BYTES } from '../../../../../lib/core/crypto/ml-kem.js';
+import type { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.js';
 import {
+  KEM_PUBLIC_KEY_BYTES,
   KeyDerivationLabel,
   NOISE_XX_PATTERN,
   NoiseHandshake,
 } from '../../../../../lib/core/crypto/noise.js';
-import type { X25519KeyPair } from '../../../../../lib/core/crypto/x25519-key-pair.js';
 import { ProtocolError } from '../../../../../lib/core/errors.js';
 import { peerNameFromNumber } from '../../../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';

@@ -2,6 +2,7 @@
  * Tests Ed25519 host keys against RFC 8032 section 7.1 (test 2), and the derivation of host IDs and
  * fingerprints.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
@@ -11,6 +12,7 @@ import {
   HostKey,
   isSignedBy,
 } from '../../../../../lib/core/crypto/host-key.js';
+import type { PeerName } from '../../../../../lib/core/peer-name.js';
 import { parsePeerName } from '../../../../../lib/core/peer-name.js';
 
 const SEED = fromHex('4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb');
@@ -59,9 +61,9 @@ test('signature verification rejects low-order public keys', () => {
 test('a host ID is derived from both the public key and the peer name', () => {
   const { publicKey } = new HostKey(SEED);
   const [name, other] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parsePeerName);
-  const id = computeHostId(name as never, publicKey);
+  const id = computeHostId(name as PeerName, publicKey);
   assert.equal(id.length, 16);
-  assert.notEqual(toHex(id), toHex(computeHostId(other as never, publicKey)));
+  assert.notEqual(toHex(id), toHex(computeHostId(other as PeerName, publicKey)));
   assert.match(formatFingerprint(id), /^[a-z2-7]{5}(-[a-z2-7]{5}){3}$/);
   assert.equal(formatFingerprint(new Uint8Array(16)), 'aaaaa-aaaaa-aaaaa-aaaaa');
   assert.equal(formatFingerprint(fromHex(PUBLIC.slice(0, 32))), 'hvabp-q7iio-evvev-xbktu');

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
+import { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.js';
 import {
   KeyDerivationLabel,
   type MessageCipher,
@@ -14,7 +15,6 @@ import {
   type NoiseOptions,
   type NoisePattern,
 } from '../../../../../lib/core/crypto/noise.js';
-import { X25519KeyPair } from '../../../../../lib/core/crypto/x25519-key-pair.js';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import { systemRandom } from '../../../../../lib/sys/random.js';
 import { fc } from '../../../../support/fast-check.js';

@@ -1,8 +1,10 @@
 /** Tests reading nftables packet traces, which workloads can generate in unlimited numbers. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetlinkEventSocket } from '../../../../../lib/sys/netlink/netlink-event-socket.js';
-import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-trace-reader.js';
+import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-events.js';
+import { fake } from '../../../../support/context.js';
 
 test('a flood of traced packets does not block the event loop', (t) => {
   let reads = 0;
@@ -11,6 +13,6 @@ test('a flood of traced packets does not block the event loop', (t) => {
     assert.ok(reads < 100_000, 'the read loop does not terminate');
     return 'lost';
   };
-  t.mock.method(NetlinkEventSocket, 'open', () => ({ receive }) as unknown as NetlinkEventSocket);
+  t.mock.method(NetlinkEventSocket, 'open', () => fake<NetlinkEventSocket>({ receive }));
   assert.deepEqual(new NftablesTraceReader().read(), []);
 });

@@ -10,6 +10,7 @@
  * The rules are those of `TransportHeader` in fastdp/packet/transport-protocol.ts.
  * Source: `virtio_net_hdr_to_skb` in linux/virtio_net.h; `skb_checksum_help` in net/core/dev.c.
  */
+
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import {
@@ -26,14 +27,13 @@ import {
   listAttachedPrograms,
   TcVerdict,
 } from '../../lib/sys/netlink/traffic-control.js';
-import type { NetnsHandle, OffloadGuard } from '../linux/host-deps.js';
-import { isWeaveBridgePort } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
-import { runInsideNetns } from '../linux/run-inside-netns.js';
+import { isWeaveBridgePort } from './interface-names.js';
+import type { LinkState } from './link-state.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 
 const PROGRAM_NAME = 'weave_offloads';
 
-export class BpfOffloadGuard implements OffloadGuard {
+export class BpfOffloadGuard {
   readonly #host: NetnsHandle;
   readonly #env: Env;
   /** The program, which is loaded on first use and shared by all interfaces. */
@@ -47,6 +47,7 @@ export class BpfOffloadGuard implements OffloadGuard {
     this.#env = env;
   }
 
+  /** Guards an interface, or records the failure. Idempotent. */
   attach({ index, name }: Pick<LinkState, 'index' | 'name'>): void {
     try {
       // A hypervisor may delete the qdisc of its own port, and the program with it.
@@ -65,6 +66,7 @@ export class BpfOffloadGuard implements OffloadGuard {
     }
   }
 
+  /** Guards these interfaces, and forgets the failures of all others. */
   async reconcile(links: readonly LinkState[]): Promise<void> {
     const wanted = new Set(links.map(({ index }) => index));
     for (const index of this.#failures.keys()) if (!wanted.has(index)) this.#failures.delete(index);
@@ -84,6 +86,7 @@ export class BpfOffloadGuard implements OffloadGuard {
     runInsideNetns(this.#host, () => detachProgram(index, 'in', PROGRAM_NAME));
   }
 
+  /** An unguarded interface and the reason, or null if all are guarded. */
   get failure(): string | null {
     return [...this.#failures.values()].find((reason) => reason !== null) ?? null;
   }

@@ -1,0 +1,509 @@
+/**
+ * Reads, writes and traces nftables rules. Scripts are applied by running `nft`. Rules are read
+ * over netlink, because `nft` also fetches the elements of other programs' sets, which can take
+ * seconds.
+ * Source: nft(8).
+ */
+
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { closeSync } from 'node:fs';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { type Cidr, parseCidr } from '../../lib/core/ip.js';
+import type {
+  NftSetElementUpdate,
+  NftTableName,
+  NftTraceEvent,
+} from '../../lib/core/nftables-types.js';
+import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
+import { openMemoryFile } from '../../lib/sys/memory-file.js';
+import {
+  NETLINK_NETFILTER,
+  NetlinkEventSocket,
+} from '../../lib/sys/netlink/netlink-event-socket.js';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+import {
+  acceptVerdict,
+  counterExpression,
+  dropVerdict,
+  matchInterface,
+  matchNetwork,
+  matchProtocol,
+  NftablesBatch,
+} from '../../lib/sys/netlink/nftables-batch.js';
+import {
+  NftablesChangeMonitor,
+  NftablesTraceReader,
+} from '../../lib/sys/netlink/nftables-events.js';
+import {
+  hashNftablesTable,
+  listNftablesChains,
+  readNftablesRules,
+} from '../../lib/sys/netlink/nftables-listing.js';
+import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
+import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+
+const MULTICAST = parseCidr(MULTICAST_NETWORK);
+const IGMP = 2;
+
+/**
+ * The netlink socket for updating nftables sets, and the inode of the network namespace in which it
+ * was opened. The socket stays open because every pod start uses it.
+ */
+let elements: { readonly inode: number; readonly socket: NftablesSetClient } | null = null;
+
+function elementSocket(netns: NetnsHandle): NftablesSetClient {
+  if (elements?.inode === netns.inode) return elements.socket;
+  if (elements !== null) ownPorts.delete(elements.socket.portId);
+  elements?.socket.close();
+  const socket = runInsideNetns(netns, () => new NftablesSetClient(NFT_FAMILIES.bridge));
+  elements = { inode: netns.inode, socket };
+  ownPorts.add(socket.portId);
+  return socket;
+}
+
+/**
+ * The netlink port IDs of this process and of its running `nft` child processes. A change
+ * notification from one of these IDs was caused by the router itself, and is ignored. An `nft`
+ * process uses its PID as its port ID.
+ */
+const ownPorts = new Set<number>();
+/** The nftables change watcher of each network namespace, keyed by the namespace's inode number. */
+const watched = new Map<number, ExternalChangeWatcher>();
+
+interface TableChangeListener {
+  readonly tables: readonly NftTableName[];
+  readonly onChanged: () => void;
+}
+
+/**
+ * Notifies listeners when another process changes their nftables tables. It waits for kernel events
+ * on a libuv worker thread.
+ */
+class ExternalChangeWatcher {
+  readonly #listeners = new Set<TableChangeListener>();
+  #changeMonitor: NftablesChangeMonitor | null = null;
+  #runningWatchLoop: Promise<void> = Promise.resolve();
+
+  /**
+   * Adds a listener for nftables changes in the namespace. Returns a function that removes the
+   * listener.
+   */
+  listen(netns: NetnsHandle, listener: TableChangeListener): () => Promise<void> {
+    this.#listeners.add(listener);
+    if (this.#changeMonitor === null) {
+      this.#changeMonitor = runInsideNetns(netns, () => new NftablesChangeMonitor());
+      void this.#watchLoop(this.#changeMonitor);
+    }
+    return async () => {
+      if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
+      this.#changeMonitor?.wake();
+      await this.#runningWatchLoop;
+    };
+  }
+
+  async #watchLoop(events: NftablesChangeMonitor): Promise<void> {
+    while (this.#listeners.size > 0) {
+      this.#runningWatchLoop = events.wait();
+      await this.#runningWatchLoop;
+      this.dispatchEvents();
+    }
+    this.#changeMonitor = null;
+    events.close();
+  }
+
+  /** Reads all pending events and notifies the affected listeners. */
+  dispatchEvents(): void {
+    const changes = this.#changeMonitor?.readChanges();
+    if (changes === undefined) return;
+    const foreign = changes?.filter(({ portId }) => !ownPorts.has(portId));
+    const isAffected = ({ tables }: TableChangeListener): boolean =>
+      foreign === undefined ||
+      tables.some(({ family, name }) =>
+        foreign.some((change) => change.table === name && change.family === NFT_FAMILIES[family]),
+      );
+    for (const listener of [...this.#listeners].filter(isAffected)) listener.onChanged();
+  }
+}
+
+/**
+ * Size of the netlink reply buffer. It must hold an error reply, which includes a copy of the
+ * rejected rule.
+ */
+const REPLY_BUFFER_BYTES = 8192;
+const GUARD_HOOK = { hook: 1, priority: 0 } as const;
+
+const openBatchSocket = (netns: NetnsHandle): NetlinkEventSocket =>
+  runInsideNetns(netns, () => NetlinkEventSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES));
+
+/**
+ * Commits an nftables batch in a workload's network namespace. A temporary socket is used, because
+ * a host can have too many workloads to keep a socket open for each.
+ */
+function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
+  const socket = openBatchSocket(netns);
+  try {
+    batch.commit(socket, what);
+  } catch (error) {
+    throw new WeaveError('nft-failed', errorText(error), { cause: error });
+  } finally {
+    socket.close();
+  }
+}
+
+interface NftChainName {
+  readonly family: string;
+  readonly table: string;
+  readonly name: string;
+}
+
+/**
+ * An nftables filter in a workload's namespace that only accepts multicast sent from the
+ * interface's subnets. Each interface has a separate chain.
+ */
+export interface MulticastSourceFilter {
+  readonly table: string;
+  readonly chain: string;
+  readonly interfaceName: string;
+  readonly networks: readonly Cidr[];
+}
+
+/** A netlink socket for nftables. Closing it deletes the tables that it owns. */
+export interface NftSocket {
+  /**
+   * Applies a transaction, and then reports all earlier changes to the callers of `NftTool.watch`.
+   * @throws {SysError} If the kernel rejects it.
+   */
+  commit(batch: NftablesBatch): void;
+  close(): void;
+}
+
+export type NftTool = typeof nftTool;
+
+export const nftTool = {
+  /**
+   * Replaces an interface's multicast filter, using netlink.
+   * @throws {WeaveError} `nft-failed` if the kernel rejects it.
+   */
+  guardMulticast(
+    netns: NetnsHandle,
+    { table, chain: name, interfaceName, networks }: MulticastSourceFilter,
+  ): void {
+    const chain = { table, name };
+    const batch = new NftablesBatch(NFT_FAMILIES.ip).addTable(table);
+    batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
+    // Accept IGMP from any source. IGMP queries come from 0.0.0.0, and the workload's group
+    // memberships would expire if the queries were dropped.
+    batch.addRule(chain, [...matchProtocol(IGMP), acceptVerdict]);
+    const multicast = [
+      ...matchNetwork('destination', MULTICAST),
+      ...matchInterface('iifname', interfaceName),
+    ];
+    for (const network of networks) {
+      batch.addRule(chain, [...multicast, ...matchNetwork('source', network), acceptVerdict]);
+    }
+    commit(
+      netns,
+      batch.addRule(chain, [...multicast, counterExpression, dropVerdict]),
+      `update of chain ${name}`,
+    );
+  },
+
+  /**
+   * Deletes a chain from an `ip` family table, using netlink. The table is deleted too if this was
+   * its last chain, or if `name` is null. Idempotent.
+   * @throws {WeaveError} `nft-failed` if the kernel rejects it.
+   */
+  removeChain(netns: NetnsHandle, table: string, name: string | null): void {
+    const chains = runInsideNetns(netns, listNftablesChains).filter(
+      (chain) => chain.family === NFT_FAMILIES.ip && chain.table === table,
+    );
+    const isThere = name === null || chains.some((chain) => chain.name === name);
+    if (chains.length === 0 || !isThere) return;
+    const batch = new NftablesBatch(NFT_FAMILIES.ip);
+    // Add the table before deleting it, so that the batch succeeds even if another process has
+    // already deleted the table.
+    if (name === null || chains.length === 1) batch.addTable(table).deleteTable(table);
+    else batch.deleteRules({ table, name }).deleteChain({ table, name });
+    commit(netns, batch, `cleanup of table ${table}`);
+  },
+
+  openSocket(netns: NetnsHandle): NftSocket {
+    const socket = openBatchSocket(netns);
+    const { portId } = socket;
+    ownPorts.add(portId);
+    return {
+      commit(batch): void {
+        batch.commit(socket, 'update rules');
+        watched.get(netns.inode)?.dispatchEvents();
+      },
+      close(): void {
+        ownPorts.delete(portId);
+        socket.close();
+      },
+    };
+  },
+
+  /**
+   * Adds and deletes set elements over netlink, without running `nft`.
+   * @throws {SysError} If the kernel rejects the update.
+   */
+  changeElements: (netns: NetnsHandle, { removed, added, hooks }: NftSetElementUpdate) =>
+    elementSocket(netns).changeElements(removed, added, hooks),
+
+  /**
+   * Returns the elements of a set. The table's family is `bridge` by default.
+   * @throws {SysError} `ENOENT` if the set does not exist.
+   */
+  listElements: (
+    netns: NetnsHandle,
+    table: string,
+    set: string,
+    family: NftTableName['family'] = 'bridge',
+  ) => elementSocket(netns).listElements(set, table, NFT_FAMILIES[family]),
+
+  /**
+   * Applies an `nft` script as a single transaction.
+   * @throws {WeaveError} `nft-failed` if the script is rejected.
+   */
+  async apply(netns: NetnsHandle, script: string): Promise<void> {
+    const result = await runNft(netns, ['-f', '-'], script);
+    if (result.exitCode !== 0) throw nftError(result);
+  },
+
+  /**
+   * Returns a digest of the tables' flags, chains, rules, sets and elements, or an empty string if
+   * none of the tables exist.
+   * @throws {SysError} If the netlink request fails.
+   */
+  fingerprint: (netns: NetnsHandle, tables: readonly NftTableName[]) =>
+    runInsideNetns(netns, () =>
+      tables.map(({ family, name }) => hashNftablesTable(NFT_FAMILIES[family], name)),
+    ).join(''),
+
+  /**
+   * Calls `onChanged` whenever another process may have changed one of the tables. Returns a
+   * function that stops watching.
+   */
+  watch: (netns: NetnsHandle, tables: readonly NftTableName[], onChanged: () => void) => {
+    let changes = watched.get(netns.inode);
+    if (changes === undefined) {
+      changes = new ExternalChangeWatcher();
+      watched.set(netns.inode, changes);
+    }
+    return changes.listen(netns, { tables, onChanged });
+  },
+
+  /**
+   * Returns the chains of all tables in all families.
+   * @throws {SysError} If the netlink request fails.
+   */
+  listChains: (netns: NetnsHandle) => runInsideNetns(netns, listNftablesChains),
+
+  /**
+   * Looks up the rule that an nftrace event refers to. Returns the chain as `FAMILY TABLE CHAIN`,
+   * and the rule in `nft` syntax.
+   */
+  async describeRule(netns: NetnsHandle, { family: number, table, chain, handle }: NftTraceEvent) {
+    const family =
+      Object.entries(NFT_FAMILIES).find(([, value]) => value === number)?.[0] ?? `${number}`;
+    const place = `${family} ${table} ${chain}`;
+    if (handle === null) return { chain: place, rule: null };
+    // List the whole ruleset with `--terse`, which omits set elements. This is faster than listing
+    // a single chain, for which `nft` would fetch all set elements in the table.
+    const { stdout } = await runNft(netns, ['-t', '-a', 'list', 'ruleset']);
+    const ruleset = `\n${stdout}`.split(`\ntable ${family} ${table} {`).at(-1) ?? '';
+    const rules = ruleset.slice(ruleset.indexOf(`\n\tchain ${chain} {`)).split('\n');
+    const mark = ` # handle ${handle}`;
+    const rule = rules.find((line) => line.endsWith(mark) && line.startsWith('\t\t'));
+    return { chain: place, rule: rule?.slice(0, -mark.length).trim() ?? `rule ${handle}` };
+  },
+
+  /**
+   * Returns the rules of a chain, or an empty list if the chain does not exist.
+   * @throws {SysError} If the netlink request fails.
+   */
+  readRules: (netns: NetnsHandle, { family, table, name }: NftChainName) =>
+    runInsideNetns(netns, () =>
+      readNftablesRules(NFT_FAMILIES[family as keyof typeof NFT_FAMILIES], table, name),
+    ),
+};
+
+async function runNft(
+  netns: NetnsHandle,
+  args: readonly string[],
+  input?: string,
+): Promise<ProgramResult> {
+  let portId = 0;
+  try {
+    return await runProgram({
+      program: 'nft',
+      args,
+      netns,
+      debianPackage: 'nftables',
+      onStart: (pid) => {
+        portId = pid;
+        ownPorts.add(pid);
+      },
+      input,
+    });
+  } finally {
+    for (const changes of watched.values()) changes.dispatchEvents();
+    ownPorts.delete(portId);
+  }
+}
+
+function nftError({ stderr, exitCode }: ProgramResult): WeaveError {
+  // The first line of stderr gives the reason. The remaining lines quote the script.
+  const reason = stderr.split('\n')[0] ?? '';
+  return new WeaveError('nft-failed', `nft: ${reason === '' ? `exit ${exitCode}` : reason}`);
+}
+
+interface ProgramResult {
+  readonly exitCode: number;
+  readonly stdout: string;
+  /** The standard error output, with surrounding whitespace removed. */
+  readonly stderr: string;
+}
+
+interface RunProgramOptions {
+  readonly program: string;
+  readonly args: readonly string[];
+  readonly netns: NetnsHandle;
+  readonly input?: string | undefined;
+  /**
+   * The Debian package that provides the program. If the program is missing, the error message
+   * suggests installing this package.
+   */
+  readonly debianPackage: string;
+  readonly onStart?: (pid: number) => void;
+}
+
+/**
+ * The timeout for an external program. It is generous because another process may hold the nftables
+ * lock, and large rulesets take seconds to load on a busy host. A shorter timeout would not help,
+ * because the retry would be just as slow.
+ */
+const PROGRAM_TIMEOUT_MS = 120_000;
+/**
+ * The maximum size of a program's output. It is enough for a detailed listing of several thousand
+ * interfaces.
+ */
+const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
+
+/**
+ * Runs a program in a network namespace, with limits on time and output. Returns its result, even
+ * if the exit code is non-zero.
+ * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long` or `tool-failed`.
+ */
+export async function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
+  const child = spawnProgram(run);
+  if (child.pid !== undefined) run.onStart?.(child.pid);
+  let failure: WeaveError | undefined;
+  const kill = (code: string, message: string): void => {
+    failure ??= new WeaveError(code, message);
+    child.kill('SIGKILL');
+  };
+  const collect = (stream: NodeJS.ReadableStream | null): (() => string) => {
+    const chunks: Buffer[] = [];
+    let size = 0;
+    stream?.on('data', (chunk: Buffer) => {
+      size += chunk.length;
+      if (size <= MAX_OUTPUT_BYTES) chunks.push(chunk);
+      else kill('tool-output-too-long', `the output of "${run.program}" exceeded the size limit`);
+    });
+    return () => Buffer.concat(chunks).toString('utf8');
+  };
+  const stdout = collect(child.stdout);
+  const stderr = collect(child.stderr);
+  // The `timeout` option of `spawn` would leave its timer running if the program cannot be started.
+  const timer = setTimeout(() => {
+    kill('tool-timeout', `"${run.program}" did not finish within ${PROGRAM_TIMEOUT_MS / 1000} s`);
+  }, PROGRAM_TIMEOUT_MS);
+  try {
+    await once(child, 'close');
+  } catch (error) {
+    throw startError(run, error as NodeJS.ErrnoException);
+  } finally {
+    clearTimeout(timer);
+  }
+  if (failure !== undefined) throw failure;
+  if (child.exitCode === null) {
+    throw new WeaveError('tool-failed', `"${run.program}" was killed by ${child.signalCode}`);
+  }
+  return { exitCode: child.exitCode, stdout: stdout(), stderr: stderr().trim() };
+}
+
+/** Spawns the program. The child inherits the network namespace of the calling thread. */
+function spawnProgram({ program, args, netns, input }: RunProgramOptions): ChildProcess {
+  const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
+  const env = { PATH: path, LC_ALL: 'C' };
+  const file = input === undefined ? null : openMemoryFile(input);
+  try {
+    const stdio = [file ?? 'ignore', 'pipe', 'pipe'] as const;
+    return runInsideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
+  } finally {
+    if (file !== null) closeSync(file);
+  }
+}
+
+function startError(
+  { program, debianPackage }: RunProgramOptions,
+  error: NodeJS.ErrnoException,
+): Error {
+  if (error.code !== 'ENOENT') {
+    return new WeaveError('tool-failed', `cannot run "${program}": ${error.message}`);
+  }
+  return new WeaveError(
+    'tool-missing',
+    `the program "${program}" was not found; install it (Debian and Ubuntu: package ` +
+      `${debianPackage})`,
+  );
+}
+
+/**
+ * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may
+ * defer packet processing.
+ */
+const TRACE_WAIT_MS = 50;
+const MAX_TRACE_WAITS = 6;
+
+/**
+ * An Ethernet frame to be received on `device`, or an IP packet to be sent from this host if
+ * `device` is null. `egress` is the interface through which to send it.
+ */
+interface InjectedPacket {
+  readonly bytes: Uint8Array;
+  readonly device: string | null;
+  readonly egress?: string | undefined;
+}
+
+export const kernelPacketTracer = {
+  /**
+   * Injects a packet, and returns the trace events of all packets traced in the meantime.
+   * @param isComplete Returns whether enough events have been collected.
+   * @throws {SysError} If the packet cannot be injected.
+   */
+  async trace(
+    netns: NetnsHandle,
+    { bytes, device, egress }: InjectedPacket,
+    isComplete: (steps: readonly NftTraceEvent[]) => boolean,
+  ): Promise<readonly NftTraceEvent[]> {
+    const trace = runInsideNetns(netns, () => new NftablesTraceReader());
+    try {
+      runInsideNetns(netns, () => {
+        if (device === null) sendRawIpPacket(bytes, egress);
+        else injectIngressFrame(device, bytes);
+      });
+      const steps = trace.read();
+      for (let waits = 0; waits < MAX_TRACE_WAITS && !isComplete(steps); waits++) {
+        await trace.wait(TRACE_WAIT_MS);
+        steps.push(...trace.read());
+      }
+      return steps;
+    } finally {
+      trace.close();
+    }
+  },
+};
