@@ -7,7 +7,7 @@
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
-import { createDockerFeature, preloadDockerModules } from '../features/docker/index.js';
+import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
@@ -165,11 +165,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
   const context = { ...meshContext, ...workloads };
 
-  const docker = await createDockerFeature(config, {
-    ...context,
-    name: localPeer,
-    hasRemoteNames: context.isSynced,
-  });
+  const docker = await startDocker(context, context.linger);
 
   const identities = context.names && {
     names: context.names,
@@ -207,8 +203,6 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
       ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
     }),
   );
-
-  add('Docker', docker)?.startResolvers();
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
   if (oldRouter !== null) {
@@ -329,7 +323,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     handOver: (mayLinger) => {
       if (mayLinger && dataPlane.kernelForwarding.transport === null)
         context.linger.enable(config.socketPath);
-      docker?.prepareHandOver();
+      docker?.resolvers.prepareHandOver();
       lifecycle.handOver();
     },
     describeSettings: lifecycle.describeSettings,
@@ -348,7 +342,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   dashboard.start();
 
   await workloads.serve(previousRange, peering.routerInfo);
-  await docker?.start();
+  await docker?.servePlugin();
   startRenumbering(context, { docker, cni });
 
   const systemd = new SystemdNotifier(

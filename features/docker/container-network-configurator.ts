@@ -1,52 +1,28 @@
 /**
  * Finishes setting up containers that have joined one of the plugin's networks. This covers the
  * steps that Docker does not perform: setting interface sysctls, adding the IPv6 address, sending a
- * gratuitous ARP and registering DNS names.
+ * gratuitous ARP and registering DNS names. It then watches their interfaces.
  */
-
 import { basename } from 'node:path/posix';
-import type { HostNetwork } from '../../host/host-network.js';
+import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
-import type { NameService } from '../../workloads/names/name-service.js';
-import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
-import type { DockerEndpointConfig, DockerEngineClient, DockerNetwork } from './engine-client.js';
-import type {
-  DockerLease,
-  DockerLeases,
-  EndpointDnsSettings,
-  LeaseOwnerContainer,
-} from './leases.js';
-import type { ConfiguredContainer } from './resolver/resolver-manager.js';
-import { getEndpointHostVethName, type KernelVethManager } from './veth-manager.js';
-
-export interface ContainerNetworkConfiguratorDeps {
-  readonly engines: Pick<
-    DockerEngineClient,
-    'responsiveSockets' | 'network' | 'endpoints' | 'labels'
-  >;
-  readonly leases: DockerLeases;
-  readonly veths: Pick<KernelVethManager, 'finishSetup'>;
-  readonly host: Pick<HostNetwork, 'attachments'>;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  /** Reports whether an address is on an open network. Closed networks carry only IPv4. */
-  readonly isOpen: (lease: DockerLease) => boolean;
-  readonly workloads: Pick<WorkloadRegistryRunner, 'expectWorkload' | 'containerState'> & {
-    readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
-  };
-  /** The name service, or null if DNS is disabled. */
-  readonly names: Pick<NameService, 'handleWorkloadAttached' | 'handleWorkloadDetached'> | null;
-  /** Called when a container's interface is up and its names are registered. */
-  readonly onConfigured: (configured: ConfiguredContainer) => void;
-}
+import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
+import { type DockerContext, isOpen } from './context.js';
+import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';
+import type { DockerLease } from './leases.js';
+import type { ResolverManager } from './resolver/resolver-manager.js';
+import type { EndpointDnsSettings, LeaseOwnerContainer } from './state.js';
+import { getEndpointHostVethName, isEndpointPort } from './veth-manager.js';
 
 export class ContainerNetworkConfigurator {
-  readonly #deps: ContainerNetworkConfiguratorDeps;
+  readonly #context: DockerContext;
+  readonly #resolvers: ResolverManager;
   /**
    * The IDs of endpoints whose container has been set up. The size is limited by the number of
    * endpoints.
@@ -55,8 +31,9 @@ export class ContainerNetworkConfigurator {
   /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
 
-  constructor(deps: ContainerNetworkConfiguratorDeps) {
-    this.#deps = deps;
+  constructor(context: DockerContext, resolvers: ResolverManager) {
+    this.#context = context;
+    this.#resolvers = resolvers;
   }
 
   /**
@@ -66,7 +43,7 @@ export class ContainerNetworkConfigurator {
    */
   async setUpPending(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
-      const { engines } = this.#deps;
+      const { engines } = this.#context;
       const pending = this.#pendingLeases(renamed);
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
       if (networks.size === 0) return;
@@ -88,7 +65,7 @@ export class ContainerNetworkConfigurator {
     network: DockerNetwork,
     pending: readonly DockerLease[],
   ): Promise<PromiseSettledResult<void>[]> {
-    const { engines, host, workloads } = this.#deps;
+    const { engines, host, workloads } = this.#context;
     const attachments = await host.attachments();
     return await Promise.allSettled(
       Object.entries(network.Containers ?? {}).map(async ([id, { Name: name, EndpointID }]) => {
@@ -105,7 +82,7 @@ export class ContainerNetworkConfigurator {
 
   /** Returns the leases whose container has joined the network but has not been set up yet. */
   #pendingLeases(renamed: string | null): DockerLease[] {
-    const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
+    const used = this.#context.leases.list().filter(({ endpoint }) => endpoint !== null);
     const before = this.#configuredEndpoints;
     this.#configuredEndpoints = new Set(
       used.flatMap(({ container, endpoint }) => {
@@ -125,7 +102,7 @@ export class ContainerNetworkConfigurator {
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
   ): Promise<void> {
-    const { engines, leases, veths, names, isOpen } = this.#deps;
+    const { engines, leases, veths, names } = this.#context;
     const { cidr, endpoint, container: before } = lease;
     if (endpoint === null) return;
     // The container can leave the network during any await, and its address can then be reused.
@@ -139,7 +116,11 @@ export class ContainerNetworkConfigurator {
     const isKnown = before?.id === container.id;
     if (!isKnown) leases.update(cidr.address, { container });
     this.#registerPort(container.id, port, attachments);
-    const present = await veths.finishSetup(attachment, container.id, isOpen(lease) ? cidr : null);
+    const present = await veths.finishSetup(
+      attachment,
+      container.id,
+      isOpen(this.#context, lease) ? cidr : null,
+    );
     const config = (await engines.endpoints(container.engine, container.id)).get(endpoint.network);
     if (hasLeft()) return;
     // Docker adds the container's short ID to the aliases.
@@ -161,7 +142,7 @@ export class ContainerNetworkConfigurator {
       const dns = toDnsSettings([container.name, ...chosen, shortId], config);
       if (leases.findByEndpoint(endpoint.id)?.endpoint?.sandbox === sandbox)
         leases.update(cidr.address, { endpoint: { ...endpoint, dns } });
-      this.#deps.onConfigured({ container, sandbox, netnsPath: attachment.netnsPath });
+      this.#resolvers.handleConfigured(container, sandbox, attachment.netnsPath);
     }
     if (hasLeft()) return names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
     this.#configuredEndpoints.add(endpoint.id);
@@ -174,7 +155,9 @@ export class ContainerNetworkConfigurator {
    * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
    */
   #configuredCidrs(cidrs: readonly string[], given: readonly string[]): readonly string[] {
-    return this.#deps.ipv6Mapping.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
+    return this.#context.hostDeps.ipv6Mapping
+      .withDerivedStrings(given)
+      .filter((cidr) => cidrs.includes(cidr));
   }
 
   /**
@@ -183,7 +166,7 @@ export class ContainerNetworkConfigurator {
    * registry keeps that port.
    */
   #registerPort(id: string, port: string, attachments: readonly AttachedWorkload[]): void {
-    const { workloads } = this.#deps;
+    const { workloads } = this.#context;
     const owners = workloads.registry.ports();
     const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);
     if (!hasPort || !workloads.registry.isAttached(id)) workloads.expectWorkload(id, port);
@@ -191,7 +174,7 @@ export class ContainerNetworkConfigurator {
 
   /** Updates the DNS names of a renamed container that was attached with `weave attach`. */
   async rename(id: string, formerName: string): Promise<void> {
-    const { names, workloads, host } = this.#deps;
+    const { names, workloads, host } = this.#context;
     await this.#queue.run('', async () => {
       const spec = workloads.registry.getSpec(id);
       if (spec === null || workloads.containerState(id) !== 'running') return;
@@ -236,4 +219,91 @@ function validName(text: string): string[] {
   } catch {
     return [];
   }
+}
+
+/**
+ * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
+ * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
+ */
+export class EndpointMonitor {
+  readonly #context: DockerContext;
+  /** The carrier changes of each bridge port when its multicast route was last restored. */
+  readonly #carrierChangesAtRestore = new Map<string, number | null>();
+  /** The containers that had no lease at startup, and have kept their interface since. */
+  #containersWithoutLease: readonly AttachedWorkload[] = [];
+  /** A cache of the bridge ports that have a lease. It is rebuilt on every miss. */
+  #leasedPorts = new Set<string>();
+
+  constructor(context: DockerContext) {
+    this.#context = context;
+    context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
+  }
+
+  /** Finds the containers without a lease. Call this before the plugin serves requests. */
+  async start(): Promise<void> {
+    const { host } = this.#context;
+    if (![...(await host.interfaceNames())].some((port) => this.#lacksLease(port))) return;
+    this.#containersWithoutLease = (await host.attachments()).filter(({ portName, target }) =>
+      this.hasLostLease(portName, target),
+    );
+  }
+
+  /** Call this every few seconds. */
+  async check(): Promise<void> {
+    await this.#forgetStoppedContainers();
+    await this.#restoreMulticastRoutes();
+  }
+
+  /** Returns whether a bridge port belongs to a container whose lease is missing. */
+  hasLostLease(port: string, workloadId: string): boolean {
+    // A port is attributed to its container only after it has had a lease.
+    return isContainerId(workloadId) && this.#lacksLease(port);
+  }
+
+  #lacksLease(port: string): boolean {
+    if (!isEndpointPort(port) || this.#leasedPorts.has(port)) return false;
+    this.#leasedPorts = new Set(
+      this.#context.leases.listEndpoints().map(({ id }) => getEndpointHostVethName(id)),
+    );
+    return !this.#leasedPorts.has(port);
+  }
+
+  async #forgetStoppedContainers(): Promise<void> {
+    if (this.#containersWithoutLease.length === 0) return;
+    const interfaces = await this.#context.host.interfaceNames();
+    this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
+      interfaces.has(portName),
+    );
+  }
+
+  async #restoreMulticastRoutes(): Promise<void> {
+    const { host, veths } = this.#context;
+    const ports = new Set(
+      this.#context.leases
+        .listEndpoints()
+        .flatMap(({ id, hasMulticastRoute }) =>
+          hasMulticastRoute ? getEndpointHostVethName(id) : [],
+        ),
+    );
+    for (const port of this.#carrierChangesAtRestore.keys())
+      if (!ports.has(port)) this.#carrierChangesAtRestore.delete(port);
+    for (const port of ports) {
+      const changes = readCarrierChanges(port);
+      if (!hasFlapped(changes) || this.#carrierChangesAtRestore.get(port) === changes) continue;
+      // Scan after reading the count, so that a link that comes up in between is seen next time.
+      const attachment = (await host.attachments()).find(({ portName }) => portName === port);
+      // Try once for each flap, so that one failing container cannot hold up the others.
+      this.#carrierChangesAtRestore.set(port, changes);
+      if (attachment?.isUp) veths.addMulticastRoute(attachment);
+    }
+  }
+}
+
+function explainLostLease({ target }: AttachedWorkload): Problem {
+  const id = target.slice(0, SHORT_CONTAINER_ID_LENGTH);
+  return WORKLOAD_SETTINGS_LOST.create(
+    `docker/${id}`,
+    `the networks and DNS names of container ${id} are missing from the router's saved state, so it may be blocked`,
+    `to register them again, run 'docker restart ${id}'`,
+  );
 }

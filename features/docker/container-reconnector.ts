@@ -5,29 +5,10 @@
  * Docker would never retry them.
  */
 
-import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { DockerEngineClient } from './engine-client.js';
-
-export interface PendingContainerReconnect {
-  /** The socket path of the container's engine. */
-  readonly engine: string;
-  readonly container: { readonly id: string; readonly name: string };
-  /** The network ID. */
-  readonly network: string;
-  readonly aliases: readonly string[];
-}
-
-export interface ContainerReconnectorDeps {
-  readonly engines: Pick<
-    DockerEngineClient,
-    'responsiveSockets' | 'container' | 'network' | 'connect' | 'disconnect' | 'endpoints'
-  >;
-  readonly env: Env;
-  /** Persists the pending reconnections, and resolves when they are on disk. */
-  readonly save: () => Promise<unknown>;
-}
+import type { DockerContext } from './context.js';
+import type { PendingContainerReconnect } from './state.js';
 
 export class ContainerReconnector {
   /**
@@ -40,12 +21,14 @@ export class ContainerReconnector {
    * containers.
    */
   readonly #reconnectsInProgress = new Set<PendingContainerReconnect>();
-  readonly #deps: ContainerReconnectorDeps;
+  readonly #context: DockerContext;
 
-  constructor(stored: readonly PendingContainerReconnect[], deps: ContainerReconnectorDeps) {
-    for (const reconnection of stored) this.#pendingReconnects.set(reconnection, null);
-    this.#deps = deps;
-    deps.env.health.watch(() =>
+  constructor(context: DockerContext) {
+    for (const reconnection of context.saved.loaded.reconnections)
+      this.#pendingReconnects.set(reconnection, null);
+    this.#context = context;
+    context.saved.registerProvider('reconnections', () => this.list());
+    context.env.health.watch(() =>
       [...this.#pendingReconnects].flatMap(([{ container }, lastError]) => {
         const text = `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}`;
         return lastError === null ? [] : OPERATION_FAILED.create(`Docker/${container.name}`, text);
@@ -66,10 +49,10 @@ export class ContainerReconnector {
     reconnection: PendingContainerReconnect,
     between: () => Promise<void>,
   ): Promise<void> {
-    const { engines, save } = this.#deps;
+    const { engines } = this.#context;
     this.#pendingReconnects.set(reconnection, null);
     this.#reconnectsInProgress.add(reconnection);
-    await save();
+    await this.#save();
     try {
       await engines.disconnect(
         reconnection.engine,
@@ -86,7 +69,7 @@ export class ContainerReconnector {
 
   /** Retries the pending reconnections. Call this periodically. */
   async retry(): Promise<void> {
-    const { engines } = this.#deps;
+    const { engines } = this.#context;
     if (this.#pendingReconnects.size === 0) return;
     const present = await engines.responsiveSockets();
     for (const reconnection of this.list()) {
@@ -100,13 +83,13 @@ export class ContainerReconnector {
   }
 
   async #connect(reconnection: PendingContainerReconnect): Promise<void> {
-    const { engines } = this.#deps;
+    const { engines } = this.#context;
     const { engine, container, network, aliases } = reconnection;
     try {
       // The user may have reconnected the container or deleted the network in the meantime.
       const isConnected = (await engines.endpoints(engine, container.id)).has(network);
       if (!isConnected && (await engines.network(engine, network)) !== null) {
-        await engines.connect(engine, network, container.id, { aliases });
+        await engines.connect(engine, network, container.id, aliases);
       }
       await this.#finish(reconnection);
     } catch (error) {
@@ -117,6 +100,11 @@ export class ContainerReconnector {
 
   async #finish(reconnection: PendingContainerReconnect): Promise<void> {
     this.#pendingReconnects.delete(reconnection);
-    await this.#deps.save();
+    await this.#save();
+  }
+
+  async #save(): Promise<void> {
+    this.#context.saved.markDirty();
+    await this.#context.saved.waitUntilSaved();
   }
 }

@@ -3,9 +3,10 @@
  * an engine that is starting accepts connections but does not respond.
  * Source: Docker Engine API.
  */
+
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
 import { parseJsonOrNull } from '../../lib/core/parse-json.js';
@@ -18,6 +19,7 @@ import {
   readOwnLabels,
 } from '../../workloads/registry/container-inspector.js';
 import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.js';
+import type { LeaseOwnerContainer } from './state.js';
 
 /** How long an engine must leave a ping unanswered to count as silent. */
 const SILENCE_MS = 2000;
@@ -110,17 +112,6 @@ const inspection = z.object({
 
 export type DockerNetwork = z.infer<typeof network>;
 
-export interface DockerNetworkSpec {
-  readonly name: string;
-  readonly driver: string;
-  readonly subnet: string;
-  readonly options: Readonly<Record<string, string>>;
-}
-
-export interface DockerEndpointSpec {
-  readonly aliases?: readonly string[];
-}
-
 /** A container's settings on one network. */
 export interface DockerEndpointConfig {
   readonly aliases: readonly string[];
@@ -130,15 +121,10 @@ export interface DockerEndpointConfig {
   readonly priority: number;
 }
 
-export interface ListedContainer {
-  readonly id: string;
-  readonly name: string;
-  /** The socket path of the container's engine. */
-  readonly engine: string;
+export interface ListedContainer extends LeaseOwnerContainer {
   /** The engine's word for the state, such as `running`, `restarting` or `exited`. */
   readonly state: string;
   readonly networkMode: string;
-  readonly replica: ComposeReplica | undefined;
 }
 
 export interface DockerContainerConfig {
@@ -162,11 +148,8 @@ export interface DockerContainerConfig {
 
 export class DockerEngineClient {
   readonly #sockets: readonly string[];
-  /**
-   * Maps each socket path to true if it belongs to Docker, or to false if it belongs to Podman. A
-   * path is added when its engine first responds.
-   */
-  readonly #isDockerBySocket = new Map<string, boolean>();
+  /** The sockets whose engine has identified itself as Podman. */
+  readonly #podmanSockets = new Set<string>();
   /** The unanswered ping of each engine. It resolves after SILENCE_MS at the latest. */
   readonly #pings = new Map<string, Promise<void>>();
 
@@ -191,7 +174,7 @@ export class DockerEngineClient {
 
   /** Returns the sockets of the Docker engines that are responding. */
   async responsiveSockets(): Promise<readonly string[]> {
-    return (await this.#detectDocker(this.#availableSockets())).responsive;
+    return (await this.#detectDocker()).responsive;
   }
 
   /**
@@ -199,7 +182,7 @@ export class DockerEngineClient {
    * Use this where skipping such an engine would be mistaken for having nothing to do.
    */
   async runningSockets(): Promise<readonly string[]> {
-    const { responsive, silent } = await this.#detectDocker(this.#availableSockets());
+    const { responsive, silent } = await this.#detectDocker();
     return [...responsive, ...silent];
   }
 
@@ -210,17 +193,11 @@ export class DockerEngineClient {
     return infos.length > 0 && infos.every((info) => standalone.safeParse(info).success);
   }
 
-  #availableSockets(): readonly string[] {
-    return this.#sockets.filter((path) => isContainerEngineAvailable(path));
-  }
-
-  async #detectDocker(
-    sockets: readonly string[],
-  ): Promise<Record<'responsive' | 'silent', string[]>> {
+  async #detectDocker(): Promise<Record<'responsive' | 'silent', string[]>> {
     const responsive: string[] = [];
     const silent: string[] = [];
-    for (const socket of sockets) {
-      if (this.#isDockerBySocket.get(socket) === false) continue;
+    for (const socket of this.#sockets) {
+      if (this.#podmanSockets.has(socket) || !isContainerEngineAvailable(socket)) continue;
       const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
         (error: unknown) => {
           // A stopped engine may leave its socket file behind.
@@ -230,9 +207,8 @@ export class DockerEngineClient {
       );
       if (reply?.status !== 200) continue;
       const { Components } = version.safeParse(parseJsonOrNull(reply.body)).data ?? {};
-      const isDocker = Components?.some(({ Name }) => Name.includes('Podman')) !== true;
-      this.#isDockerBySocket.set(socket, isDocker);
-      if (isDocker) responsive.push(socket);
+      if (Components?.some(({ Name }) => Name.includes('Podman'))) this.#podmanSockets.add(socket);
+      else responsive.push(socket);
     }
     return { responsive, silent };
   }
@@ -255,8 +231,13 @@ export class DockerEngineClient {
    * Creates a network. It is not an error if the network already exists.
    * @throws {WeaveError} `container-engine-failed`, with the engine's error message.
    */
-  async createNetwork(socket: string, plan: DockerNetworkSpec): Promise<void> {
-    const { name, driver, subnet, options } = plan;
+  async createNetwork(
+    socket: string,
+    name: string,
+    driver: string,
+    subnet: string,
+    options: Record<string, string>,
+  ): Promise<void> {
     const json = {
       Name: name,
       CheckDuplicate: true,
@@ -275,7 +256,7 @@ export class DockerEngineClient {
     socket: string,
     network: string,
     container: string,
-    { aliases = [] }: DockerEndpointSpec = {},
+    aliases: readonly string[],
   ): Promise<void> {
     await change(socket, 'POST', `/networks/${network}/connect`, {
       Container: container,

@@ -9,8 +9,6 @@
  */
 
 import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, RequestError } from '../../lib/core/errors.js';
 import {
   type Cidr,
@@ -23,6 +21,7 @@ import {
 } from '../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { AddressService } from '../../workloads/addresses/address-service.js';
 import {
   type AddressPool,
   createAddressPool,
@@ -32,12 +31,9 @@ import {
   formatPoolId,
   parsePoolId,
 } from './address-pool.js';
-import {
-  type DockerLease,
-  type DockerLeases,
-  getAllocatedAddress,
-  type LeaseOwnerContainer,
-} from './leases.js';
+import type { DockerContext } from './context.js';
+import { type DeferredStarts, matchReservations } from './deferred-starts.js';
+import { type DockerLease, getAllocatedAddress } from './leases.js';
 import {
   createBridgeDriverError,
   createIpv6PoolError,
@@ -45,46 +41,13 @@ import {
   createOutsideRangeError,
 } from './network-advice.js';
 import { toAllocatedAddress } from './networks/automatic-subnets.js';
-import type { ReservationMatcher } from './reservation-matcher.js';
+import type { NetworkCoordinator } from './networks/network-coordinator.js';
 
 /**
- * The part of the IP allocator that the Docker IPAM driver uses. The allocator needs an owner ID
- * for each address, but Docker's requests don't identify the container. The IP address itself is
- * therefore used as the owner ID.
+ * The allocator needs an owner ID for each address, but Docker's requests don't identify the
+ * container. The IP address itself is therefore used as the owner ID.
  */
-export interface DockerAddressAllocator {
-  readonly defaultSubnet: Cidr;
-  /** The whole allocation range. */
-  readonly universe: Cidr;
-  readonly client: Pick<
-    IpamClient,
-    'allocate' | 'claim' | 'listProblems' | 'freeIfOwnedBy' | 'findOwner'
-  >;
-}
-
 const ANONYMOUS_OWNER = { ident: ANONYMOUS_OWNER_ID, watched: false };
-
-export interface IpamDriverDeps {
-  /** The address allocator, or null if IPAM is disabled. */
-  readonly allocator: DockerAddressAllocator | null;
-  readonly leases: DockerLeases;
-  readonly reservations: Pick<ReservationMatcher, 'match'>;
-  /** Returns the subnet for the next container on the network that has this token. */
-  readonly chooseSubnet: (token: string, signal: AbortSignal) => Promise<Cidr>;
-  /** Lists the parts of the allocation range that any host's closed networks use. */
-  readonly listClosedRanges: () => readonly Cidr[];
-  /** Finds a network that takes a subnet from this driver, but has another network driver. */
-  readonly findForeignNetwork: (
-    subnet: Cidr,
-  ) => Promise<{ readonly Name: string; readonly Driver: string } | null>;
-  /** Reports whether the address is configured on a local workload's interface. */
-  readonly isAddressPresent: (address: Ip) => Promise<boolean>;
-  /** Returns a signal that aborts after the given time. */
-  readonly timeoutSignal: (ms: number) => AbortSignal;
-  /** Called when a container stops using an address. */
-  readonly onReleased: (lease: DockerLease) => void;
-  readonly env: Env;
-}
 
 export interface DockerPoolRequest {
   readonly Pool: string;
@@ -121,7 +84,9 @@ const SEARCH_TIMEOUT_MS = 2_000;
 const MAX_NEW_POOLS = 256;
 
 export class IpamDriver {
-  readonly #deps: IpamDriverDeps;
+  readonly #context: DockerContext;
+  readonly #coordinator: NetworkCoordinator;
+  readonly #deferredStarts: DeferredStarts;
   /**
    * Serialises requests for the same address. The queue length is limited by the number of
    * connections to the plugin.
@@ -135,13 +100,19 @@ export class IpamDriver {
   /** The ranges of the allocations in progress, whose networks may not be published yet. */
   readonly #pendingRanges = new Set<Cidr>();
 
-  constructor(deps: IpamDriverDeps) {
-    this.#deps = deps;
+  constructor(
+    context: DockerContext,
+    coordinator: NetworkCoordinator,
+    deferredStarts: DeferredStarts,
+  ) {
+    this.#context = context;
+    this.#coordinator = coordinator;
+    this.#deferredStarts = deferredStarts;
   }
 
   requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
     if (V6) throw createIpv6PoolError();
-    if (this.#deps.allocator === null) throw createIpamOffError();
+    if (this.#context.ipam === null) throw createIpamOffError();
     if (Pool === '') {
       const token = createPoolToken();
       const Data = { [GATEWAY]: `${token}/0` };
@@ -170,7 +141,7 @@ export class IpamDriver {
    * @throws {RequestError} If the address is invalid or in use, or if the request times out.
    */
   async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
-    const signal = this.#deps.timeoutSignal(REQUEST_TIMEOUT_MS);
+    const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
     if (Address !== '' && findTokenInPoolId(PoolID) !== null)
       throw createNeedsSubnetError('a fixed IP address', this.#requireAllocator.universe);
     const pool = await this.#findPool(PoolID, signal);
@@ -194,8 +165,9 @@ export class IpamDriver {
       const text = `${Address} is outside the network's subnet ${formatCidr(pool.subnet)}`;
       throw new RequestError('address-outside', text);
     }
-    if (isPlaceholderGateway(pool, cidr.address)) return formatCidr(cidr);
-    const limit = isForNetwork ? this.#deps.timeoutSignal(SEARCH_TIMEOUT_MS) : signal;
+    // This is the placeholder gateway that `requestPool` returns.
+    if (cidr.address === pool.subnet.address) return formatCidr(cidr);
+    const limit = isForNetwork ? AbortSignal.timeout(SEARCH_TIMEOUT_MS) : signal;
     try {
       await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, limit));
     } catch (error) {
@@ -210,7 +182,7 @@ export class IpamDriver {
     const { defaultSubnet, universe } = this.#requireAllocator;
     const token = findTokenInPoolId(id);
     if (token === null) return parsePoolId(id, defaultSubnet);
-    const subnet = await this.#deps.chooseSubnet(token, signal);
+    const subnet = await this.#coordinator.chooseSubnet(token, signal);
     const allocatedFrom = { ...subnet, address: toAllocatedAddress(subnet.address, universe) };
     return { subnet, range: subnet, allocatedFrom };
   }
@@ -221,7 +193,7 @@ export class IpamDriver {
    */
   async #isNetworkBeingCreated(id: string, { subnet }: AddressPool): Promise<boolean> {
     if (!this.#newPools.has(id)) return false;
-    const foreign = await this.#deps.findForeignNetwork(subnet);
+    const foreign = await this.#context.networks.findForeign(formatCidr(subnet));
     if (foreign?.Driver === 'bridge') throw createBridgeDriverError(foreign.Name);
     if (foreign !== null) this.#newPools.delete(id);
     return foreign === null;
@@ -241,15 +213,15 @@ export class IpamDriver {
     if (address === (token ?? parsePoolId(PoolID, defaultSubnet).subnet.address)) return;
     // The request names no container. An engine deletes an endpoint before it releases the address,
     // so a request for the address of a live endpoint is a late one from the previous owner.
-    const { leases, isAddressPresent } = this.#deps;
-    if (leases.findByAddress(address)?.endpoint != null && (await isAddressPresent(address)))
+    const { leases } = this.#context;
+    if (leases.findByAddress(address)?.endpoint != null && (await this.#isAddressPresent(address)))
       return;
     await this.release(address, token === null ? address : toAllocatedAddress(address, universe));
   }
 
   /** @param allocated The address under which the allocator knows it, in case it has no lease. */
   async release(address: Ip, allocated = address): Promise<void> {
-    const { leases, onReleased } = this.#deps;
+    const { leases, names } = this.#context;
     const lease = leases.findByAddress(address);
     if (lease === null) {
       // The address can be allocated without having a lease. This happens if Weave Net 2 allocated
@@ -257,14 +229,15 @@ export class IpamDriver {
       await this.#free(allocated);
       return;
     }
-    if (!lease.isReleased) onReleased(lease);
+    if (!lease.isReleased && lease.container !== null)
+      names?.handleWorkloadDetached(lease.container.id, [formatCidr(lease.cidr)]);
     if (lease.container === null || lease.isExternal) await this.dropLease(address);
     else leases.update(address, { isReleased: true, endpoint: null });
   }
 
   /** Deletes the lease on an address and returns the address to the allocator. */
   async dropLease(address: Ip): Promise<void> {
-    const { leases } = this.#deps;
+    const { leases } = this.#context;
     const allocated = leases.findByAddress(address)?.allocatedAs ?? address;
     leases.drop(address);
     await this.#free(allocated);
@@ -275,7 +248,7 @@ export class IpamDriver {
    * kept for a while, for the container that replaces it.
    */
   async forgetContainer(id: string): Promise<void> {
-    const { leases } = this.#deps;
+    const { leases } = this.#context;
     const reserved = leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === id);
@@ -286,11 +259,12 @@ export class IpamDriver {
   }
 
   /** Frees the reservations that are no longer needed. Call this periodically. */
-  async expireReservations(isRemoved: (container: LeaseOwnerContainer) => boolean): Promise<void> {
-    const { leases } = this.#deps;
+  async expireReservations(): Promise<void> {
+    const { leases, workloads } = this.#context;
     // A replacement that exits before it is identified leaves the lease to its removed predecessor.
     for (const { container, isReleased, expiresAtMs } of leases.list()) {
-      if (isReleased && expiresAtMs === undefined && container !== null && isRemoved(container))
+      if (!isReleased || expiresAtMs !== undefined || container === null) continue;
+      if (workloads.containerState(container.id, container.engine) === 'gone')
         await this.forgetContainer(container.id);
     }
     for (const { cidr } of leases.listSuperseded()) leases.startExpiry(cidr.address);
@@ -305,8 +279,8 @@ export class IpamDriver {
 
   async #free(address: Ip): Promise<void> {
     // The address may by now stand for one in an automatic subnet, or the other way round.
-    if (this.#deps.leases.findByAllocatedAddress(address) !== null) return;
-    await this.#deps.allocator?.client.freeIfOwnedBy(address, address);
+    if (this.#context.leases.findByAllocatedAddress(address) !== null) return;
+    await this.#context.ipam?.client.freeIfOwnedBy(address, address);
   }
 
   /**
@@ -316,26 +290,32 @@ export class IpamDriver {
    * @throws {RequestError} If the address is in use.
    */
   async useExternalAddress(cidr: Cidr): Promise<void> {
-    const { allocator, leases, timeoutSignal } = this.#deps;
+    const { ipam, leases } = this.#context;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
-      if (allocator !== null) {
-        const owner = allocator.client.findOwner(cidr.address);
+      if (ipam !== null) {
+        const owner = ipam.client.findOwner(cidr.address);
         if (owner !== null) throw inUse(cidr, owner);
-        await this.#claim(cidr, timeoutSignal(REQUEST_TIMEOUT_MS));
+        await this.#claim(cidr, AbortSignal.timeout(REQUEST_TIMEOUT_MS));
       }
       leases.use(cidr, { isExternal: true });
     });
   }
 
-  get #requireAllocator(): DockerAddressAllocator {
-    const { allocator } = this.#deps;
-    if (allocator !== null) return allocator;
+  /** Reports whether the address is configured on a local workload's interface. */
+  async #isAddressPresent(address: Ip): Promise<boolean> {
+    const attachments = await this.#context.host.attachments();
+    return attachments.some(({ cidrs }) => cidrs.some((cidr) => cidr.startsWith(`${address}/`)));
+  }
+
+  get #requireAllocator(): AddressService {
+    const { ipam } = this.#context;
+    if (ipam !== null) return ipam;
     throw createIpamOffError();
   }
 
   async #leaseExactAddress(cidr: Cidr, signal: AbortSignal): Promise<void> {
-    const { leases, isAddressPresent } = this.#deps;
+    const { leases } = this.#context;
     const { address } = cidr;
     const owner = this.#requireAllocator.client.findOwner(address);
     if (owner !== null && owner !== address) throw inUse(cidr, owner);
@@ -343,7 +323,7 @@ export class IpamDriver {
     if (owner !== null && lease?.isReleased !== true) {
       // The address is already allocated, but the allocation may be stale. If Docker released the
       // address while the router was down, that request was lost and Docker does not repeat it.
-      if (leases.isNew(address) || (await isAddressPresent(address))) {
+      if (leases.isNew(address) || (await this.#isAddressPresent(address))) {
         throw inUse(cidr, lease?.container?.name ?? owner);
       }
     }
@@ -367,11 +347,16 @@ export class IpamDriver {
     name: string | null,
     signal: AbortSignal,
   ): Promise<Cidr> {
-    const { leases, reservations } = this.#deps;
+    const { leases } = this.#context;
     const { client, universe } = this.#requireAllocator;
     const source = pool.allocatedFrom ?? pool.range;
     if (!cidrsOverlap(source, universe)) throw createOutsideRangeError(pool.range, universe);
-    const matches = await reservations.match(leases.listInRange(pool.range), name);
+    const matches = await matchReservations(
+      this.#context,
+      this.#deferredStarts,
+      leases.listInRange(pool.range),
+      name,
+    );
     // Choose a reservation and take it without awaiting in between, because a concurrent request
     // may want the same one.
     const previous = matches.find((lease) => {
@@ -396,12 +381,12 @@ export class IpamDriver {
     { range, allocatedFrom = range }: AddressPool,
     signal: AbortSignal,
   ): Promise<Cidr> {
-    const { leases, timeoutSignal } = this.#deps;
-    const { log } = this.#deps.env;
+    const { leases } = this.#context;
+    const { log } = this.#context.env;
     const allocate = async (signal: AbortSignal): Promise<Cidr> => {
       // A host is given a part of a network's subnet for its first container there. A container on
       // `weave` would use up that part, and would become a member if the subnet is explicit.
-      const avoided = [...this.#deps.listClosedRanges(), ...this.#pendingRanges]
+      const avoided = [...this.#coordinator.listClosedRanges(), ...this.#pendingRanges]
         .filter(({ prefixLength }) => prefixLength > allocatedFrom.prefixLength)
         .map(toIpv4Cidr);
       const request = { ...ANONYMOUS_OWNER, subnet: allocatedFrom, avoided };
@@ -414,7 +399,7 @@ export class IpamDriver {
     };
     if (leases.findReclaimable(range) !== null) {
       try {
-        return await allocate(timeoutSignal(SEARCH_TIMEOUT_MS));
+        return await allocate(AbortSignal.timeout(SEARCH_TIMEOUT_MS));
       } catch (error) {
         const code = errorCode(error);
         if (code !== 'ipam-cancelled' && code !== 'ipam-owner-absent') throw error;
@@ -450,10 +435,6 @@ export class IpamDriver {
     }
   }
 }
-
-/** Reports whether an address is the placeholder gateway that `requestPool` returns. */
-const isPlaceholderGateway = ({ subnet }: AddressPool, address: Ip): boolean =>
-  address === subnet.address;
 
 const createIpamOffError = (): RequestError =>
   new RequestError(

@@ -9,9 +9,10 @@
  *   add ─> used ─> released ─> drop      container removed, expired, or the address is needed
  *            └────────────────> drop     released before its container was identified
  */
+
 import type { Clock } from '../../lib/core/clock.js';
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.js';
+import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.js';
 
 /**
  * Maximum time that an engine is expected to take between requesting an address and configuring it
@@ -26,64 +27,10 @@ const RETENTION_MS = 60 * 60_000;
 /** Maximum number of reservations that are waiting to expire. */
 const MAX_EXPIRING = 256;
 
-/** A Docker endpoint, which is a container's interface on one network. */
-export interface DockerEndpoint {
-  readonly id: string;
-  readonly network: string;
-  /** The MAC address to which the endpoint's port is bound. */
-  readonly mac?: string | undefined;
-  /**
-   * The path of the container's network namespace, as reported by Docker. Empty until Docker sends
-   * the Join request for this endpoint.
-   */
-  readonly sandbox: string;
-  /** Whether the container's multicast route uses this interface. */
-  readonly hasMulticastRoute: boolean;
-  /** Absent until the container has been set up, and after it has left the network. */
-  readonly dns?: EndpointDnsSettings | undefined;
-}
-
-/** The part of a container's settings on one network that decides names. All are in lower case. */
-export interface EndpointDnsSettings {
-  /** The container's name, followed by its aliases, its short ID and its hostname. */
-  readonly names: readonly string[];
-  /** Each link's alias and the name of its target. */
-  readonly links: readonly (readonly [string, string])[];
-  /** A container searches its network with the highest priority first. */
-  readonly priority: number;
-}
-
-export interface LeaseOwnerContainer {
-  /** The full container ID. */
-  readonly id: string;
-  readonly name: string;
-  /** The socket path of the container's engine. */
-  readonly engine: string;
-  /** Absent if Compose did not create the container. */
-  readonly replica?: ComposeReplica | undefined;
-}
-
-export interface DockerLease {
+export interface DockerLease extends Omit<StoredLease, 'cidr'> {
   readonly cidr: Cidr;
   /** The allocated address that stands for `cidr`, if that is in an automatic subnet. */
   readonly allocatedAs?: Ip | undefined;
-  readonly isReleased: boolean;
-  /**
-   * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if
-   * the address belongs to the network itself, such as its gateway.
-   */
-  readonly endpoint: DockerEndpoint | null;
-  /** The container that uses or last used the address, or null if unknown. */
-  readonly container: LeaseOwnerContainer | null;
-  /**
-   * Whether a third-party IPAM driver chose the address. If so, Docker will not send this plugin a
-   * ReleaseAddress request for it.
-   */
-  readonly isExternal: boolean;
-  /** Whether the user chose the address, and may want to move it to another host. */
-  readonly isFixed?: boolean | undefined;
-  /** The wall-clock time at which the reservation ends. Absent while a container depends on it. */
-  readonly expiresAtMs?: number | undefined;
   /**
    * The time at which the engine last requested the address, or -Infinity if that was before this
    * process started.
@@ -125,6 +72,10 @@ export class DockerLeases {
 
   list(): readonly DockerLease[] {
     return [...this.#leases.values()];
+  }
+
+  listEndpoints(): DockerEndpoint[] {
+    return this.list().flatMap(({ endpoint }) => endpoint ?? []);
   }
 
   findByAddress(address: Ip): DockerLease | null {

@@ -8,44 +8,23 @@
  * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
 
-import type { Env } from '../../lib/core/env.js';
 import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { type DockerContext, getNetworkKind, isOpen } from './context.js';
 import type { IpamDriver } from './ipam-driver.js';
-import type { DockerEndpoint, DockerLease, DockerLeases } from './leases.js';
+import type { DockerLease } from './leases.js';
 import {
   createDockerIpamError,
   createNeedsSubnetError,
   createOpenInternalError,
   createOverlapError,
 } from './network-advice.js';
-import {
-  MTU_OPTION,
-  MULTICAST_OPTION,
-  type NetworkSettingsStore,
-  parseNetworkOptions,
-} from './network-settings.js';
+import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.js';
 import { deriveMac } from './networks/isolation-rules.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { PortBinder } from './networks/port-binder.js';
-import type { EndpointVethManager } from './veth-manager.js';
-
-export interface NetworkDriverDeps {
-  readonly leases: DockerLeases;
-  readonly ipam: Pick<IpamDriver, 'useExternalAddress' | 'release' | 'handleNetworkCreated'>;
-  /** The router's allocation range, or null if IPAM is disabled. */
-  readonly universe: Cidr | null;
-  /** Reports whether the engine is known to have neither a swarm nor a cluster store. */
-  readonly isEngineStandalone: () => Promise<boolean>;
-  readonly veths: EndpointVethManager;
-  readonly networks: NetworkSettingsStore;
-  readonly coordinator: Pick<
-    NetworkCoordinator,
-    'getKind' | 'assertSubnetIsOwn' | 'waitUntilIsolated'
-  >;
-  readonly binder: Pick<PortBinder, 'waitUntilBound'>;
-  readonly env: Env;
-}
+import type { DockerEndpoint } from './state.js';
+import { getContainerVethName } from './veth-manager.js';
 
 export interface DockerCreateNetworkRequest {
   readonly NetworkID: string;
@@ -77,10 +56,21 @@ const INTERFACE_PREFIX = 'ethwe';
 const ROUTE_TYPE_CONNECTED = 1;
 
 export class NetworkDriver {
-  readonly #deps: NetworkDriverDeps;
+  readonly #context: DockerContext;
+  readonly #ipamDriver: IpamDriver;
+  readonly #coordinator: NetworkCoordinator;
+  readonly #binder: PortBinder;
 
-  constructor(deps: NetworkDriverDeps) {
-    this.#deps = deps;
+  constructor(
+    context: DockerContext,
+    ipamDriver: IpamDriver,
+    coordinator: NetworkCoordinator,
+    binder: PortBinder,
+  ) {
+    this.#context = context;
+    this.#ipamDriver = ipamDriver;
+    this.#coordinator = coordinator;
+    this.#binder = binder;
   }
 
   /**
@@ -92,28 +82,23 @@ export class NetworkDriver {
     { NetworkID, Options, IPv4Data }: DockerCreateNetworkRequest,
     scope: 'local' | 'global',
   ): Promise<void> {
-    const { universe, isEngineStandalone, coordinator } = this.#deps;
+    const { ipam, engines, networks, env } = this.#context;
     const usesDockerIpam = IPv4Data.some((data) =>
       DOCKER_ADDRESS_SPACES.includes(data.AddressSpace),
     );
-    if (usesDockerIpam && universe !== null && (scope === 'local' || (await isEngineStandalone())))
+    if (usesDockerIpam && ipam !== null && (scope === 'local' || (await engines.isStandalone())))
       throw createDockerIpamError();
     const given = Object(Options[USER_OPTIONS] ?? {}) as Readonly<Record<string, unknown>>;
     const isInternal = Options[INTERNAL_OPTION] === true;
-    const isOpen = ({ Pool }: { Pool: string }): boolean =>
-      coordinator.getKind({ cidr: parseCidr(Pool) }) === 'open';
-    if (isInternal && IPv4Data.some(isOpen)) throw createOpenInternalError();
+    if (isInternal && IPv4Data.some(({ Pool }) => isOpen(this.#context, { cidr: parseCidr(Pool) })))
+      throw createOpenInternalError();
     const settings = { ...parseNetworkOptions(given, IPv4Data[0]?.Gateway), isInternal };
     for (const option of Object.keys(given)) {
       if (option === MULTICAST_OPTION || option === MTU_OPTION) continue;
-      this.#deps.env.log.warn('ignoring an unknown Docker network option', { option });
+      env.log.warn('ignoring an unknown Docker network option', { option });
     }
-    this.#deps.networks.set(NetworkID, settings);
-    for (const { Pool } of IPv4Data) this.#deps.ipam.handleNetworkCreated(Pool);
-  }
-
-  deleteNetwork(id: string): void {
-    this.#deps.networks.delete(id);
+    networks.set(NetworkID, settings);
+    for (const { Pool } of IPv4Data) this.#ipamDriver.handleNetworkCreated(Pool);
   }
 
   /**
@@ -127,7 +112,7 @@ export class NetworkDriver {
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
   ): Promise<{ readonly MacAddress?: string }> {
-    const { leases, ipam, veths, networks, coordinator, binder } = this.#deps;
+    const { leases, veths, networks } = this.#context;
     if (wanted === null) {
       const text =
         'the request has no Interface field; create the network with an IPAM driver, such as weavemesh';
@@ -136,12 +121,12 @@ export class NetworkDriver {
     const cidr = wanted.Address === '' ? null : parseCidr(wanted.Address);
     const lease = cidr === null ? null : leases.findByAddress(cidr.address);
     const isAllocated = lease !== null && !lease.isReleased && lease.endpoint === null;
-    if (cidr !== null && !isAllocated) await ipam.useExternalAddress(cidr);
+    if (cidr !== null && !isAllocated) await this.#ipamDriver.useExternalAddress(cidr);
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
       const own = cidr && leases.findByAddress(cidr.address);
-      if (own !== null) await coordinator.assertSubnetIsOwn(NetworkID, own);
+      if (own !== null) await this.#coordinator.assertSubnetIsOwn(NetworkID, own);
       const mac = await veths.create(
         EndpointID,
         own === null ? given : this.#chooseMac(NetworkID, own, given),
@@ -153,50 +138,47 @@ export class NetworkDriver {
           endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
         });
       }
-      const bound = binder.waitUntilBound().catch((error: unknown) => {
+      const bound = this.#binder.waitUntilBound().catch((error: unknown) => {
         // The open network also works on a kernel without bridge tables, with a fault.
-        if (own === null || coordinator.getKind(own) !== 'open') throw error;
+        if (own === null || !isOpen(this.#context, own)) throw error;
       });
-      await Promise.all([bound, coordinator.waitUntilIsolated()]);
+      await Promise.all([bound, this.#coordinator.waitUntilIsolated()]);
       // The engine rejects a response that includes a field that the engine has already set.
       return given === null ? { MacAddress: mac } : {};
     } catch (error) {
       await this.deleteEndpoint(EndpointID);
-      if (cidr !== null && !isAllocated) await ipam.release(cidr.address);
+      if (cidr !== null && !isAllocated) await this.#ipamDriver.release(cidr.address);
       throw error;
     }
   }
 
   /** @throws {RequestError} `subnet-missing` if the isolation rules would drop the given address. */
   #chooseMac(networkId: string, lease: DockerLease, given: string | null): string {
-    const { coordinator, networks, universe } = this.#deps;
-    const kind = coordinator.getKind(lease);
+    const { networks, ipam } = this.#context;
+    const kind = getNetworkKind(this.#context, lease);
     const derived = deriveMac(
       { kind, network: networks.get(networkId)?.name ?? null },
       lease.cidr.address,
     );
-    if (kind === 'automatic' && universe !== null && (given ?? derived).toLowerCase() !== derived)
-      throw createNeedsSubnetError('a fixed MAC address', universe);
+    if (kind === 'automatic' && ipam !== null && (given ?? derived).toLowerCase() !== derived)
+      throw createNeedsSubnetError('a fixed MAC address', ipam.universe);
     return given ?? derived;
   }
 
   /** Removes an endpoint, if it exists. */
   async deleteEndpoint(id: string): Promise<void> {
-    const { leases, ipam, veths } = this.#deps;
+    const { leases, veths } = this.#context;
     await veths.remove(id);
     const lease = leases.findByEndpoint(id);
     if (lease === null) return;
-    if (lease.isExternal) await ipam.release(lease.cidr.address);
+    if (lease.isExternal) await this.#ipamDriver.release(lease.cidr.address);
     else leases.update(lease.cidr.address, { endpoint: null });
   }
 
   join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
-    const { leases, veths, networks } = this.#deps;
+    const { leases, networks } = this.#context;
     this.#assertNoOverlap(EndpointID, sandbox);
-    const others = leases
-      .list()
-      .flatMap(({ endpoint }) => endpoint ?? [])
-      .filter(({ id }) => id !== EndpointID);
+    const others = leases.listEndpoints().filter(({ id }) => id !== EndpointID);
     // A container can join several of the plugin's networks, but the multicast route may be added
     // for only one of those networks. Docker would fail to add the same route twice.
     const isTaken = others.some((other) => other.sandbox === sandbox && other.hasMulticastRoute);
@@ -205,7 +187,7 @@ export class NetworkDriver {
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     return {
       InterfaceName: {
-        SrcName: veths.containerVethName(EndpointID),
+        SrcName: getContainerVethName(EndpointID),
         DstName: '',
         DstPrefix: INTERFACE_PREFIX,
       },
@@ -218,7 +200,7 @@ export class NetworkDriver {
 
   /** Fails with advice where Docker would fail with a route conflict. */
   #assertNoOverlap(id: string, sandbox: string): void {
-    const { leases } = this.#deps;
+    const { leases } = this.#context;
     const joining = leases.findByEndpoint(id);
     if (joining === null || sandbox === '') return;
     for (const { cidr, endpoint } of leases.list()) {
@@ -232,7 +214,7 @@ export class NetworkDriver {
   }
 
   #updateEndpoint(id: string, change: Partial<DockerEndpoint>): void {
-    const { leases } = this.#deps;
+    const { leases } = this.#context;
     const lease = leases.findByEndpoint(id);
     if (lease?.endpoint == null) return;
     leases.update(lease.cidr.address, { endpoint: { ...lease.endpoint, ...change } });

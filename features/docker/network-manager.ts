@@ -2,45 +2,37 @@
  * Tracks the Docker networks that use this plugin. It also creates the default network, `weave`,
  * when an engine appears, and recreates it after `docker system prune`.
  */
-
 import { basename } from 'node:path/posix';
+import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
-import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
+import { formatCidr } from '../../lib/core/ip.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import { findTokenInGateway } from './address-pool.js';
 import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
-import {
-  type DockerNetworkSettings,
-  MULTICAST_OPTION,
-  type NamedNetworkStore,
-  parseNetworkOptions,
-} from './network-settings.js';
-import { toPublishedName } from './networks/network-entry.js';
+import { toPublishedName } from './networks/network-directory.js';
 import type { DockerConfig } from './options.js';
+import type { DockerNetworkSettings } from './state.js';
 
+export const MULTICAST_OPTION = 'works.weave.multicast';
+/**
+ * The name of the network option that sets the MTU. Docker's built-in drivers use the same name.
+ */
+export const MTU_OPTION = 'com.docker.network.driver.mtu';
+const TRUE = /^(|1|t|true)$/i;
+const FALSE = /^(0|f|false)$/i;
 const DEFAULT_NETWORK = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
 
-export interface DockerNetworkManagerOptions
-  extends Pick<DockerConfig, 'meshSocket' | 'globalSocket'> {
-  /**
-   * The subnet of the `weave` network in CIDR notation, or null if that network should not be
-   * created.
-   */
-  readonly defaultSubnet: string | null;
-}
-
-export interface DockerNetworkManagerDeps {
-  readonly engines: DockerEngineClient;
+export class DockerNetworkManager {
+  /** The names under which Docker knows the plugin's drivers. */
+  readonly drivers: readonly [mesh: string, global: string];
+  readonly #context: FeatureContext<DockerConfig>;
+  readonly #engines: DockerEngineClient;
   /** Called whenever the result of `list()` changes. */
-  readonly onChange: () => void;
-  readonly env: Env;
-}
-
-export class DockerNetworkManager implements NamedNetworkStore {
-  readonly #options: DockerNetworkManagerOptions;
-  readonly #deps: DockerNetworkManagerDeps;
+  readonly #onChange: () => void;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
   readonly #networks: Map<string, DockerNetworkSettings>;
   /**
@@ -50,18 +42,18 @@ export class DockerNetworkManager implements NamedNetworkStore {
   #removedAtMs: number | null = null;
   /** The errors of the last `prepare`, by engine socket. */
   #failures: ReadonlyMap<string, string> = new Map();
-  readonly #meshDriver: string;
-  readonly #globalDriver: string;
 
   constructor(
-    options: DockerNetworkManagerOptions,
+    context: FeatureContext<DockerConfig>,
+    engines: DockerEngineClient,
     stored: readonly (readonly [string, DockerNetworkSettings])[],
-    deps: DockerNetworkManagerDeps,
+    onChange: () => void,
   ) {
-    this.#options = options;
+    this.#context = context;
+    this.#engines = engines;
     this.#networks = new Map(stored);
-    this.#deps = deps;
-    deps.env.health.watch(() =>
+    this.#onChange = onChange;
+    context.env.health.watch(() =>
       [...this.#failures].map(([socket, reason]) =>
         OPERATION_FAILED.create(
           `Docker/${socket}`,
@@ -69,17 +61,12 @@ export class DockerNetworkManager implements NamedNetworkStore {
         ),
       ),
     );
+    const { meshSocket, globalSocket } = context.config.docker;
     // Docker names a driver after its socket file.
-    this.#meshDriver = basename(options.meshSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.mesh, '.sock');
-    this.#globalDriver = basename(
-      options.globalSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.network,
-      '.sock',
-    );
-  }
-
-  /** The names under which Docker knows the plugin's drivers. */
-  get drivers(): readonly string[] {
-    return [this.#meshDriver, this.#globalDriver];
+    this.drivers = [
+      basename(meshSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.mesh, '.sock'),
+      basename(globalSocket ?? DOCKER_PLUGIN_SOCKET_PATHS.network, '.sock'),
+    ];
   }
 
   /** Whether `prepare` has failed, and must be called again. */
@@ -91,22 +78,18 @@ export class DockerNetworkManager implements NamedNetworkStore {
     return [...this.#networks];
   }
 
-  has(id: string): boolean {
-    return this.#networks.has(id);
-  }
-
   get(id: string): DockerNetworkSettings | null {
     return this.#networks.get(id) ?? null;
   }
 
   set(id: string, settings: DockerNetworkSettings): void {
     this.#networks.set(id, settings);
-    this.#deps.onChange();
+    this.#onChange();
   }
 
   delete(id: string): void {
-    this.#removedAtMs = this.#deps.env.clock.nowMs();
-    if (this.#networks.delete(id)) this.#deps.onChange();
+    this.#removedAtMs = this.#context.env.clock.nowMs();
+    if (this.#networks.delete(id)) this.#onChange();
   }
 
   /**
@@ -115,7 +98,7 @@ export class DockerNetworkManager implements NamedNetworkStore {
    * once.
    */
   consumeRecentDeletion(): boolean {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
     this.#removedAtMs = null;
     return true;
@@ -139,20 +122,24 @@ export class DockerNetworkManager implements NamedNetworkStore {
     this.#failures = failures;
   }
 
+  /**
+   * Finds a network and its name, asking the engines if necessary. Returns null if no engine that
+   * answers has such a network.
+   */
   async identify(matches: (id: string, settings: DockerNetworkSettings) => boolean) {
     const find = () =>
       this.list().flatMap(([id, settings]) =>
         settings.name !== null && matches(id, settings) ? { id, name: settings.name } : [],
       )[0] ?? null;
     if (find() === null) {
-      const sockets = await this.#deps.engines.responsiveSockets();
+      const sockets = await this.#engines.responsiveSockets();
       await Promise.allSettled(sockets.map((socket) => this.#load(socket)));
     }
     return find();
   }
 
   async #load(socket: string): Promise<void> {
-    for (const { Id, Name, Internal, Options, IPAM } of await this.#listNetworks(socket)) {
+    for (const { Id, Name, Internal, Options, IPAM } of await this.listInEngine(socket)) {
       const known = this.get(Id) ?? parseNetworkOptions(Options ?? {}, IPAM.Config?.[0]?.Gateway);
       if (known.name === null)
         this.set(Id, { ...known, name: toPublishedName(Name), isInternal: Internal === true });
@@ -160,27 +147,26 @@ export class DockerNetworkManager implements NamedNetworkStore {
   }
 
   async #createDefault(socket: string): Promise<void> {
-    const { engines } = this.#deps;
-    const { log } = this.#deps.env;
-    const { defaultSubnet: subnet } = this.#options;
-    if (subnet === null) return;
-    const present = await engines.network(socket, DEFAULT_NETWORK);
+    const { config, ipam, env } = this.#context;
+    if (config.docker.meshSocket === null || ipam === null) return;
+    const [meshDriver] = this.drivers;
+    const subnet = formatCidr(ipam.defaultSubnet);
+    const present = await this.#engines.network(socket, DEFAULT_NETWORK);
     if (present !== null) {
       const subnets = present.IPAM.Config?.map(({ Subnet }) => Subnet) ?? [];
-      const usesPlugin = present.Driver === this.#meshDriver;
+      const usesPlugin = present.Driver === meshDriver;
       if (usesPlugin && subnets.includes(subnet)) return;
-      if (!usesPlugin || (await engines.hasContainers(socket, DEFAULT_NETWORK))) {
+      if (!usesPlugin || (await this.#engines.hasContainers(socket, DEFAULT_NETWORK))) {
         throw new Error(
           `a Docker network named "weave" already exists with driver ${present.Driver} and subnet ${subnets.join(' ')}; if it is not needed, remove it with "docker network rm weave", and the router will recreate it`,
         );
       }
       // The default subnet has changed, and no container depends on the old network.
-      await engines.deleteNetwork(socket, present.Id);
+      await this.#engines.deleteNetwork(socket, present.Id);
     }
     const options = { [MULTICAST_OPTION]: 'true' };
-    const plan = { name: DEFAULT_NETWORK, driver: this.#meshDriver, subnet, options };
-    await engines.createNetwork(socket, plan);
-    log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
+    await this.#engines.createNetwork(socket, DEFAULT_NETWORK, meshDriver, subnet, options);
+    env.log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
 
   /**
@@ -190,8 +176,8 @@ export class DockerNetworkManager implements NamedNetworkStore {
     const problems: string[] = [];
     for (const socket of sockets) {
       try {
-        for (const { Id, Name } of await this.#listNetworks(socket)) {
-          await this.#deps.engines.deleteNetwork(socket, Id).catch((error: unknown) => {
+        for (const { Id, Name } of await this.listInEngine(socket)) {
+          await this.#engines.deleteNetwork(socket, Id).catch((error: unknown) => {
             problems.push(`cannot remove the Docker network "${Name}": ${errorText(error)}`);
           });
         }
@@ -203,21 +189,59 @@ export class DockerNetworkManager implements NamedNetworkStore {
   }
 
   /** Finds a network that takes a subnet from the plugin's IPAM driver, but has another driver. */
-  async findForeign(sockets: readonly string[], subnet: string): Promise<DockerNetwork | null> {
-    const lists = sockets.map((socket) => this.#deps.engines.networks(socket).catch(() => []));
+  async findForeign(subnet: string): Promise<DockerNetwork | null> {
+    const [meshDriver] = this.drivers;
+    const sockets = await this.#engines.responsiveSockets();
+    const lists = sockets.map((socket) => this.#engines.networks(socket).catch(() => []));
     const isForeign = ({ Driver, IPAM }: DockerNetwork): boolean =>
-      IPAM.Driver === this.#meshDriver &&
-      !this.#isOwnDriver(Driver) &&
+      IPAM.Driver === meshDriver &&
+      !this.drivers.includes(Driver) &&
       IPAM.Config?.some(({ Subnet }) => Subnet === subnet) === true;
     return (await Promise.all(lists)).flat().find(isForeign) ?? null;
   }
 
-  #isOwnDriver(driver: string): boolean {
-    return driver === this.#meshDriver || driver === this.#globalDriver;
-  }
-
-  async #listNetworks(socket: string): Promise<readonly DockerNetwork[]> {
-    const all = await this.#deps.engines.networks(socket);
-    return all.filter(({ Driver }) => this.#isOwnDriver(Driver));
+  async listInEngine(socket: string): Promise<readonly DockerNetwork[]> {
+    const all = await this.#engines.networks(socket);
+    return all.filter(({ Driver }) => this.drivers.includes(Driver));
   }
 }
+
+/**
+ * Parses the driver options of `docker network create`.
+ * @throws {RequestError} `option-invalid`
+ */
+export function parseNetworkOptions(
+  given: Readonly<Record<string, unknown>>,
+  gateway: string | undefined,
+): Omit<DockerNetworkSettings, 'isInternal'> {
+  const token = findTokenInGateway(gateway);
+  // Multicast works on Docker's bridges, whereas Weave Net 2's custom networks had to ask for it.
+  const hasMulticast = parseMulticast(given[MULTICAST_OPTION] ?? token !== null);
+  return { hasMulticast, mtu: parseMtu(given[MTU_OPTION]), name: null, token, subnet: null };
+}
+
+function parseMtu(value: unknown): number | null {
+  const text = String(value ?? 0);
+  // An MTU of 0 selects the default, as it does for Docker's bridge driver.
+  if (text === '0') return null;
+  const mtu = /^\d{1,5}$/.test(text) ? Number(text) : 0;
+  if (mtu >= MIN_BRIDGE_MTU) return mtu;
+  throw createOptionError(MTU_OPTION, text, `${MIN_BRIDGE_MTU} or more`);
+}
+
+/**
+ * Parses the value of the `works.weave.multicast` network option. An empty string means true.
+ * @throws {RequestError} `option-invalid`
+ */
+function parseMulticast(value: unknown): boolean {
+  const text = String(value);
+  if (TRUE.test(text)) return true;
+  if (FALSE.test(text)) return false;
+  throw createOptionError(MULTICAST_OPTION, text, 'true or false');
+}
+
+const createOptionError = (option: string, value: string, expected: string): RequestError =>
+  new RequestError(
+    'option-invalid',
+    `unrecognized value ${JSON.stringify(value.slice(0, 64))} for option ${option}; expected ${expected}`,
+  );

@@ -55,7 +55,7 @@ export const dockerOptions = {
   ),
 };
 
-export type DockerConfig = ReturnType<typeof buildDockerConfig>;
+export type DockerConfig = { readonly docker: ReturnType<typeof buildDockerConfig> };
 
 export function buildDockerConfig(values: ParsedOptions<typeof dockerOptions>) {
   const socket = (path: string): string | null => (values.plugin && path !== '' ? path : null);

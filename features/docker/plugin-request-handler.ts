@@ -1,9 +1,4 @@
-/**
- * Implements the Docker plugin protocol, which consists of POST requests with JSON bodies. An error
- * is returned as `{"Err": TEXT}` with status 400 or 500, and the engine shows the text to the user.
- * Source: docs/weave-net-2/docker.md 1 "Routes"; Docker Engine plugin API.
- */
-import type { RequestListener } from 'node:http';
+import { basename } from 'node:path';
 import * as z from 'zod';
 import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
@@ -12,31 +7,17 @@ import {
   type HttpRoute,
   sendResponse,
 } from '../../lib/core/http/io/http-routes.js';
-import type { Logger } from '../../lib/core/log.js';
+import { listen, type RequestListener } from '../../lib/core/io/http-listener.js';
+import type { DockerContext } from './context.js';
+import { DockerEngineClient } from './engine-client.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { NetworkDriver } from './network-driver.js';
 
-export interface PluginServerOptions {
-  /**
-   * The network driver's scope. `local` means that the Weave Net routers coordinate networks across
-   * hosts. `global` means that Docker's cluster coordinates them.
-   */
-  readonly scope: 'local' | 'global';
-}
-
-export interface PluginServerDeps {
-  readonly network: NetworkDriver;
-  /** The IPAM driver, or null if the engine allocates addresses itself. */
-  readonly ipam: IpamDriver | null;
-  readonly counters: PluginCounters;
-  readonly onRequest: () => void;
-  readonly log: Logger;
-}
-
-export interface PluginCounters {
-  'docker-requests': number;
-  'docker-request-failures': number;
-}
+/**
+ * The network driver's scope. `local` means that the Weave Net routers coordinate networks across
+ * hosts. `global` means that Docker's cluster coordinates them.
+ */
+export type DriverScope = 'local' | 'global';
 
 const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.2+json';
 
@@ -84,10 +65,11 @@ const requestPool = z.object({ Pool: text, SubPool: text, V6: z.boolean().nullis
 const address = z.object({ PoolID: text, Address: text });
 const requestAddress = address.extend({ Options: options });
 
-type Handler = (body: unknown) => object | null | Promise<object | null>;
+/** Returns the body of the response, or nothing for an empty object. */
+type Handler = (body: unknown) => unknown;
 
 /** Creates a handler that validates the request body against `schema` and passes it to `work`. */
-function handler<T>(schema: z.ZodType<T>, work: (body: T) => ReturnType<Handler>): Handler {
+function handler<T>(schema: z.ZodType<T>, work: (body: T) => unknown): Handler {
   return (body) => {
     const result = schema.safeParse(body ?? {});
     if (result.success) return work(result.data);
@@ -99,19 +81,18 @@ function handler<T>(schema: z.ZodType<T>, work: (body: T) => ReturnType<Handler>
 }
 
 function networkRoutes(
+  { networks }: DockerContext,
   network: NetworkDriver,
-  scope: PluginServerOptions['scope'],
+  scope: DriverScope,
 ): Record<string, Handler> {
   return {
     '/NetworkDriver.GetCapabilities': () => ({ Err: '', Scope: scope, ConnectivityScope: '' }),
-    '/NetworkDriver.CreateNetwork': handler(createNetwork, async (request) => {
-      await network.createNetwork(request, scope);
-      return {};
-    }),
-    '/NetworkDriver.DeleteNetwork': handler(z.object({ NetworkID }), (request) => {
-      network.deleteNetwork(request.NetworkID);
-      return {};
-    }),
+    '/NetworkDriver.CreateNetwork': handler(createNetwork, (request) =>
+      network.createNetwork(request, scope),
+    ),
+    '/NetworkDriver.DeleteNetwork': handler(z.object({ NetworkID }), (request) =>
+      networks.delete(request.NetworkID),
+    ),
     '/NetworkDriver.AllocateNetwork': handler(z.object({ Options: options }), ({ Options }) => ({
       Err: '',
       Options,
@@ -126,14 +107,10 @@ function networkRoutes(
       ...network.join(request, request.SandboxKey),
     })),
     '/NetworkDriver.EndpointOperInfo': () => ({ Err: '', Value: {} }),
-    '/NetworkDriver.Leave': handler(endpoint, (request) => {
-      network.leave(request.EndpointID);
-      return {};
-    }),
-    '/NetworkDriver.DeleteEndpoint': handler(endpoint, async (request) => {
-      await network.deleteEndpoint(request.EndpointID);
-      return {};
-    }),
+    '/NetworkDriver.Leave': handler(endpoint, (request) => network.leave(request.EndpointID)),
+    '/NetworkDriver.DeleteEndpoint': handler(endpoint, (request) =>
+      network.deleteEndpoint(request.EndpointID),
+    ),
     // Cluster discovery events and published ports need no action from this driver.
     '/NetworkDriver.DiscoverNew': () => ({}),
     '/NetworkDriver.DiscoverDelete': () => ({}),
@@ -142,7 +119,7 @@ function networkRoutes(
   };
 }
 
-export const ADDRESS_SPACES = {
+const ADDRESS_SPACES = {
   LocalDefaultAddressSpace: 'weavelocal',
   GlobalDefaultAddressSpace: 'weaveglobal',
 };
@@ -157,18 +134,14 @@ function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
     '/IpamDriver.RequestPool': handler(requestPool, (request) =>
       ipam.requestPool({ ...request, V6: request.V6 === true }),
     ),
-    '/IpamDriver.ReleasePool': handler(z.object({ PoolID: text }), ({ PoolID }) => {
-      ipam.releasePool(PoolID);
-      return {};
-    }),
+    '/IpamDriver.ReleasePool': handler(z.object({ PoolID: text }), ({ PoolID }) =>
+      ipam.releasePool(PoolID),
+    ),
     '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => ({
       Address: await ipam.requestAddress(request),
       Data: {},
     })),
-    '/IpamDriver.ReleaseAddress': handler(address, async (request) => {
-      await ipam.releaseAddress(request);
-      return {};
-    }),
+    '/IpamDriver.ReleaseAddress': handler(address, (request) => ipam.releaseAddress(request)),
   };
 }
 
@@ -183,15 +156,21 @@ function parseBody(text: string): unknown {
   }
 }
 
-/** Creates the HTTP request listener that serves the plugin protocol. */
+/**
+ * Creates the HTTP request listener that serves the plugin protocol.
+ * @param ipam The IPAM driver, or null if the engine allocates addresses itself.
+ */
 export function createPluginListener(
-  { scope }: PluginServerOptions,
-  { network, ipam, counters, onRequest, log }: PluginServerDeps,
+  context: DockerContext,
+  scope: DriverScope,
+  network: NetworkDriver,
+  ipam: IpamDriver | null,
 ): RequestListener {
+  const { counters, workloads, env } = context;
   const implemented = ipam === null ? ['NetworkDriver'] : ['NetworkDriver', 'IpamDriver'];
   const handlers: Record<string, Handler> = {
     '/Plugin.Activate': () => ({ Implements: implemented }),
-    ...networkRoutes(network, scope),
+    ...networkRoutes(context, network, scope),
     ...(ipam === null ? {} : ipamRoutes(ipam)),
   };
   const routes = Object.entries(handlers).map(
@@ -200,8 +179,9 @@ export function createPluginListener(
       path,
       handle: async ({ body }, response) => {
         counters['docker-requests'] += 1;
-        onRequest();
-        sendResponse(response, 200, CONTENT_TYPE, JSON.stringify(await handle(body)));
+        // A request shows that an engine is running, and it may be about to defer its containers.
+        workloads.resetEngineBackoff();
+        sendResponse(response, 200, CONTENT_TYPE, JSON.stringify((await handle(body)) ?? {}));
       },
     }),
   );
@@ -215,8 +195,8 @@ export function createPluginListener(
       counters['docker-request-failures'] += 1;
       const isExpected = error instanceof WeaveError;
       const fields = { request, code: errorCode(error), error: errorText(error) };
-      if (isExpected) log.warn('rejected a Docker plugin request', fields);
-      else log.error('Docker plugin request failed', fields);
+      if (isExpected) env.log.warn('rejected a Docker plugin request', fields);
+      else env.log.error('Docker plugin request failed', fields);
       const answer = JSON.stringify({ Err: errorText(error) });
       sendResponse(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
     },
@@ -227,4 +207,54 @@ export function createPluginListener(
     response.setHeader('Connection', 'close');
     listener(request, response);
   };
+}
+
+// Deletes the plugin's Docker networks when no router is running, for `weave reset --force`. Docker
+// calls the plugin while it deletes a network, and stalls if the plugin is missing. A temporary
+// listener therefore acknowledges those calls. The reset removes all interfaces and leases anyway.
+
+/** The responses to the calls that activate the plugin or delete a network. */
+const RESPONSES: Readonly<Record<string, object>> = {
+  '/Plugin.Activate': { Implements: ['NetworkDriver', 'IpamDriver'] },
+  '/NetworkDriver.GetCapabilities': { Scope: 'local' },
+  '/NetworkDriver.RevokeExternalConnectivity': {},
+  '/NetworkDriver.Leave': {},
+  '/NetworkDriver.DeleteEndpoint': {},
+  '/NetworkDriver.DeleteNetwork': {},
+  '/IpamDriver.GetCapabilities': {},
+  '/IpamDriver.GetDefaultAddressSpaces': ADDRESS_SPACES,
+  '/IpamDriver.ReleaseAddress': {},
+  '/IpamDriver.ReleasePool': {},
+};
+
+const acknowledge: RequestListener = (request, response) => {
+  const body = RESPONSES[request.url ?? ''];
+  request.resume().on('end', () => {
+    response.writeHead(body === undefined ? 500 : 200, { 'Content-Type': 'application/json' });
+    response.end(JSON.stringify(body ?? { Err: 'Weave Net is being reset' }));
+  });
+};
+
+/**
+ * Deletes the networks of the local-scope driver. Returns a message for each engine that failed.
+ * @param pluginSocket The driver's socket. Docker names the driver after this file.
+ */
+export async function removeNetworks(
+  engineSockets: readonly string[],
+  pluginSocket: string,
+): Promise<string[]> {
+  const engines = new DockerEngineClient(engineSockets);
+  const problems: string[] = [];
+  for (const socket of await engines.runningSockets()) {
+    try {
+      for (const { Id, Driver } of await engines.networks(socket)) {
+        if (Driver !== basename(pluginSocket, '.sock')) continue;
+        const plugin = await listen({ kind: 'unix', path: pluginSocket }, acknowledge, () => {});
+        await engines.deleteNetwork(socket, Id).finally(() => plugin.close());
+      }
+    } catch (error) {
+      problems.push(`cannot remove Weave Net's Docker networks: ${errorText(error)}`);
+    }
+  }
+  return problems;
 }

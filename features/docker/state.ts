@@ -2,73 +2,111 @@
 import * as z from 'zod';
 import type { WorkloadStoreSectionSpec } from '../../workloads/registry/workload-store.js';
 
-/** The stored form of `DockerLease` in leases.ts. */
+/** The part of a container's settings on one network that decides names. All are in lower case. */
+const dns = z.object({
+  /** The container's name, followed by its aliases, its short ID and its hostname. */
+  names: z.array(z.string()).readonly(),
+  /** Each link's alias and the name of its target. */
+  links: z.array(z.tuple([z.string(), z.string()]).readonly()).readonly(),
+  /** A container searches its network with the highest priority first. */
+  priority: z.number(),
+});
+
+/** A Docker endpoint, which is a container's interface on one network. */
+const endpoint = z.object({
+  id: z.string(),
+  network: z.string(),
+  /** The MAC address to which the endpoint's port is bound. */
+  mac: z.string().optional(),
+  /**
+   * The path of the container's network namespace, as reported by Docker. Empty until Docker sends
+   * the Join request for this endpoint.
+   */
+  sandbox: z.string(),
+  /** Whether the container's multicast route uses this interface. */
+  hasMulticastRoute: z.boolean(),
+  /** Absent until the container has been set up, and after it has left the network. */
+  dns: dns.optional(),
+});
+
+const container = z.object({
+  /** The full container ID. */
+  id: z.string(),
+  name: z.string(),
+  /** The socket path of the container's engine. */
+  engine: z.string(),
+  /** Absent if Compose did not create the container. */
+  replica: z
+    .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
+    .optional(),
+});
+
 const lease = z.object({
   cidr: z.string(),
   allocatedAs: z.ipv4().optional(),
   isReleased: z.boolean(),
-  endpoint: z
-    .object({
-      id: z.string(),
-      network: z.string(),
-      mac: z.string().optional(),
-      sandbox: z.string(),
-      hasMulticastRoute: z.boolean(),
-      dns: z
-        .object({
-          names: z.array(z.string()).readonly(),
-          links: z.array(z.tuple([z.string(), z.string()]).readonly()).readonly(),
-          priority: z.number(),
-        })
-        .optional(),
-    })
-    .nullable(),
-  container: z
-    .object({
-      id: z.string(),
-      name: z.string(),
-      engine: z.string(),
-      replica: z
-        .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
-        .optional(),
-    })
-    .nullable(),
+  /**
+   * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if
+   * the address belongs to the network itself, such as its gateway.
+   */
+  endpoint: endpoint.nullable(),
+  /** The container that uses or last used the address, or null if unknown. */
+  container: container.nullable(),
+  /**
+   * Whether a third-party IPAM driver chose the address. If so, Docker will not send this plugin a
+   * ReleaseAddress request for it.
+   */
   isExternal: z.boolean(),
+  /** Whether the user chose the address, and may want to move it to another host. */
   isFixed: z.boolean().optional(),
+  /** The wall-clock time at which the reservation ends. Absent while a container depends on it. */
   expiresAtMs: z.number().optional(),
 });
+
 const network = z.object({
   hasMulticast: z.boolean(),
+  /** The network's MTU, or null to use the bridge's MTU. */
   mtu: z.number().nullable(),
+  /** The network's name. Null until the engine has listed it, because it tells drivers only IDs. */
   name: z.string().nullable().default(null),
   isInternal: z.boolean().default(false),
+  /** The token of a network that was created without a subnet (address-pool.ts), or null. */
   token: z.string().nullable().default(null),
+  /** The subnet that was last chosen for such a network, in CIDR notation, or null. */
   subnet: z.cidrv4().nullable().default(null),
 });
+
+/** A container that is waiting to be reconnected to its network. See container-reconnector.ts. */
+const reconnection = z.object({
+  /** The socket path of the container's engine. */
+  engine: z.string(),
+  container: z.object({ id: z.string(), name: z.string() }),
+  /** The network ID. */
+  network: z.string(),
+  aliases: z.array(z.string()).readonly(),
+});
+
+/** A container that the router failed to start, and that has not run since. */
+const failedStart = container.extend({ error: z.string() });
+
 const schema = z.object({
   leases: z.array(lease),
   /** The settings of each Docker network, keyed by network ID. */
   networks: z.array(z.tuple([z.string(), network])),
-  /**
-   * Containers that are waiting to be reconnected to their network. See container-reconnector.ts.
-   */
-  reconnections: z.array(
-    z.object({
-      engine: z.string(),
-      container: z.object({ id: z.string(), name: z.string() }),
-      network: z.string(),
-      aliases: z.array(z.string()).readonly(),
-    }),
-  ),
-  /** The stored form of `FailedStart` in deferred-starts.ts. */
-  failedStarts: z
-    .array(z.object({ id: z.string(), name: z.string(), engine: z.string(), error: z.string() }))
-    .default([]),
+  reconnections: z.array(reconnection),
+  failedStarts: z.array(failedStart).default([]),
 });
 
+export type EndpointDnsSettings = Readonly<z.infer<typeof dns>>;
+export type DockerEndpoint = Readonly<z.infer<typeof endpoint>>;
+export type LeaseOwnerContainer = Readonly<z.infer<typeof container>>;
 export type StoredLease = Readonly<z.infer<typeof lease>>;
+export type DockerNetworkSettings = Readonly<z.infer<typeof network>>;
+export type PendingContainerReconnect = Readonly<z.infer<typeof reconnection>>;
+export type FailedStart = Readonly<z.infer<typeof failedStart>>;
+export type DockerState = z.infer<typeof schema>;
 
-export const dockerStateSection: WorkloadStoreSectionSpec<z.infer<typeof schema>> = {
+export const dockerStateSection: WorkloadStoreSectionSpec<DockerState> = {
   schema,
   empty: { leases: [], networks: [], reconnections: [], failedStarts: [] },
   leasedAddresses: ({ leases }) => leases,

@@ -4,17 +4,14 @@
  */
 
 import { buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import { type Cidr, formatCidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import { parseMac } from '../../lib/core/mac.js';
-import {
-  MULTICAST_ROUTE,
-  type WorkloadConnector,
-} from '../../workloads/registry/workload-connector.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import { MULTICAST_ROUTE } from '../../workloads/registry/workload-connector.js';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
@@ -26,44 +23,27 @@ const ID_CHARS = 8;
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = DOCKER_VETH_NAME_PREFIXES;
 const LEGACY_ID_CHARS = 9;
 
-/** Manages the veth pairs between the bridge and containers. */
-export interface EndpointVethManager {
+export class VethManager {
+  readonly #context: FeatureContext;
+
+  constructor(context: FeatureContext) {
+    this.#context = context;
+  }
+
   /**
    * Creates an endpoint's veth pair, and returns the MAC address of the container's end.
    * @param mac The MAC address to use, or null for a random one.
    * @param mtu The MTU, which is capped at the bridge's. Null selects the bridge's MTU.
    * @throws {RequestError} `interface-foreign`
    */
-  create(endpoint: string, mac: string | null, mtu: number | null): Promise<string>;
-  /**
-   * Returns the temporary name of the container-side veth interface. The engine renames the
-   * interface when it moves it into the container.
-   */
-  containerVethName(endpoint: string): string;
-  /** Removes an endpoint's veth pair, if it exists. */
-  remove(endpoint: string): Promise<void>;
-}
-
-type KernelVethManagerDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'ipv6Mapping'> & {
-  readonly connector: WorkloadConnector;
-};
-
-export class KernelVethManager implements EndpointVethManager {
-  readonly #bridge: string;
-  readonly #deps: KernelVethManagerDeps;
-
-  constructor(bridge: string, deps: KernelVethManagerDeps) {
-    this.#bridge = bridge;
-    this.#deps = deps;
-  }
-
   async create(endpoint: string, mac: string | null, mtu: number | null): Promise<string> {
-    const { ip, netns, connector } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     // Ignore an MTU above the bridge's, because the bridge would drop the larger frames.
-    const isBelowBridgeMtu = mtu !== null && mtu < (ip.link(netns.host, this.#bridge)?.mtu ?? 0);
-    const { link } = await connector.attach({
+    const isBelowBridgeMtu =
+      mtu !== null && mtu < (ip.link(netns.host, this.#context.config.bridge)?.mtu ?? 0);
+    const { link } = await this.#context.connector.attach({
       netns: netns.host,
-      interfaceName: this.containerVethName(endpoint),
+      interfaceName: getContainerVethName(endpoint),
       portName: getEndpointHostVethName(endpoint),
       alias: '',
       addresses: [],
@@ -77,20 +57,17 @@ export class KernelVethManager implements EndpointVethManager {
     return link.mac;
   }
 
-  containerVethName(endpoint: string): string {
-    return `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;
-  }
-
+  /** Removes an endpoint's veth pair, if it exists. */
   async remove(endpoint: string): Promise<void> {
-    const { ip, netns, connector } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     for (const name of listPossiblePortNames(endpoint)) {
       const port = ip.link(netns.host, name);
-      if (port !== null) await connector.detach(port);
+      if (port !== null) await this.#context.connector.detach(port);
     }
   }
 
   exists(endpoint: string): boolean {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     return ip.link(netns.host, getEndpointHostVethName(endpoint)) !== null;
   }
 
@@ -108,7 +85,7 @@ export class KernelVethManager implements EndpointVethManager {
     alias: string,
     leased: Cidr | null,
   ): Promise<readonly string[]> {
-    const { ip, netns, sysctl, ipv6Mapping } = this.#deps;
+    const { ip, netns, sysctl, ipv6Mapping } = this.#context.hostDeps;
     ip.change(netns.host, [{ setLink: portName, alias }]);
     const inside = netns.open(netnsPath);
     try {
@@ -133,10 +110,10 @@ export class KernelVethManager implements EndpointVethManager {
   }
 
   addMulticastRoute({ netnsPath, interfaceName }: AttachedWorkload): void {
-    const { netns, connector } = this.#deps;
+    const { netns } = this.#context.hostDeps;
     const inside = netns.open(netnsPath);
     try {
-      connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
+      this.#context.connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
     } finally {
       inside.close();
     }
@@ -155,3 +132,10 @@ export const listPossiblePortNames = (endpoint: string): string[] => [
 /** Returns the name of the bridge-side end of an endpoint's veth pair. */
 export const getEndpointHostVethName = (endpoint: string): string =>
   `${PORT_PREFIX}${endpoint.slice(0, ID_CHARS)}`;
+
+/**
+ * Returns the temporary name of the container-side veth interface. The engine renames the
+ * interface when it moves it into the container.
+ */
+export const getContainerVethName = (endpoint: string): string =>
+  `${WEAVE_INTERFACE_NAME_PREFIX}g${endpoint.slice(0, ID_CHARS)}`;

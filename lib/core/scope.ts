@@ -12,6 +12,11 @@ export class Scope {
     this.#log = log;
   }
 
+  /** Whether `stop` has been called. */
+  get isStopping(): boolean {
+    return this.#stopping !== null;
+  }
+
   /** Registers a component. `name` identifies it in log messages, for example `data plane`. */
   add(name: string, stop: () => unknown): void {
     this.#components.push({ name, stop });

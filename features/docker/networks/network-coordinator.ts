@@ -5,78 +5,65 @@
  *   leases, network settings ─> directory <─> other hosts
  *                                   └─> subnets, isolation rules, conflicts, DNS
  */
+
 import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import type { HostNetwork } from '../../../host/host-network.js';
-import type { IpamClient } from '../../../ipam/io/ipam-client.js';
-import type { Env } from '../../../lib/core/env.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import type { DockerLease, DockerLeases } from '../leases.js';
+import { type DockerContext, getNetworkKind } from '../context.js';
+import type { DockerLease } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
-import type { NamedNetworkStore } from '../network-settings.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
 import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
-import { explainConflict, findConflicts, findOverlapping } from './network-conflicts.js';
-import { NetworkDirectory, type NetworkDirectoryDeps } from './network-directory.js';
-import type { NetworkEntry, NetworkKind } from './network-entry.js';
-
-export interface NetworkCoordinatorDeps extends Omit<NetworkDirectoryDeps, 'onRemoteChange'> {
-  readonly leases: Pick<DockerLeases, 'list'>;
-  readonly networks: NamedNetworkStore;
-  /** Null if IPAM is disabled. */
-  readonly ipam: {
-    readonly universe: Cidr;
-    readonly defaultSubnet: Cidr;
-    readonly client: Pick<IpamClient, 'prime' | 'status'>;
-  } | null;
-  readonly host: Pick<HostNetwork, 'nftTables' | 'routes'>;
-  /** Returns a host's name, or null if it is unreachable. */
-  readonly findHostName: (host: PeerName) => string | null;
-  /** Whether the router has had time to receive the other hosts' records since it started. */
-  readonly hasRemoteRecords: () => boolean;
-  readonly env: Env;
-}
+import {
+  explainConflict,
+  findConflicts,
+  findOverlapping,
+  NetworkDirectory,
+  type NetworkEntry,
+} from './network-directory.js';
 
 const SYNC_POLL_MS = 50;
 
 export class NetworkCoordinator {
   readonly directory: NetworkDirectory;
-  readonly #deps: NetworkCoordinatorDeps;
+  readonly #context: DockerContext;
   /** It is started by the first closed network, so other hosts pay nothing for it. */
   readonly #table: ManagedNftTables<readonly NftTableSpec[]>;
   #isStopped = false;
 
-  constructor(deps: NetworkCoordinatorDeps) {
-    this.#deps = deps;
-    this.directory = new NetworkDirectory({ ...deps, onRemoteChange: () => this.updateRules() });
-    this.#table = deps.host.nftTables.manage({
+  constructor(context: DockerContext) {
+    this.#context = context;
+    this.directory = new NetworkDirectory({
+      localPeer: context.localPeer,
+      records: context.mesh.records,
+      onRemoteChange: () => this.updateRules(),
+    });
+    this.#table = context.host.nftTables.manage({
       tables: [ISOLATION_TABLE],
       rules: { compile: () => [this.#buildTable()], ...NFT_TABLE_RENDERER },
     });
+    context.scope.add('Docker isolation rules', () => {
+      this.#isStopped = true;
+      return this.#table.stop();
+    });
     const what = 'the rules that close Docker networks to each other';
-    deps.env.health.watch(() => this.#table.findFailure('firewall/Docker', what));
-    deps.env.health.watch(() => this.#explainConflicts());
+    context.env.health.watch(() => this.#table.findFailure('firewall/Docker', what));
+    context.env.health.watch(() => this.#explainConflicts());
     if (this.#table.tablesExist()) this.#table.start();
     this.handleLocalChange();
     this.directory.start();
-  }
-
-  getKind({ cidr, allocatedAs }: Pick<DockerLease, 'cidr' | 'allocatedAs'>): NetworkKind {
-    if (allocatedAs !== undefined) return 'automatic';
-    const { ipam } = this.#deps;
-    const isDefault = ipam && formatCidr(ipam.defaultSubnet) === formatCidr(networkOf(cidr));
-    return isDefault ? 'open' : 'explicit';
+    context.names?.server.avoid((ip) => this.directory.findByAddress(ip)?.kind === 'automatic');
   }
 
   /** Lists the parts of the allocation range from which closed networks take their addresses. */
   listClosedRanges(): Cidr[] {
-    const { ipam, leases } = this.#deps;
+    const { ipam, leases } = this.#context;
     const local = leases.list().map((lease) => ({
-      kind: this.getKind(lease),
+      kind: getNetworkKind(this.#context, lease),
       subnet: networkOf(lease.cidr),
     }));
     return [...local, ...this.directory.claims].flatMap(({ kind, subnet }) => {
@@ -94,13 +81,13 @@ export class NetworkCoordinator {
 
   /** The previous router's rules stay until the other hosts' records have arrived. */
   updateRules(): void {
-    const { hasRemoteRecords, leases } = this.#deps;
+    const { isSynced, leases } = this.#context;
     const isNeeded = (): boolean =>
       this.directory.claims.some(({ kind }) => kind !== 'open') ||
-      leases.list().some((lease) => this.getKind(lease) !== 'open');
+      leases.list().some((lease) => getNetworkKind(this.#context, lease) !== 'open');
     if (this.#isStopped) return;
     if (!this.#table.isRunning && isNeeded()) this.#table.start();
-    if (hasRemoteRecords()) this.#table.handleSynced();
+    if (isSynced()) this.#table.handleSynced();
     this.#table.handleChange();
   }
 
@@ -114,12 +101,12 @@ export class NetworkCoordinator {
    * @throws {RequestError} `subnet-unavailable` or `ipam-cancelled`.
    */
   async chooseSubnet(token: string, signal: AbortSignal): Promise<Cidr> {
-    const { networks, ipam, host, localPeer, hasRemoteRecords } = this.#deps;
+    const { networks, ipam, host, localPeer, isSynced } = this.#context;
     const found = await networks.identify((_, settings) => settings.token === token);
     if (found === null || ipam === null) throw createNoSubnetError(null);
     const { id, name } = found;
     // Another host may have chosen a subnet already.
-    while (networks.get(id)?.subnet === null && !hasRemoteRecords() && !signal.aborted)
+    while (networks.get(id)?.subnet === null && !isSynced() && !signal.aborted)
       await delay(SYNC_POLL_MS);
     if (ipam.client.status().entries.length === 0) await ipam.client.prime({ signal });
     const subnet = chooseSubnet(name, {
@@ -140,7 +127,7 @@ export class NetworkCoordinator {
    * @throws {RequestError} `subnets-overlap`
    */
   async assertSubnetIsOwn(networkId: string, lease: DockerLease): Promise<void> {
-    const { networks, localPeer } = this.#deps;
+    const { networks, localPeer } = this.#context;
     const network = (await networks.identify((id) => id === networkId))?.name;
     const { claims } = this.directory;
     const isRunning = claims.some(
@@ -148,7 +135,10 @@ export class NetworkCoordinator {
     );
     if (network === undefined || isRunning) return;
     const subnet = networkOf(lease.cidr);
-    const [other] = findOverlapping({ network, kind: this.getKind(lease), subnet }, claims);
+    const [other] = findOverlapping(
+      { network, kind: getNetworkKind(this.#context, lease), subnet },
+      claims,
+    );
     if (other !== undefined)
       throw createSubnetTakenError(subnet, other, this.#describeHost(other.origin));
   }
@@ -163,14 +153,8 @@ export class NetworkCoordinator {
     await this.#table.settle();
   }
 
-  /** Leaves the rules in place. */
-  stop(): Promise<void> {
-    this.#isStopped = true;
-    return this.#table.stop();
-  }
-
   #listLocalEntries(): NetworkEntry[] {
-    const { networks, leases } = this.#deps;
+    const { networks, leases } = this.#context;
     const reserved = networks.list().flatMap(([, { name, subnet }]): NetworkEntry[] => {
       if (name === null || subnet === null) return [];
       const empty = { address: null, containerId: '', names: [] };
@@ -182,7 +166,11 @@ export class NetworkCoordinator {
       if (network == null) return [];
       const names = endpoint?.dns?.names ?? [];
       const containerId = names.length === 0 ? '' : (container?.id ?? '');
-      const place = { network, kind: this.getKind(lease), subnet: networkOf(cidr) };
+      const place = {
+        network,
+        kind: getNetworkKind(this.#context, lease),
+        subnet: networkOf(cidr),
+      };
       return [{ ...place, address: cidr.address, containerId, names }];
     });
     // Leases change their order on every update.
@@ -192,12 +180,16 @@ export class NetworkCoordinator {
   }
 
   #findConflicts() {
-    const { localPeer, findHostName } = this.#deps;
-    return findConflicts(this.directory.claims, localPeer, (host) => findHostName(host) !== null);
+    const { localPeer, mesh } = this.#context;
+    return findConflicts(
+      this.directory.claims,
+      localPeer,
+      (host) => mesh.findPeer(host) !== undefined,
+    );
   }
 
   #buildTable(): NftTableSpec {
-    const { leases, networks } = this.#deps;
+    const { leases, networks } = this.#context;
     const blocked = this.#findConflicts().filter(({ kind }) => kind === 'blocked');
     const ports = leases.list().flatMap((lease) => {
       const { cidr, endpoint } = lease;
@@ -208,13 +200,13 @@ export class NetworkCoordinator {
           local.network === network && local.subnet.address === networkOf(cidr).address,
       );
       const name = getEndpointHostVethName(endpoint.id);
-      return [{ name, network, kind: this.getKind(lease), cidr, isBlocked }];
+      return [{ name, network, kind: getNetworkKind(this.#context, lease), cidr, isBlocked }];
     });
     return buildIsolationTable(ports, this.directory.claims);
   }
 
   #explainConflicts(): Problem[] {
-    const { leases, networks } = this.#deps;
+    const { leases, networks } = this.#context;
     return this.#findConflicts().map((conflict) => {
       const containers = leases
         .list()
@@ -227,6 +219,8 @@ export class NetworkCoordinator {
   }
 
   #describeHost(host: PeerName): string {
-    return this.#deps.findHostName(host) ?? `the unreachable host ${formatPeerName(host)}`;
+    return (
+      this.#context.mesh.findPeer(host)?.nickname ?? `the unreachable host ${formatPeerName(host)}`
+    );
   }
 }

@@ -5,14 +5,11 @@
  *
  *   gateway endpoint ─> the container's port on Weave's bridge ─> namespace ─> gateway port
  */
+
 import { basename } from 'node:path/posix';
 import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/isolation-rules.js';
-import type {
-  ManagedNftTables,
-  NftTableManager,
-} from '../../../host/firewall/nft-table-manager.js';
+import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
@@ -29,24 +26,15 @@ import {
 } from '../../../lib/sys/ethernet/arp.js';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { InterfaceChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
-import type { DockerEngineClient, DockerNetwork } from '../engine-client.js';
-import type { DockerLease, DockerLeases } from '../leases.js';
+import { type DockerContext, isOpen } from '../context.js';
+import type { DockerNetwork } from '../engine-client.js';
 import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
 import {
   BINDING_TABLES,
   buildBindingTables,
   type GatewayBridge,
   type PortAddresses,
-} from './port-binding-rules.js';
-
-interface PortBinderDeps extends Pick<HostDeps, 'ip' | 'netns' | 'ipv6Mapping' | 'env'> {
-  readonly nftTables: NftTableManager;
-  readonly engines: Pick<DockerEngineClient, 'responsiveSockets' | 'network' | 'networks'>;
-  readonly leases: Pick<DockerLeases, 'list'>;
-  /** The names under which Docker knows the plugin's drivers. */
-  readonly drivers: readonly string[];
-  readonly isOpen: (lease: DockerLease) => boolean;
-}
+} from './isolation-rules.js';
 
 interface GatewayEndpoint {
   readonly addresses: PortAddresses;
@@ -62,7 +50,7 @@ const ENGINE_WAIT_MS = 1000;
 const MAX_UNIDENTIFIED_MS = 30_000;
 
 export class PortBinder {
-  readonly #deps: PortBinderDeps;
+  readonly #context: DockerContext;
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   #gateway: GatewayBridge = {
     name: DOCKER_GATEWAY_BRIDGE,
@@ -84,14 +72,20 @@ export class PortBinder {
   #fastPollEndMs = 0;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(deps: PortBinderDeps) {
-    this.#deps = deps;
-    this.#tables = deps.nftTables.manage({
+  constructor(context: DockerContext) {
+    this.#context = context;
+    this.#tables = context.host.nftTables.manage({
       tables: BINDING_TABLES,
       rules: { compile: () => this.#compile(), ...NFT_TABLE_RENDERER },
     });
+    context.scope.add('Docker port rules', () => {
+      clearTimeout(this.#timer);
+      this.#linkMonitor?.close();
+      this.#linkMonitor = null;
+      return this.#tables.stop();
+    });
     const what = "the rules that stop Docker containers from using each other's addresses";
-    deps.env.health.watch(
+    context.env.health.watch(
       () => this.#tables.findFailure('firewall/Docker ports', what) ?? this.#findProblem(),
     );
   }
@@ -99,17 +93,9 @@ export class PortBinder {
   /** The previous router's rules stay until the engine has answered. */
   start(): void {
     this.#linkMonitor = new InterfaceChangeMonitor();
-    this.#incompleteSinceMs = this.#deps.env.clock.nowMs();
+    this.#incompleteSinceMs = this.#context.env.clock.nowMs();
     void this.poll();
     if (this.#tables.tablesExist()) this.#tables.start();
-  }
-
-  /** Leaves the rules in place. */
-  stop(): Promise<void> {
-    clearTimeout(this.#timer);
-    this.#linkMonitor?.close();
-    this.#linkMonitor = null;
-    return this.#tables.stop();
   }
 
   /**
@@ -129,7 +115,7 @@ export class PortBinder {
   async poll(): Promise<void> {
     if (this.#linkMonitor === null) return;
     if (this.#pendingRefresh !== null) return await this.#pendingRefresh;
-    const nowMs = this.#deps.env.clock.nowMs();
+    const nowMs = this.#context.env.clock.nowMs();
     if (this.#linkMonitor.pollHasChanged()) {
       this.#incompleteSinceMs ??= nowMs;
       this.#fastPollEndMs = nowMs + FAST_POLL.durationMs;
@@ -181,7 +167,7 @@ export class PortBinder {
 
   /** Updates what the kernel knows of the gateway bridge, and returns the host's interfaces. */
   #readLinks(): LinkState[] {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     const { name } = this.#gateway;
     const links = ip.links(netns.host);
     const bridge = links.find((link) => link.name === name);
@@ -205,7 +191,7 @@ export class PortBinder {
 
   /** Returns the name of the gateway network's bridge, and the network's endpoints. */
   async #inspectGateway(): Promise<{ name: string; endpoints: GatewayEndpoint[] }> {
-    const { engines } = this.#deps;
+    const { engines } = this.#context;
     const sockets = await engines.responsiveSockets();
     if (sockets.length === 0)
       throw new WeaveError('container-engine-failed', 'Docker does not answer');
@@ -221,7 +207,7 @@ export class PortBinder {
   }
 
   async #listEndpoints(socket: string, gateway: DockerNetwork): Promise<GatewayEndpoint[]> {
-    const leased = this.#deps.leases.list().flatMap(({ endpoint }) => endpoint ?? []);
+    const leased = this.#context.leases.listEndpoints();
     const endpoints: GatewayEndpoint[] = [];
     let networks: (DockerNetwork | null)[] | undefined;
     for (const [container, endpoint] of Object.entries(gateway.Containers ?? {})) {
@@ -246,8 +232,8 @@ export class PortBinder {
   }
 
   async #inspectOwnNetworks(socket: string): Promise<(DockerNetwork | null)[]> {
-    const { engines, drivers } = this.#deps;
-    const own = (await engines.networks(socket)).filter(({ Driver }) => drivers.includes(Driver));
+    const { engines, networks } = this.#context;
+    const own = await networks.listInEngine(socket);
     return await Promise.all(own.map(({ Id }) => engines.network(socket, Id)));
   }
 
@@ -258,14 +244,16 @@ export class PortBinder {
   }
 
   #compile(): NftTableSpec[] {
-    const { leases, ipv6Mapping, isOpen } = this.#deps;
+    const { leases, hostDeps } = this.#context;
     if (!this.#hasContainers)
       return BINDING_TABLES.map((table) => ({ ...table, sets: {}, chains: {} }));
     const endpoints = new Map<string, PortAddresses>();
     for (const lease of leases.list()) {
       const { endpoint, cidr } = lease;
       if (endpoint?.mac === undefined) continue;
-      const ipv6 = isOpen(lease) ? (ipv6Mapping.toIpv6(cidr)?.address ?? null) : null;
+      const ipv6 = isOpen(this.#context, lease)
+        ? (hostDeps.ipv6Mapping.toIpv6(cidr)?.address ?? null)
+        : null;
       const addresses = { mac: parseMac(endpoint.mac), ipv4: cidr.address, ipv6 };
       endpoints.set(getEndpointHostVethName(endpoint.id), addresses);
     }
@@ -298,7 +286,7 @@ export class PortBinder {
   }
 
   #findProblem(): Problem | null {
-    const waitedMs = this.#deps.env.clock.nowMs() - (this.#incompleteSinceMs ?? Infinity);
+    const waitedMs = this.#context.env.clock.nowMs() - (this.#incompleteSinceMs ?? Infinity);
     const { name, ports, bindings, foreign } = this.#gateway;
     if (waitedMs < MAX_UNIDENTIFIED_MS || ports.length <= bindings.size + foreign.length)
       return null;

@@ -4,18 +4,14 @@
  * Source: libnetwork, sandbox.go (`ResolveName`, `ResolveIP`).
  */
 
-import type {
-  DnsZoneLookupResult,
-  DnsZoneRecord,
-  LocalDnsZone,
-  ReplicaSelector,
-} from '../../../dns/local-zone.js';
+import type { DnsZoneLookupResult, DnsZoneRecord, LocalDnsZone } from '../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import type { DnsNameTable } from '../../../dns/name-table.js';
 import { isContainerId } from '../../../lib/core/container-types.js';
 import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { ListedNetworkEntry, NetworkDirectory } from '../networks/network-directory.js';
+import type { ContainerDirectory } from '../../../workloads/containers/container-directory.js';
+import type { NameService } from '../../../workloads/names/name-service.js';
+import type { NetworkDirectory } from '../networks/network-directory.js';
 
 /** One of the plugin's networks, as a container has joined it. */
 export interface JoinedNetwork {
@@ -37,19 +33,6 @@ export interface DnsClientContainer {
   readonly networks: readonly JoinedNetwork[];
 }
 
-export interface ContainerZoneDeps {
-  readonly domain: string;
-  readonly ttlSeconds: number;
-  readonly table: Pick<DnsNameTable, 'lookUp'>;
-  readonly directory: Pick<NetworkDirectory, 'findByName' | 'findByAddress'>;
-  /** Reports whether a container has stopped, although its engine has not released its address. */
-  readonly hasStopped: (entry: ListedNetworkEntry) => boolean;
-  /** Chooses the healthy entries of a name. */
-  readonly selectReplicas: ReplicaSelector;
-  /** Creates a view of the overlay's zone that answers with the entries that `select` chooses. */
-  readonly createZone: (select: ReplicaSelector) => Pick<LocalDnsZone, 'resolve'>;
-}
-
 /** The meaning of a name: containers with their addresses, or else a name in the overlay's zone. */
 type Match = { readonly addresses: readonly DnsNameEntry[] } | { readonly fullName: string };
 
@@ -59,12 +42,16 @@ const REVERSE_NAME = /^(\d+)\.(\d+)\.(\d+)\.(\d+)\.in-addr\.arpa\.$/;
 /** All queried names are in lower case and end with a dot. */
 export class ContainerZone {
   client: DnsClientContainer = { id: null, networks: [] };
-  readonly #deps: ContainerZoneDeps;
+  readonly #names: NameService;
+  readonly #directory: NetworkDirectory;
+  readonly #containers: ContainerDirectory;
   readonly #zone: Pick<LocalDnsZone, 'resolve'>;
 
-  constructor(deps: ContainerZoneDeps) {
-    this.#deps = deps;
-    this.#zone = deps.createZone((entries) => this.#select(entries));
+  constructor(names: NameService, directory: NetworkDirectory, containers: ContainerDirectory) {
+    this.#names = names;
+    this.#directory = directory;
+    this.#containers = containers;
+    this.#zone = names.server.createZone((entries) => this.#select(entries));
   }
 
   /** Answers a query. The result `forward` means that Docker's resolver must answer it. */
@@ -85,11 +72,11 @@ export class ContainerZone {
 
   /** Returns whether a name has the form of a workload's name, whether or not it exists. */
   isOverlayName(name: string): boolean {
-    return isSingleLabel(name) || isWithinDomain(name, this.#deps.domain);
+    return isSingleLabel(name) || isWithinDomain(name, this.#names.domain);
   }
 
   has(name: string): boolean {
-    return this.#find(name) !== null || [...this.#deps.table.lookUp(name)].length > 0;
+    return this.#find(name) !== null || [...this.#names.table.lookUp(name)].length > 0;
   }
 
   isOverlayAddress(address: Ip): boolean {
@@ -98,7 +85,7 @@ export class ContainerZone {
 
   /** Tries the name on each network, and then as `NAME.NETWORK`. Links come first. */
   #find(name: string): Match | null {
-    if (isWithinDomain(name, this.#deps.domain)) return null;
+    if (isWithinDomain(name, this.#names.domain)) return null;
     const { networks } = this.client;
     const attempts = [
       ...networks.map((network) => ({ network, relative: name.slice(0, -1) })),
@@ -120,14 +107,19 @@ export class ContainerZone {
 
   /** Finds the network's containers, and the VMs and other workloads that share its subnet. */
   #findOnNetwork(network: JoinedNetwork, relative: string): Match | null {
-    const { directory, table, domain, hasStopped } = this.#deps;
+    const { table, domain } = this.#names;
     const fullName = `${relative}.${domain}`;
     const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter((entry) =>
       this.#isOnNetwork(entry, network),
     );
-    const containers = directory
+    const containers = this.#directory
       .findByName(network.name, relative)
-      .filter((entry) => cidrContains(network.cidr, entry.subnet.address) && !hasStopped(entry))
+      .filter((entry) => cidrContains(network.cidr, entry.subnet.address))
+      // A container can have stopped although its engine has not released its address.
+      .filter(
+        ({ origin, containerId }) =>
+          this.#containers.find(origin, containerId)?.health !== 'stopped',
+      )
       .map(({ origin, containerId, address }): DnsNameEntry => {
         const record = { hostname: fullName, type: 'A', data: `${address}` } as const;
         return { ...record, origin, containerId, version: 0, tombstone: 0 };
@@ -140,7 +132,7 @@ export class ContainerZone {
   #isOnNetwork({ type, containerId, data }: DnsNameEntry, network: JoinedNetwork): boolean {
     const address = type === 'A' ? parseIpOrNull(data) : null;
     if (address === null || (network.isOpen && !isContainerId(containerId))) return network.isOpen;
-    const owner = this.#deps.directory.findByAddress(address);
+    const owner = this.#directory.findByAddress(address);
     const isForeign = owner !== null && owner.kind !== 'open' && owner.network !== network.name;
     return !isForeign && cidrContains(network.cidr, address);
   }
@@ -148,7 +140,7 @@ export class ContainerZone {
   /** Answers for a container's address. Returns null if the overlay's zone must answer. */
   #resolveReverse(name: string, type: string): DnsZoneLookupResult | null {
     const address = parseIpOrNull(REVERSE_NAME.exec(name)?.slice(1).reverse().join('.') ?? '');
-    const owner = address && this.#deps.directory.findByAddress(address);
+    const owner = address && this.#directory.findByAddress(address);
     if (owner === null) return null;
     if (owner.kind === 'open') return this.isOverlayAddress(address as Ip) ? null : FORWARD;
     const isShared = this.client.networks.some((network) => network.name === owner.network);
@@ -158,7 +150,7 @@ export class ContainerZone {
   }
 
   #answer(type: 'A' | 'PTR', values: readonly string[]): DnsZoneLookupResult {
-    const common = { owner: null, type, class: 'IN', ttl: this.#deps.ttlSeconds };
+    const common = { owner: null, type, class: 'IN', ttl: this.#names.server.ttlSeconds };
     const records = values.map((data) => ({ ...common, data }) as DnsZoneRecord);
     const empty = { cnameChain: [], authorities: [], additionals: [] };
     return { kind: 'answer', rcode: 'NOERROR', authoritative: true, records, ...empty };
@@ -170,7 +162,7 @@ export class ContainerZone {
       return address === null || this.isOverlayAddress(address);
     });
     const candidates = reachable.length > 0 ? reachable : entries;
-    const healthy = this.#deps.selectReplicas(candidates);
+    const healthy = this.#names.server.selectReplicas(candidates);
     if (this.client.isOneOff) return healthy;
     const isClient = ({ containerId }: DnsNameEntry): boolean => containerId === this.client.id;
     // A replica that is not healthy yet may need all of its peers to form a quorum.

@@ -6,40 +6,21 @@
  */
 
 import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
-import type { NetnsHandle, NetnsManager } from '../../../host/linux/host-deps.js';
-import type { Env } from '../../../lib/core/env.js';
+import type { NetnsHandle } from '../../../host/linux/host-deps.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import type { NameService } from '../../../workloads/names/name-service.js';
-import type { DockerLease, DockerLeases, LeaseOwnerContainer } from '../leases.js';
-import type { NetworkSettingsStore } from '../network-settings.js';
+import { type DockerContext, isOpen } from '../context.js';
+import type { DockerLease } from '../leases.js';
+import type { NetworkDirectory } from '../networks/network-directory.js';
 import { CONTAINER_DNS_FAILED } from '../problems.js';
-import { ContainerResolver } from './container-resolver.js';
-import { ContainerZone, type ContainerZoneDeps, type JoinedNetwork } from './container-zone.js';
-import { DnsDiversion } from './dns-diversion.js';
+import type { LeaseOwnerContainer } from '../state.js';
+import { ContainerResolver, DnsDiversion } from './container-resolver.js';
+import { ContainerZone, type JoinedNetwork } from './container-zone.js';
 
-export interface ResolverManagerDeps extends Pick<ContainerZoneDeps, 'directory' | 'hasStopped'> {
-  readonly leases: Pick<DockerLeases, 'list'>;
-  readonly networks: Pick<NetworkSettingsStore, 'get'>;
-  readonly isOpen: (lease: DockerLease) => boolean;
-  readonly netns: Pick<NetnsManager, 'open'>;
-  /** The name service, or null if DNS is disabled. */
-  readonly names: Pick<NameService, 'domain' | 'table' | 'server'> | null;
-  /** Whether the router has had time to receive the other hosts' names since it started. */
-  readonly hasRemoteNames: () => boolean;
-  /** Whether a container is also on a Docker network that is not part of the overlay. */
-  readonly hasOtherNetworks: (container: LeaseOwnerContainer) => Promise<boolean>;
-  /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
-  readonly linger: { readonly isEnabled: boolean; postpone(stop: () => Promise<void>): void };
-  readonly env: Env;
-}
-
-/** A container whose interface is up and whose names are registered. */
-export interface ConfiguredContainer {
-  readonly container: LeaseOwnerContainer;
-  readonly sandbox: string;
-  /** Another path of the same namespace, for when the router cannot see Docker's mounts. */
-  readonly netnsPath: string;
+/** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
+export interface Linger {
+  readonly isEnabled: boolean;
+  postpone(stop: () => Promise<void>): void;
 }
 
 interface Sandbox {
@@ -73,31 +54,34 @@ const OTHER_NETWORKS_CACHE_MS = 5000;
 const MAX_PENDING_QUERIES = 2048;
 
 export class ResolverManager {
-  readonly #deps: ResolverManagerDeps;
+  readonly #context: DockerContext;
+  readonly #directory: NetworkDirectory;
   /** The sandboxes by path. There is at most one for each lease. */
   readonly #sandboxes = new Map<string, Sandbox>();
   readonly #pending = new PendingDnsQueries(MAX_PENDING_QUERIES);
   #poll: NodeJS.Timeout | undefined;
-  #state: 'new' | 'running' | 'handing-over' | 'stopped' = 'new';
-
-  constructor(deps: ResolverManagerDeps) {
-    this.#deps = deps;
-    deps.env.health.watch(() =>
-      [...this.#sandboxes.values()].flatMap((sandbox) => this.#findProblem(sandbox) ?? []),
-    );
-  }
+  #state: 'running' | 'handing-over' | 'stopped' = 'running';
 
   /** Takes over the containers that were running before this router started. */
-  start(): void {
-    this.#state = 'running';
+  constructor(context: DockerContext, directory: NetworkDirectory, linger: Linger) {
+    this.#context = context;
+    this.#directory = directory;
+    context.env.health.watch(() =>
+      [...this.#sandboxes.values()].flatMap((sandbox) => this.#findProblem(sandbox) ?? []),
+    );
+    context.scope.add('container DNS', () => this.#stop(linger));
     this.#sync(Number.NEGATIVE_INFINITY);
   }
 
   handleLeasesChanged(): void {
-    if (this.#state === 'running') this.#sync(this.#deps.env.clock.nowMs());
+    if (this.#state === 'running') this.#sync(this.#context.env.clock.nowMs());
   }
 
-  handleConfigured({ container, sandbox: path, netnsPath }: ConfiguredContainer): void {
+  /**
+   * Call this when a container's interface is up and its names are registered.
+   * @param netnsPath Another path of the sandbox, for when the router cannot see Docker's mounts.
+   */
+  handleConfigured(container: LeaseOwnerContainer, path: string, netnsPath: string): void {
     const sandbox = this.#sandboxes.get(path);
     if (sandbox === undefined || this.#state !== 'running') return;
     sandbox.container = container;
@@ -112,20 +96,19 @@ export class ResolverManager {
   prepareHandOver(): void {
     if (this.#state !== 'running') return;
     this.#state = 'handing-over';
-    const untilWallMs = this.#deps.env.clock.wallMs() + HAND_OVER_MS;
+    const untilWallMs = this.#context.env.clock.wallMs() + HAND_OVER_MS;
     for (const sandbox of this.#sandboxes.values()) {
       if (sandbox.resolver !== null)
         this.#attempt(sandbox, () => sandbox.diversion?.keepUntil(untilWallMs));
     }
   }
 
-  async stop(): Promise<void> {
+  async #stop(linger: Linger): Promise<void> {
     clearTimeout(this.#poll);
     const sandboxes = [...this.#sandboxes.values()];
     this.#sandboxes.clear();
     for (const sandbox of this.#state === 'running' ? sandboxes : [])
       this.#attempt(sandbox, () => sandbox.diversion?.stop());
-    const { linger } = this.#deps;
     const keepsAnswering = this.#state === 'handing-over' && linger.isEnabled;
     this.#state = 'stopped';
     const closeAll = async (): Promise<void> => void (await Promise.all(sandboxes.map(close)));
@@ -135,7 +118,7 @@ export class ResolverManager {
 
   /** Adds and removes sandboxes to match the leases. */
   #sync(joinedAtMs: number): void {
-    const { leases } = this.#deps;
+    const { leases } = this.#context;
     const leasesByPath = new Map<string, DockerLease[]>();
     for (const lease of leases.list()) {
       const path = lease.endpoint?.sandbox ?? '';
@@ -159,14 +142,21 @@ export class ResolverManager {
 
   /** Returns a container's networks in Docker's order. Source: libnetwork, `Endpoint.Less`. */
   #listNetworks(leases: readonly DockerLease[]): JoinedNetwork[] {
-    const { networks, isOpen } = this.#deps;
+    const { networks } = this.#context;
     return leases
       .map((lease) => {
         const { name = null, isInternal = false } =
           networks.get(lease.endpoint?.network ?? '') ?? {};
         const { links = [], priority = 0 } = lease.endpoint?.dns ?? {};
         const { cidr } = lease;
-        return { name: name ?? '', isOpen: isOpen(lease), cidr, links, priority, isInternal };
+        return {
+          name: name ?? '',
+          isOpen: isOpen(this.#context, lease),
+          cidr,
+          links,
+          priority,
+          isInternal,
+        };
       })
       .sort(
         (a, b) =>
@@ -177,18 +167,8 @@ export class ResolverManager {
   }
 
   #add(path: string, joinedAtMs: number, container: LeaseOwnerContainer | null): Sandbox {
-    const { names, directory, hasStopped } = this.#deps;
-    const zone =
-      names &&
-      new ContainerZone({
-        domain: names.domain,
-        table: names.table,
-        selectReplicas: names.server.selectReplicas,
-        createZone: (select) => names.server.createZone(select),
-        ttlSeconds: names.server.ttlSeconds,
-        directory,
-        hasStopped,
-      });
+    const { names, containers } = this.#context;
+    const zone = names && new ContainerZone(names, this.#directory, containers);
     const unopened = { netns: null, diversion: null, resolver: null, failure: null };
     const sandbox: Sandbox = {
       joinedAtMs,
@@ -216,11 +196,11 @@ export class ResolverManager {
 
   /** Starts serving a sandbox. Does nothing if there is no namespace at `path` yet. */
   #enter(sandbox: Sandbox, path: string): void {
-    const { names, env } = this.#deps;
+    const { names, env } = this.#context;
     const { zone } = sandbox;
     let netns: NetnsHandle;
     try {
-      netns = this.#deps.netns.open(path);
+      netns = this.#context.hostDeps.netns.open(path);
     } catch (error) {
       if (!['netns-not-found', 'netns-invalid'].includes(errorCode(error)))
         this.#fail(sandbox, error);
@@ -237,7 +217,7 @@ export class ResolverManager {
         server: names.server,
         isStarting: () => this.#isStarting(sandbox),
         expectsNames: () =>
-          !this.#deps.hasRemoteNames() ||
+          !this.#context.isSynced() ||
           [...this.#sandboxes.values()].some((other) => this.#isStarting(other)),
         hasOtherNetworks: () => this.#hasOtherNetworks(sandbox),
         pending: this.#pending,
@@ -258,15 +238,20 @@ export class ResolverManager {
   }
 
   #ageOf({ joinedAtMs }: Sandbox): number {
-    return this.#deps.env.clock.nowMs() - joinedAtMs;
+    return this.#context.env.clock.nowMs() - joinedAtMs;
   }
 
+  /** Reports whether a container is also on a Docker network that is not part of the overlay. */
   async #hasOtherNetworks(sandbox: Sandbox): Promise<boolean> {
     const { container, otherNetworks: cached } = sandbox;
     if (container === null) return false;
-    const atMs = this.#deps.env.clock.nowMs();
+    const atMs = this.#context.env.clock.nowMs();
     if (cached === null || atMs - cached.atMs > OTHER_NETWORKS_CACHE_MS) {
-      const exist = this.#deps.hasOtherNetworks(container).catch(() => false);
+      const { engines, networks } = this.#context;
+      const exist = engines
+        .endpoints(container.engine, container.id)
+        .then((endpoints) => [...endpoints.keys()].some((id) => networks.get(id) === null))
+        .catch(() => false);
       sandbox.otherNetworks = { atMs, exist };
     }
     // Only the first query waits for the engine. Later ones use the result that they found.

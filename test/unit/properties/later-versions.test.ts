@@ -2,8 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetworkDirectory } from '../../../features/docker/networks/network-directory.js';
-import { encodeNetworkEntries } from '../../../features/docker/networks/network-entry.js';
+import {
+  encodeNetworkEntries,
+  NetworkDirectory,
+} from '../../../features/docker/networks/network-directory.js';
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../features/gateway/state.js';
 import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';

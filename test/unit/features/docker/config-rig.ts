@@ -1,6 +1,10 @@
 /** Helpers that parse router command lines for the Docker tests. */
+
 import assert from 'node:assert/strict';
+import type { DockerContext } from '../../../../features/docker/context.js';
+import { dockerStateSection } from '../../../../features/docker/state.js';
 import { parseStartupAction } from '../../../../router/options/router-config.js';
+import { type Fake, fake, testContext } from '../../../support/context.js';
 
 const start = (argv: readonly string[]) =>
   parseStartupAction({
@@ -21,4 +25,11 @@ export function routerConfigError(...argv: string[]): string {
   const request = start(argv);
   assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
   return request.stderr;
+}
+
+/** Returns the plugin's context, with no saved state and the given services. */
+export function dockerContext(given: Fake<DockerContext>): DockerContext {
+  const { config, env, saved, ...services } = fake<DockerContext>(given);
+  const unsaved = { loaded: dockerStateSection.empty, registerProvider() {}, markDirty() {} };
+  return { ...testContext({ config, env }), ...services, saved: { ...unsaved, ...saved } };
 }

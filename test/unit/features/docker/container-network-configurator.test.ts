@@ -1,11 +1,13 @@
 /** Tests tracking of containers that the engine has connected to one of the plugin's networks. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ContainerNetworkConfigurator } from '../../../../features/docker/container-network-configurator.js';
 import { DockerLeases } from '../../../../features/docker/leases.js';
-import type { AttachedWorkload } from '../../../../host/linux/link-state.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { fake } from '../../../support/context.js';
+import { dockerContext } from './config-rig.js';
 
 const WEB = 'c'.repeat(64);
 const NETWORK = 'n'.repeat(64);
@@ -19,38 +21,38 @@ test('a restarted container is tracked by its new bridge port, and its DNS names
   const named: string[] = [];
   let isUp = false;
   let endpoint = '';
-  const joined = new ContainerNetworkConfigurator({
-    leases,
-    engines: {
-      responsiveSockets: async () => ['/run/docker.sock'],
-      network: async () =>
-        ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
-      labels: async () => ({}),
-      endpoints: async () => withAliases(['shop', WEB.slice(0, 12)]),
-    },
-    isOpen: () => true,
-    ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')),
-    onConfigured: () => {},
-    veths: { finishSetup: async ({ cidrs }) => cidrs },
-    host: {
-      attachments: async () => [
-        {
-          portName: `vethwed${endpoint.slice(0, 8)}`,
-          isUp,
-          cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
-        } as unknown as AttachedWorkload,
-      ],
-    },
-    workloads: {
-      containerState: () => 'running',
-      expectWorkload: (id, port) => void ports.set(port ?? '', id),
-      registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
-    },
-    names: {
-      handleWorkloadDetached: () => {},
-      handleWorkloadAttached: async (_id, cidrs, names) => named.push(`${names} ${cidrs}`) > 0,
-    },
-  });
+  const joined = new ContainerNetworkConfigurator(
+    dockerContext({
+      leases,
+      engines: {
+        responsiveSockets: async () => ['/run/docker.sock'],
+        network: async () => ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }),
+        labels: async () => ({}),
+        endpoints: async () => withAliases(['shop', WEB.slice(0, 12)]),
+      },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')) },
+      veths: { finishSetup: async ({ cidrs }) => cidrs },
+      host: {
+        attachments: async () => [
+          {
+            portName: `vethwed${endpoint.slice(0, 8)}`,
+            isUp,
+            cidrs: ['10.36.0.1/21', 'fd00::a24:1/117', '10.99.0.1/24'],
+          },
+        ],
+      },
+      workloads: {
+        containerState: () => 'running',
+        expectWorkload: (id, port) => void ports.set(port ?? '', id),
+        registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
+      },
+      names: {
+        handleWorkloadDetached: () => {},
+        handleWorkloadAttached: async (_id, cidrs, names) => named.push(`${names} ${cidrs}`) > 0,
+      },
+    }),
+    fake({ handleConfigured: () => {} }),
+  );
   for (const digit of ['1', '2']) {
     endpoint = digit.repeat(64);
     leases.use(CIDR);
@@ -93,30 +95,30 @@ async function namesOf(id: string, aliases: (leases: DockerLeases) => string[]):
   leases.update(CIDR.address, { endpoint });
   const named: string[] = [];
   const attachment = { portName: 'vethwed11111111', isUp: true, cidrs: ['10.36.0.1/21'] };
-  await new ContainerNetworkConfigurator({
-    leases,
-    engines: {
-      responsiveSockets: async () => ['/run/docker.sock'],
-      network: async () =>
-        ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }) as never,
-      labels: async () => ({}),
-      endpoints: async () => withAliases(aliases(leases)),
-    },
-    isOpen: () => true,
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    onConfigured: () => {},
-    veths: { finishSetup: async ({ cidrs }) => cidrs },
-    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
-    workloads: {
-      containerState: () => 'running',
-      expectWorkload: () => {},
-      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
-    },
-    names: {
-      handleWorkloadDetached: () => {},
-      handleWorkloadAttached: async (_id, _cidrs, names) => named.push(...names) > 0,
-    },
-  }).setUpPending();
+  await new ContainerNetworkConfigurator(
+    dockerContext({
+      leases,
+      engines: {
+        responsiveSockets: async () => ['/run/docker.sock'],
+        network: async () => ({ Containers: { [id]: { Name: 'web', EndpointID: endpoint.id } } }),
+        labels: async () => ({}),
+        endpoints: async () => withAliases(aliases(leases)),
+      },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      veths: { finishSetup: async ({ cidrs }) => cidrs },
+      host: { attachments: async () => [attachment] },
+      workloads: {
+        containerState: () => 'running',
+        expectWorkload: () => {},
+        registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+      },
+      names: {
+        handleWorkloadDetached: () => {},
+        handleWorkloadAttached: async (_id, _cidrs, names) => named.push(...names) > 0,
+      },
+    }),
+    fake({ handleConfigured: () => {} }),
+  ).setUpPending();
   return named;
 }
 
@@ -146,26 +148,27 @@ test('a container that the engine cannot inspect does not keep the others from b
   const configured: string[] = [];
   const Containers = Object.fromEntries(ids.map((id) => [id, { Name: 'web', EndpointID: id }]));
   const attachment = { portName: 'vethwed22222222', isUp: true, cidrs: [] };
-  const configurator = new ContainerNetworkConfigurator({
-    leases,
-    engines: {
-      responsiveSockets: async () => ['/run/docker.sock'],
-      network: async () => ({ Containers }) as never,
-      labels: async (_socket, id) => (id === ids[0] ? assert.fail('no response') : {}),
-      endpoints: async () => new Map(),
-    },
-    isOpen: () => true,
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    onConfigured: ({ container }) => void configured.push(container.id),
-    veths: { finishSetup: async ({ cidrs }) => cidrs },
-    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
-    workloads: {
-      containerState: () => 'running',
-      expectWorkload: () => {},
-      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
-    },
-    names: null,
-  });
+  const configurator = new ContainerNetworkConfigurator(
+    dockerContext({
+      leases,
+      engines: {
+        responsiveSockets: async () => ['/run/docker.sock'],
+        network: async () => ({ Containers }),
+        labels: async (_socket, id) => (id === ids[0] ? assert.fail('no response') : {}),
+        endpoints: async () => new Map(),
+      },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      veths: { finishSetup: async ({ cidrs }) => cidrs },
+      host: { attachments: async () => [attachment] },
+      workloads: {
+        containerState: () => 'running',
+        expectWorkload: () => {},
+        registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+      },
+      names: null,
+    }),
+    fake({ handleConfigured: (container) => void configured.push(container.id) }),
+  );
   await assert.rejects(configurator.setUpPending(), /no response/);
   assert.deepEqual(configured, [ids[1]]);
 });
@@ -179,33 +182,34 @@ test('a failed registration is repeated, and is undone if the container has left
   });
   const events: string[] = [];
   const attachment = { portName: 'vethwed11111111', isUp: true, cidrs: [] };
-  const configurator = new ContainerNetworkConfigurator({
-    leases,
-    engines: {
-      responsiveSockets: async () => ['/run/docker.sock'],
-      network: async () => ({ Containers: { [WEB]: { Name: 'web', EndpointID: id } } }) as never,
-      labels: async () => ({}),
-      endpoints: async () => new Map(),
-    },
-    isOpen: () => true,
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    onConfigured: () => void events.push('identified'),
-    veths: { finishSetup: async () => [] },
-    host: { attachments: async () => [attachment as unknown as AttachedWorkload] },
-    workloads: {
-      containerState: () => 'running',
-      expectWorkload: () => {},
-      registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
-    },
-    names: {
-      handleWorkloadAttached: async () => {
-        if (events.length === 0) throw new Error('too many names');
-        leases.update(CIDR.address, { isReleased: true, endpoint: null });
-        return true;
+  const configurator = new ContainerNetworkConfigurator(
+    dockerContext({
+      leases,
+      engines: {
+        responsiveSockets: async () => ['/run/docker.sock'],
+        network: async () => ({ Containers: { [WEB]: { Name: 'web', EndpointID: id } } }),
+        labels: async () => ({}),
+        endpoints: async () => new Map(),
       },
-      handleWorkloadDetached: () => void events.push('removed'),
-    },
-  });
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+      veths: { finishSetup: async () => [] },
+      host: { attachments: async () => [attachment] },
+      workloads: {
+        containerState: () => 'running',
+        expectWorkload: () => {},
+        registry: { ports: () => new Map(), isAttached: () => false, getSpec: () => null },
+      },
+      names: {
+        handleWorkloadAttached: async () => {
+          if (events.length === 0) throw new Error('too many names');
+          leases.update(CIDR.address, { isReleased: true, endpoint: null });
+          return true;
+        },
+        handleWorkloadDetached: () => void events.push('removed'),
+      },
+    }),
+    fake({ handleConfigured: () => void events.push('identified') }),
+  );
   await assert.rejects(configurator.setUpPending(), /too many names/);
   await configurator.setUpPending();
   assert.deepEqual(events, ['identified', 'identified', 'removed']);

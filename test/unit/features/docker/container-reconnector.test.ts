@@ -4,12 +4,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import {
-  ContainerReconnector,
-  type PendingContainerReconnect,
-} from '../../../../features/docker/container-reconnector.js';
+import { ContainerReconnector } from '../../../../features/docker/container-reconnector.js';
+import type { PendingContainerReconnect } from '../../../../features/docker/state.js';
 import { testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
+import { dockerContext } from './config-rig.js';
 
 const SOCKET = '/run/docker.sock';
 const WEB: PendingContainerReconnect = {
@@ -33,30 +32,38 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
   const fail = (): void => {
     if (state.fault !== null) throw state.fault;
   };
-  const reconnections = new ContainerReconnector(stored, {
-    env,
-    save: async () => state.saved.push(reconnections.list().length),
-    engines: {
-      responsiveSockets: async () => state.sockets,
-      container: async () => (state.exists ? ({} as never) : null),
-      network: async () => (state.hasNetwork ? ({} as never) : null),
-      endpoints: async () =>
-        new Map(
-          state.isConnected
-            ? [[WEB.network, { aliases: [], hostname: '', links: [], priority: 0 }]]
-            : [],
-        ),
-      disconnect: async () => {
-        state.calls.push('disconnect');
-        state.isConnected = false;
+  const reconnections: ContainerReconnector = new ContainerReconnector(
+    dockerContext({
+      env,
+      saved: {
+        loaded: { reconnections: stored },
+        waitUntilSaved: async () => {
+          state.saved.push(reconnections.list().length);
+          return null;
+        },
       },
-      connect: async (_socket, _network, _container, { aliases } = {}) => {
-        state.calls.push(`connect as ${aliases}`);
-        fail();
-        state.isConnected = true;
+      engines: {
+        responsiveSockets: async () => state.sockets,
+        container: async () => (state.exists ? {} : null),
+        network: async () => (state.hasNetwork ? {} : null),
+        endpoints: async () =>
+          new Map(
+            state.isConnected
+              ? [[WEB.network, { aliases: [], hostname: '', links: [], priority: 0 }]]
+              : [],
+          ),
+        disconnect: async () => {
+          state.calls.push('disconnect');
+          state.isConnected = false;
+        },
+        connect: async (_socket, _network, _container, aliases) => {
+          state.calls.push(`connect as ${aliases}`);
+          fail();
+          state.isConnected = true;
+        },
       },
-    },
-  });
+    }),
+  );
   return { state, health: env.health, reconnections };
 }
 

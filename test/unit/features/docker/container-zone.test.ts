@@ -1,4 +1,3 @@
-/** Tests which workloads a name denotes for one container. The Docker chaos test has the oracle. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
@@ -8,6 +7,7 @@ import { NetworkDirectory } from '../../../../features/docker/networks/network-d
 import { ContainerZone } from '../../../../features/docker/resolver/container-zone.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { fake } from '../../../support/context.js';
 
 const domain = 'weave.local.';
 const localPeer = 1 as PeerName;
@@ -56,19 +56,25 @@ function createResolver(joined: readonly Network[], world: World) {
       names,
     })),
   );
-  const zone = new ContainerZone({
-    domain,
-    ttlSeconds: 1,
-    table: names.table,
+  const zone = new ContainerZone(
+    fake({
+      domain,
+      table: names.table,
+      server: {
+        ttlSeconds: 1,
+        selectReplicas: (entries) => entries.filter(({ data }) => !unhealthy.includes(data)),
+        createZone: (selectReplicas) =>
+          new LocalDnsZone(
+            { domain, ttlSeconds: 1 },
+            { nameTable: names.table, overlayNetworks: () => [], selectReplicas },
+          ),
+      },
+    }),
     directory,
-    hasStopped: ({ address }) => address === world.stopped,
-    selectReplicas: (entries) => entries.filter(({ data }) => !unhealthy.includes(data)),
-    createZone: (selectReplicas) =>
-      new LocalDnsZone(
-        { domain, ttlSeconds: 1 },
-        { nameTable: names.table, overlayNetworks: () => [], selectReplicas },
-      ),
-  });
+    fake({
+      find: (_origin, id) => (id === idOf(world.stopped ?? '') ? { health: 'stopped' } : {}),
+    }),
+  );
   const networks = joined.map((name, index) => ({
     name,
     isOpen: name === 'weave',

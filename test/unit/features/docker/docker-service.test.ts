@@ -8,17 +8,14 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
-import {
-  DockerService,
-  type DockerServiceDeps,
-} from '../../../../features/docker/docker-service.js';
+import { DockerService } from '../../../../features/docker/docker-service.js';
 import type { StoredLease } from '../../../../features/docker/state.js';
 import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 import { waitFor } from '../../../support/wait.js';
-import { parseRouterConfig } from './config-rig.js';
 
 const ADDRESS = '10.36.0.5';
 
@@ -50,42 +47,38 @@ function makeService({
     findFailure: () => null,
     handleChange: ignore,
     handleSynced: ignore,
-    stop: ignore,
+    stop: async () => {},
   };
-  const service = new DockerService(
-    {
-      config: {
-        ...parseRouterConfig().docker,
-        meshSocket,
-        globalSocket: null,
-      },
-      bridge: 'weave',
-      engineSockets,
+  const context = testContext({
+    config: { docker: { meshSocket, globalSocket: null }, engineSockets },
+    workloadStore: {
+      section: () => ({
+        loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
+        registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
+        markDirty: () => {},
+        waitUntilSaved: async () => null,
+      }),
     },
-    {
-      workloadStore: {
-        section: () => ({
-          loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
-          registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
-          markDirty: () => {},
-          waitUntilSaved: async () => null,
-        }),
-      },
-      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },
-      ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
-      env,
-      host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },
-      mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },
-      hasRemoteNames: () => false,
-      workloads: {
-        subscribe: () => {},
-        handleListed: async () => {},
-        containerState: () => 'gone',
-      },
-      names: null,
-    } as unknown as DockerServiceDeps,
-  );
-  return { service, leases: () => kept.get('leases')?.(), tasks, health: env.health };
+    hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },
+    ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
+    env,
+    host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },
+    mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },
+    isSynced: () => false,
+    workloads: {
+      subscribe: () => {},
+      handleListed: async () => {},
+      containerState: () => 'gone',
+    },
+  });
+  const service = new DockerService(context, fake({}));
+  return {
+    service,
+    scope: context.scope,
+    leases: () => kept.get('leases')?.(),
+    tasks,
+    health: env.health,
+  };
 }
 
 test("a stopped container's address is released if another host is using the same address", async () => {
@@ -118,11 +111,11 @@ test('the Docker plugin socket is not opened if Docker becomes available while t
   engine.listen(engineSocket);
   await once(engine, 'listening');
   t.after(() => engine.close());
-  const { service } = makeService({ meshSocket, engineSockets: [engineSocket] });
-  t.after(() => service.stop());
+  const { service, scope } = makeService({ meshSocket, engineSockets: [engineSocket] });
+  t.after(() => scope.stop());
   const listed = service.handleContainersListed();
   await waitFor('the first request', 2000, () => asked.length > 0);
-  await service.stop();
+  await scope.stop();
   answer();
   await listed;
   assert.deepEqual([asked.length, existsSync(meshSocket)], [1, false]);
@@ -150,11 +143,11 @@ test("the default network uses the driver that is named after the plugin's socke
     if (path === '/version') return {};
     return path === '/networks/weave' ? null : [];
   });
-  const { service } = makeService({
+  const { service, scope } = makeService({
     meshSocket: join(folder, 'mesh.sock'),
     engineSockets: [socket],
   });
-  t.after(() => service.stop());
+  t.after(() => scope.stop());
   await service.handleContainersListed();
   assert.equal(posted.get('/networks/create')?.['Driver'], 'mesh');
 });
@@ -163,9 +156,9 @@ test("the default network uses the driver that is named after the plugin's socke
 async function startService(t: TestContext, respond: (path: string) => unknown) {
   const { folder, socket, posted } = await startEngine(t, respond);
   const meshSocket = join(folder, 'mesh.sock');
-  const { service, tasks, health } = makeService({ meshSocket, engineSockets: [socket] });
-  t.after(() => service.stop());
-  await service.start();
+  const { service, scope, tasks, health } = makeService({ meshSocket, engineSockets: [socket] });
+  t.after(() => scope.stop());
+  await service.servePlugin();
   await service.handleContainersListed();
   const check = async (): Promise<string[]> => {
     for (const task of tasks.values()) await task();

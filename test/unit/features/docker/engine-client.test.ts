@@ -1,4 +1,3 @@
-/** Tests the plugin's queries to container engines, using fake engine sockets. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type RequestListener } from 'node:http';
@@ -7,8 +6,8 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { DockerEngineClient } from '../../../../features/docker/engine-client.js';
 import { DockerNetworkManager } from '../../../../features/docker/network-manager.js';
-import { removeNetworks } from '../../../../features/docker/remove-networks.js';
-import { testEnv } from '../../../support/env.js';
+import { removeNetworks } from '../../../../features/docker/plugin-request-handler.js';
+import { testContext } from '../../../support/context.js';
 import { waitFor } from '../../../support/wait.js';
 
 async function listen(t: TestContext, path: string, answer: RequestListener): Promise<string> {
@@ -72,9 +71,10 @@ test('a network that Docker refuses to delete is reported, and the others are st
     },
   );
   const manager = new DockerNetworkManager(
-    { meshSocket: null, globalSocket: null, defaultSubnet: null },
+    testContext(),
+    new DockerEngineClient([socket]),
     [],
-    { engines: new DockerEngineClient([socket]), onChange: () => {}, env: testEnv() },
+    () => {},
   );
   assert.deepEqual(await manager.removeAll([socket]), [
     'cannot remove the Docker network "busy": Docker: has active endpoints',

@@ -1,15 +1,14 @@
 /** Tests what the router does about a Docker engine that started without it, or that stays down. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DeferredStarts, type FailedStart } from '../../../../features/docker/deferred-starts.js';
-import type {
-  DockerContainerConfig,
-  ListedContainer,
-} from '../../../../features/docker/engine-client.js';
+import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
+import type { ListedContainer } from '../../../../features/docker/engine-client.js';
 import { EngineOutageMonitor } from '../../../../features/docker/engine-outage-monitor.js';
-import type { DockerLease } from '../../../../features/docker/leases.js';
+import type { FailedStart } from '../../../../features/docker/state.js';
 import { formatProblem } from '../../../../lib/core/problem.js';
 import { testEnv } from '../../../support/env.js';
+import { dockerContext } from './config-rig.js';
 
 const ENGINE = '/var/run/docker.sock';
 const NOT_FOUND = 'failed to set up container networking: plugin "mesh" not found';
@@ -27,28 +26,28 @@ function startRig(containers: Record<string, FakeContainer>, stored: readonly Fa
   const env = testEnv();
   const attempts: string[] = [];
   const defaults = { engine: ENGINE, state: 'exited', networkMode: '', replica: undefined };
-  const starts = new DeferredStarts(stored, {
-    engines: {
-      runningSockets: async () => [ENGINE],
-      listContainers: async () =>
-        Object.entries(containers)
-          .map(([id, container]) => ({ id, name: id, ...defaults, ...container }))
-          .reverse(),
-      container: async (_, id) =>
-        ({ hasRestartPolicy: true, ...containers[id] }) as DockerContainerConfig,
-      start: async (_, id) => {
-        attempts.push(id);
-        const container = containers[id] as FakeContainer;
-        container.startError = container.failure ?? '';
-        if (container.failure !== undefined) throw new Error(container.failure);
-        container.state = 'running';
+  const starts = new DeferredStarts(
+    dockerContext({
+      engines: {
+        runningSockets: async () => [ENGINE],
+        listContainers: async () =>
+          Object.entries(containers)
+            .map(([id, container]) => ({ id, name: id, ...defaults, ...container }))
+            .reverse(),
+        container: async (_, id) => ({ hasRestartPolicy: true, ...containers[id] }),
+        start: async (_, id) => {
+          attempts.push(id);
+          const container = containers[id] as FakeContainer;
+          container.startError = container.failure ?? '';
+          if (container.failure !== undefined) throw new Error(container.failure);
+          container.state = 'running';
+        },
       },
-    },
-    isStopping: () => false,
-    drivers: ['mesh'],
-    onChange: () => {},
-    env,
-  });
+      networks: { drivers: ['mesh'] },
+      saved: { loaded: { failedStarts: stored } },
+      env,
+    }),
+  );
   return { starts, attempts, warnings: () => env.health.list().map(formatProblem) };
 }
 
@@ -106,14 +105,17 @@ test('an engine is reported if it has containers and stays unreachable', () => {
   const leases = [
     { container: { engine: ENGINE } },
     { container: { engine: '/removed.sock' }, expiresAtMs: 1 },
-  ] as DockerLease[];
-  const monitor = new EngineOutageMonitor([ENGINE, '/removed.sock', '/unused.sock'], {
-    leases: { list: () => leases },
-    isWatched: () => isWatched,
-    isDockerInstalled: () => isInstalled,
-    listChains: () => [],
-    env,
-  });
+  ];
+  const monitor = new EngineOutageMonitor(
+    dockerContext({
+      config: { engineSockets: [ENGINE, '/removed.sock', '/unused.sock'] },
+      leases: { list: () => leases },
+      workloads: { containerState: () => (isWatched ? 'gone' : null) },
+      engines: { isDockerInstalled: () => isInstalled },
+      hostDeps: { nft: { listChains: () => [] }, netns: {} },
+      env,
+    }),
+  );
   const after = (seconds: number): string[] => {
     nowMs += seconds * 1000;
     monitor.check();

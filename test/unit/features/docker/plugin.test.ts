@@ -4,30 +4,32 @@
  */
 
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { mock, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
-import type {
-  DockerContainerConfig,
-  ListedContainer,
-} from '../../../../features/docker/engine-client.js';
-import {
-  type DockerAddressAllocator,
-  IpamDriver,
-} from '../../../../features/docker/ipam-driver.js';
+import type { ListedContainer } from '../../../../features/docker/engine-client.js';
+import { IpamDriver } from '../../../../features/docker/ipam-driver.js';
 import { DockerLeases } from '../../../../features/docker/leases.js';
 import { NetworkDriver } from '../../../../features/docker/network-driver.js';
-import type { DockerNetworkSettings } from '../../../../features/docker/network-settings.js';
+import type { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.js';
 import { createPluginListener } from '../../../../features/docker/plugin-request-handler.js';
-import { ReservationMatcher } from '../../../../features/docker/reservation-matcher.js';
+import type { DockerNetworkSettings } from '../../../../features/docker/state.js';
+import type { IpamClient } from '../../../../ipam/io/ipam-client.js';
 import { NONE_FREE } from '../../../../ipam/problems.js';
 import { cidrToHostRange } from '../../../../ipam/space/address-range.js';
 import { RequestError } from '../../../../lib/core/errors.js';
-import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
+import { formatCidr, type Ip, parseCidr } from '../../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { testEnv } from '../../../support/env.js';
+import { fake } from '../../../support/context.js';
 import { inject } from '../../../support/inject.js';
+import { dockerContext } from './config-rig.js';
+
+// The driver's timeouts pass a thousand times faster.
+mock.method(AbortSignal, 'timeout', (ms: number) => {
+  const controller = new AbortController();
+  setTimeout(() => controller.abort(), ms / 1000);
+  return controller.signal;
+});
 
 const NETWORK = 'b'.repeat(64);
 const endpointId = (digit: number): string => `${digit}`.repeat(64);
@@ -47,14 +49,15 @@ function container(name: string, state = 'exited'): ListedContainer {
 }
 
 /** A fake allocator that returns the lowest free address. */
-class FakeAddresses implements DockerAddressAllocator {
+class FakeAddresses {
   readonly defaultSubnet = parseCidr('10.36.0.0/16');
   readonly universe = parseCidr('10.32.0.0/12');
   #isWaiting = false;
   readonly held = new Map<Ip, string>();
-  readonly client: {
-    -readonly [Name in keyof DockerAddressAllocator['client']]: DockerAddressAllocator['client'][Name];
-  } = {
+  readonly client: Pick<
+    IpamClient,
+    'allocate' | 'claim' | 'listProblems' | 'freeIfOwnedBy' | 'findOwner'
+  > = {
     allocate: async ({ subnet }, { signal } = {}) => {
       const range = subnet ?? this.defaultSubnet;
       const { start, end } = cidrToHostRange(toIpv4Cidr(range));
@@ -120,65 +123,61 @@ class PluginRig {
   constructor(scope: 'local' | 'global' = 'local') {
     const clock = { nowMs: () => this.nowMs, wallMs: () => this.nowMs };
     this.leases = new DockerLeases([], clock, () => {});
-    this.ipam = new IpamDriver({
-      allocator: this.addresses,
-      leases: this.leases,
-      reservations: new ReservationMatcher({
-        engines: {
-          isSilent: async () => this.isRestoring,
-          listContainers: async () => [...this.containers.values()],
-          waitUntilUnlocked: ({ id }) =>
-            this.locked.has(id) ? new Promise(() => {}) : delay(this.inspectMs.get(id) ?? 0),
-        },
-        isWatched: () => false,
-        deferredStarts: this,
-      }),
-      chooseSubnet: async () => parseCidr(this.automaticSubnet),
-      listClosedRanges: () => [],
-      findForeignNetwork: async () => this.foreignNetwork,
-      isAddressPresent: (address) => this.isPresent(address),
-      timeoutSignal: (ms) => {
-        const controller = new AbortController();
-        setTimeout(() => controller.abort(), ms / 1000);
-        return controller.signal;
-      },
-      onReleased: () => {},
-      env: testEnv(),
-    });
-    const { ipam } = this;
     const networks = new Map<string, DockerNetworkSettings>();
-    const network = new NetworkDriver({
+    const context = dockerContext({
+      ipam: this.addresses,
       leases: this.leases,
-      ipam,
-      universe: this.addresses.universe,
-      coordinator: {
-        getKind: ({ cidr, allocatedAs }) =>
-          allocatedAs ? 'automatic' : cidr.prefixLength === 16 ? 'open' : 'explicit',
-        assertSubnetIsOwn: async () => {},
-        waitUntilIsolated: async () => {
-          if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
+      counters: this.counters,
+      engines: {
+        isStandalone: async () => this.isStandalone,
+        isSilent: async () => this.isRestoring,
+        listContainers: async () => [...this.containers.values()],
+        waitUntilUnlocked: ({ id }) =>
+          this.locked.has(id) ? new Promise(() => {}) : delay(this.inspectMs.get(id) ?? 0),
+      },
+      workloads: {
+        resetEngineBackoff: () => {},
+        containerState: (id) => (id === '' || this.containers.has(id) ? null : 'gone'),
+      },
+      host: {
+        attachments: async () => {
+          const cidrs: string[] = [];
+          for (const { cidr } of this.leases.list())
+            if (await this.isPresent(cidr.address)) cidrs.push(formatCidr(cidr));
+          return [{ cidrs }];
         },
       },
-      binder: { waitUntilBound: async () => {} },
-      isEngineStandalone: async () => this.isStandalone,
       veths: {
         create: async (endpoint, mac, mtu) => {
           this.mtu = mtu;
           this.links.set(endpoint, mac ?? '0e:00:00:00:00:01');
           return mac ?? '0e:00:00:00:00:01';
         },
-        containerVethName: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
       networks: {
         get: (id) => networks.get(id) ?? null,
-        set: (id, settings) => networks.set(id, settings),
-        delete: (id) => networks.delete(id),
+        set: (id, settings) => void networks.set(id, settings),
+        delete: (id) => void networks.delete(id),
+        findForeign: async () => this.foreignNetwork,
       },
-      env: testEnv(),
     });
-    const deps = { network, ipam, counters: this.counters, onRequest: () => {}, log: silentLogger };
-    this.#app = createPluginListener({ scope }, deps);
+    const coordinator = fake<NetworkCoordinator>({
+      chooseSubnet: async () => parseCidr(this.automaticSubnet),
+      listClosedRanges: () => [],
+      assertSubnetIsOwn: async () => {},
+      waitUntilIsolated: async () => {
+        if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
+      },
+    });
+    this.ipam = new IpamDriver(context, coordinator, fake(this));
+    const network = new NetworkDriver(
+      context,
+      this.ipam,
+      coordinator,
+      fake({ waitUntilBound: async () => {} }),
+    );
+    this.#app = createPluginListener(context, scope, network, this.ipam);
   }
 
   async send(method: string, body: string | Buffer): Promise<{ status: number; text: string }> {
@@ -262,7 +261,7 @@ class PluginRig {
 
   async expireAfter(minutes: number): Promise<void> {
     this.nowMs += minutes * 60_000;
-    await this.ipam.expireReservations(({ id }) => !this.containers.has(id));
+    await this.ipam.expireReservations();
   }
 
   async stop(address: string, digit: number): Promise<void> {
@@ -459,29 +458,27 @@ test('containers that an engine restores anonymously are started one at a time',
   // The first start collides with that of a container that keeps crashing.
   const crashing = rig.lock('crashing', 'restarting');
   const started: string[] = [];
-  const starts: DeferredStarts = new DeferredStarts([], {
-    engines: {
-      runningSockets: async () => ['x'],
-      listContainers: async () => [...rig.containers.values()].reverse(),
-      container: async (_, id) =>
-        ({ startError: errors.get(id) ?? '', hasRestartPolicy: true }) as DockerContainerConfig,
-      start: async (_, id) => {
-        const name = id.slice('id-'.length);
-        rig.startingId = starts.startingId;
-        const reply =
-          { broken: 'no such file', sidecar: '10' }[name] ?? String(await rig.start(name, 1));
-        rig.locked.delete(crashing);
-        errors.set(id, reply);
-        if (reply.startsWith('10')) return void started.push(`${name} ${reply}`);
-        rig.containers.set(id, container(name));
-        throw new Error(reply);
+  const starts: DeferredStarts = new DeferredStarts(
+    dockerContext({
+      engines: {
+        runningSockets: async () => ['x'],
+        listContainers: async () => [...rig.containers.values()].reverse(),
+        container: async (_, id) => ({ startError: errors.get(id) ?? '', hasRestartPolicy: true }),
+        start: async (_, id) => {
+          const name = id.slice('id-'.length);
+          rig.startingId = starts.startingId;
+          const reply =
+            { broken: 'no such file', sidecar: '10' }[name] ?? String(await rig.start(name, 1));
+          rig.locked.delete(crashing);
+          errors.set(id, reply);
+          if (reply.startsWith('10')) return void started.push(`${name} ${reply}`);
+          rig.containers.set(id, container(name));
+          throw new Error(reply);
+        },
       },
-    },
-    isStopping: () => false,
-    drivers: [],
-    onChange: () => {},
-    env: testEnv(),
-  });
+      networks: { drivers: [] },
+    }),
+  );
   await starts.startAll();
   await starts.retry();
   assert.deepEqual(started, ['app 10.36.0.2/16', 'sidecar 10', 'db 10.36.0.1/16']);

@@ -3,32 +3,29 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DockerLeases } from '../../../../features/docker/leases.js';
-import {
-  ResolverManager,
-  type ResolverManagerDeps,
-} from '../../../../features/docker/resolver/resolver-manager.js';
+import { ResolverManager } from '../../../../features/docker/resolver/resolver-manager.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
+import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
+import { dockerContext } from './config-rig.js';
 
 test('a container that is never identified is reported until it leaves', async () => {
   let nowMs = 0;
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
   const env = testEnv({ clock });
   const leases = new DockerLeases([], clock, () => manager.handleLeasesChanged());
-  const manager = new ResolverManager({
+  const context = dockerContext({
     leases,
-    netns: { open: () => ({ path: '/nonexistent', inode: 1, close: () => {} }) },
+    hostDeps: { netns: { open: () => ({ path: '/nonexistent', inode: 1, close: () => {} }) } },
     names: { server: { createZone: () => ({}) } },
-    linger: { isEnabled: false },
-    networks: new Map(),
-    isOpen: () => true,
+    networks: { get: () => null },
     env,
-  } as unknown as ResolverManagerDeps);
+  });
+  const manager: ResolverManager = new ResolverManager(context, fake({}), fake({}));
   const reportAt = (atMs: number): string[] => {
     nowMs = atMs;
     return env.health.list().map(({ code }) => code);
   };
-  manager.start();
   const cidr = parseCidr('10.36.0.1/16');
   leases.use(cidr);
   leases.update(cidr.address, {
@@ -38,5 +35,5 @@ test('a container that is never identified is reported until it leaves', async (
   assert.deepEqual(reportAt(200_000), ['container-dns-failed']);
   leases.drop(cidr.address);
   assert.deepEqual(reportAt(205_000), []);
-  await manager.stop();
+  await context.scope.stop();
 });

@@ -6,9 +6,11 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.js';
 import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
-import { findConflicts } from '../../../../features/docker/networks/network-conflicts.js';
-import { NetworkDirectory } from '../../../../features/docker/networks/network-directory.js';
-import { encodeNetworkEntries } from '../../../../features/docker/networks/network-entry.js';
+import {
+  encodeNetworkEntries,
+  findConflicts,
+  NetworkDirectory,
+} from '../../../../features/docker/networks/network-directory.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
 import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';

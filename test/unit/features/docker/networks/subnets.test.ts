@@ -7,16 +7,14 @@ import {
   toAllocatedAddress,
 } from '../../../../../features/docker/networks/automatic-subnets.js';
 import {
-  explainConflict,
-  findConflicts,
-} from '../../../../../features/docker/networks/network-conflicts.js';
-import type { SubnetClaim } from '../../../../../features/docker/networks/network-directory.js';
-import {
   decodeNetworkRecord,
   encodeNetworkEntries,
+  explainConflict,
+  findConflicts,
   type NetworkEntry,
   type NetworkKind,
-} from '../../../../../features/docker/networks/network-entry.js';
+  type SubnetClaim,
+} from '../../../../../features/docker/networks/network-directory.js';
 import { cidrContains, formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';

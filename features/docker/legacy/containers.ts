@@ -5,41 +5,87 @@
  *
  * When such a container is first seen running, its network settings are saved in the workload
  * registry. The registry then attaches it on every start, as it does after `weave attach`.
+ *
+ * This file also reports the Weave Net 2 router container, which still exists after `weave stop`.
  * Source: docs/weave-net-2/docker.md 3.
  */
+
+import { errorText } from '../../../lib/core/errors.js';
+import { fixByCommand, type Problem } from '../../../lib/core/problem.js';
 import { toSafeWord } from '../../../lib/core/untrusted-text.js';
-import type { WorkloadRegistryRunner } from '../../../workloads/registry/registry-runner.js';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
 } from '../../../workloads/registry/workload-registry.js';
-import type { DockerContainerConfig, DockerEngineClient } from '../engine-client.js';
+import type { DockerContext } from '../context.js';
+import type { DockerContainerConfig } from '../engine-client.js';
+import { LEGACY_ROUTER_RESTARTS } from '../problems.js';
 
-export const WAIT_ENTRY_POINT = '/w/w';
+const ROUTER_ENTRY_POINT = '/home/weave/weaver';
+const WAIT_ENTRY_POINT = '/w/w';
 const WAIT_MOUNT_POINT = '/w';
 const VARIABLE = 'WEAVE_CIDR=';
 
-export class ProxiedContainers {
-  readonly #engines: DockerEngineClient;
-  readonly #workloads: WorkloadRegistryRunner;
+export class LegacyContainers {
+  readonly #context: DockerContext;
+  /**
+   * Whether the containers must be listed again because a Docker inspect request failed. The
+   * failure may have hidden a container that is waiting to be attached.
+   */
+  #needsScan = false;
+  /** The Weave Net 2 router that Docker is set to restart, as of the last scan. */
+  #router: DockerContainerConfig | null = null;
 
-  constructor(engines: DockerEngineClient, workloads: WorkloadRegistryRunner) {
-    this.#engines = engines;
-    this.#workloads = workloads;
+  constructor(context: DockerContext) {
+    this.#context = context;
+    context.env.health.watch(() => this.#router && createLegacyRouterWarning(this.#router));
   }
 
-  /** Handles a container start event. */
-  async handleStarted(id: string): Promise<void> {
-    if (this.#workloads.registry.getSpec(id) !== null) return;
-    for (const socket of await this.#engines.runningSockets()) {
-      const container = await this.#engines.container(socket, id);
-      if (container !== null) this.attachIfNew(container);
+  /** Finds the router container, and the containers that are waiting to be attached. */
+  async scan(): Promise<void> {
+    this.#needsScan = false;
+    try {
+      const found = await this.#context.engines.findByEntryPoint([
+        WAIT_ENTRY_POINT,
+        ROUTER_ENTRY_POINT,
+      ]);
+      this.#router =
+        found.find((each) => each.entryPoint === ROUTER_ENTRY_POINT && each.hasRestartPolicy) ??
+        null;
+      for (const container of found) this.#attachIfNew(container);
+    } catch (error) {
+      this.#scanLater(error);
     }
   }
 
+  /** Call this periodically, because no event reports a change of a container's restart policy. */
+  async scanIfNeeded(): Promise<void> {
+    if (this.#needsScan || this.#router !== null) await this.scan();
+  }
+
+  async handleStarted(id: string): Promise<void> {
+    const { workloads, engines } = this.#context;
+    if (workloads.registry.getSpec(id) !== null) return;
+    try {
+      for (const socket of await engines.runningSockets()) {
+        const container = await engines.container(socket, id);
+        if (container !== null) this.#attachIfNew(container);
+      }
+    } catch (error) {
+      this.#scanLater(error);
+    }
+  }
+
+  #scanLater(error: unknown): void {
+    this.#needsScan = true;
+    this.#context.env.log.warn('failed to inspect Docker containers; retrying', {
+      error: errorText(error),
+    });
+  }
+
   /** Attaches a running container that uses `/w/w`, unless the registry already knows it. */
-  attachIfNew(container: DockerContainerConfig): void {
-    const workloads = this.#workloads;
+  #attachIfNew(container: DockerContainerConfig): void {
+    const { workloads } = this.#context;
     const { id } = container;
     const spec = deriveAttachSpec(container);
     const isKnown = workloads.registry.getSpec(id) !== null || workloads.registry.isDetached(id);
@@ -81,4 +127,12 @@ export function parseWeaveCidrVariable(env: readonly string[]): readonly string[
   const value = given?.slice(VARIABLE.length).trim() ?? '';
   // An image can set the variable, and an error about it is printed on the user's terminal.
   return value === 'none' ? null : value.split(/\s+/).flatMap((arg) => toSafeWord(arg) || []);
+}
+
+function createLegacyRouterWarning(router: DockerContainerConfig): Problem {
+  return LEGACY_ROUTER_RESTARTS.create(
+    'Docker',
+    `Docker will keep restarting the Weave Net 2 router in container "${router.name}", including at boot`,
+    fixByCommand(`docker rm -f ${router.name}`, `remove it with "docker rm -f ${router.name}"`),
+  );
 }

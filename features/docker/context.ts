@@ -1,0 +1,88 @@
+/** Extends the router's context with the state that all parts of the Docker plugin share. */
+
+import { formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.js';
+import type { AddressService } from '../../workloads/addresses/address-service.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { WorkloadStoreSectionAccessor } from '../../workloads/registry/workload-store.js';
+import { DockerEngineClient } from './engine-client.js';
+import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.js';
+import { DockerNetworkManager } from './network-manager.js';
+import type { NetworkKind } from './networks/network-directory.js';
+import type { DockerConfig } from './options.js';
+import { type DockerState, dockerStateSection, type StoredLease } from './state.js';
+import { VethManager } from './veth-manager.js';
+
+export interface DockerContext extends FeatureContext<DockerConfig> {
+  /** The Docker section of `workloads.json`. */
+  readonly saved: WorkloadStoreSectionAccessor<DockerState>;
+  readonly engines: DockerEngineClient;
+  readonly leases: DockerLeases;
+  readonly networks: DockerNetworkManager;
+  readonly veths: VethManager;
+  readonly counters: Record<'docker-requests' | 'docker-request-failures', number>;
+}
+
+/** @param onChange Called whenever a lease or a network's settings have changed. */
+export function createDockerContext(
+  parent: FeatureContext<DockerConfig>,
+  onChange: () => void,
+): DockerContext {
+  const { config, env, ipam, workloadStore } = parent;
+  const saved = workloadStore.section(dockerStateSection);
+  const engines = new DockerEngineClient(config.engineSockets);
+  const leases = new DockerLeases(heldLeases(saved.loaded.leases, ipam), env.clock, onChange);
+  saved.registerProvider('leases', () => leases.list().map(storedLease));
+  const networks = new DockerNetworkManager(parent, engines, saved.loaded.networks, onChange);
+  saved.registerProvider('networks', () => networks.list());
+  return {
+    ...parent,
+    scope: parent.scope.createChild('Docker'),
+    saved,
+    engines,
+    leases,
+    networks,
+    veths: new VethManager(parent),
+    counters: { 'docker-requests': 0, 'docker-request-failures': 0 },
+  };
+}
+
+type LeasedAddress = Pick<DockerLease, 'cidr' | 'allocatedAs'>;
+
+export function getNetworkKind(
+  { ipam }: DockerContext,
+  { cidr, allocatedAs }: LeasedAddress,
+): NetworkKind {
+  if (allocatedAs !== undefined) return 'automatic';
+  const isDefault = ipam && formatCidr(ipam.defaultSubnet) === formatCidr(networkOf(cidr));
+  return isDefault ? 'open' : 'explicit';
+}
+
+/** Reports whether an address is on an open network. Closed networks carry only IPv4. */
+export const isOpen = (context: DockerContext, lease: LeasedAddress): boolean =>
+  getNetworkKind(context, lease) === 'open';
+
+/** Reports whether the router receives an engine's events, which a starting engine can't send. */
+export const isWatched = ({ workloads }: DockerContext, engine: string): boolean =>
+  workloads.containerState('', engine) !== null;
+
+/**
+ * Filters the address leases that were loaded from disk. A lease is kept only if IPAM still shows
+ * its address as allocated to Docker, because the address may otherwise belong to another workload
+ * by now.
+ */
+const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
+  stored
+    .map(({ cidr, allocatedAs, ...lease }) => ({
+      ...lease,
+      cidr: parseCidr(cidr),
+      ...(allocatedAs !== undefined && { allocatedAs: parseIp(allocatedAs) }),
+    }))
+    .filter((lease) => {
+      const address = getAllocatedAddress(lease);
+      return ipam === null || ipam.client.findOwner(address) === address;
+    });
+
+const storedLease = ({ leasedAtMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
+  ...lease,
+  cidr: formatCidr(cidr),
+});
