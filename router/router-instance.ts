@@ -4,6 +4,7 @@
  *
  * During an upgrade, the old router forwards until step 4, which keeps the pause in traffic short.
  */
+
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
@@ -26,12 +27,10 @@ import type { ResetReply } from '../lib/api/router-client.js';
 import type { RouterFeature } from '../lib/api/router-feature.js';
 import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
-import { FAMILIES } from '../lib/core/ip.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
 import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.js';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
-import { createCniFeature } from '../workloads/cni/index.js';
-import { cniStoreSection } from '../workloads/cni/state.js';
+import { CniService, cniStoreSection } from '../workloads/cni/cni-service.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
@@ -235,8 +234,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   );
 
   if (cluster !== null) await add('network policies', policies)?.start(cluster);
-  const podIpFamilies = () => kubernetes?.podFamilies ?? FAMILIES;
-  const cni = add('CNI service', createCniFeature(config, { ...context, podIpFamilies, policies }));
+  const cni = new CniService({ ...context, policies });
 
   add('pod network report', kubernetes?.podNetwork(cni) ?? null);
 
@@ -290,10 +288,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     ),
   );
 
-  await cni.start({
-    expose: (cidrs, options) => context.attachments.expose(cidrs, options),
-    isReady: base.isReady,
-  });
+  await cni.start();
 
   // 6. Serve the API, which makes the router ready.
   /** Implements `weave reset`. The state files are deleted later, when the router stops. */

@@ -1,136 +1,91 @@
-/** Connects the CNI operations to the router's host networking and IP allocator. */
+/**
+ * The entry point of CNI support in the router. The plugin script that container runtimes execute
+ * is in plugin/. The plugin forwards each call to the router's `POST /cni` endpoint, and must not
+ * import this file. When the router is down, the plugin saves DEL requests as files in a spool
+ * directory, and this service replays them later.
+ */
 
 import { dirname, join } from 'node:path';
-import type { HostDeps } from '../../host/linux/host-deps.js';
-import { derivePodVethName } from '../../host/linux/interface-names.js';
+import * as z from 'zod';
 import {
+  CNI_CONTAINER_ID_PATTERN,
+  CNI_INTERFACE_NAME_PATTERN,
+  CniEndpoints,
   CniErrorCode,
   type CniReply,
   type CniRequest,
   formatCniAttachmentId,
+  MAX_NETNS_PATH_CHARS,
 } from '../../lib/api/cni-endpoint.js';
-import type { Env } from '../../lib/core/env.js';
+import {
+  createSpoolDirectory,
+  hasSpooledRequest,
+  listSpooledRequests,
+  readSpooledRequest,
+  removeSpooledRequest,
+} from '../../lib/api/io/cni-spool.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { WatchedOperation } from '../../lib/core/health-tracker.js';
+import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
-import { type Cidr, type Family, formatCidr } from '../../lib/core/ip.js';
-import type { AddressService } from '../addresses/address-service.js';
-import type { AttachOperations } from '../attach-operations.js';
-import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
-import type { PlannedRoute, WorkloadConnector } from '../registry/workload-connector.js';
-import { EMPTY_ATTACH_SPEC } from '../registry/workload-registry.js';
-import type { WorkloadStore, WorkloadStoreSectionAccessor } from '../registry/workload-store.js';
-import { CniCommandHandler } from './command-handler.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { WorkloadStoreSectionSpec } from '../registry/workload-store.js';
+import { CniCommandHandler, type CniContext } from './command-handler.js';
 import { type AttachedPodInterface, PodNetwork } from './pod-network.js';
-import { CniSpoolReplayer } from './spool-replayer.js';
-import { type CniState, cniStoreSection } from './state.js';
 
-/** Maximum number of distinct ignored configuration fields to log. */
-const MAX_LOGGED_FIELDS = 100;
+/** The errors that are caused by the request itself, so that repeating it cannot help. */
+const PERMANENT_ERRORS: readonly number[] = [
+  CniErrorCode.incompatibleVersion,
+  CniErrorCode.invalidConfig,
+];
 
-export interface CniServiceOptions {
-  readonly bridge: string;
-  readonly procPath: string;
-  readonly dbPrefix: string;
-}
-
-export interface CniServiceDeps {
-  readonly hostDeps: HostDeps;
-  readonly connector: WorkloadConnector;
-  /** The IP allocator, or null if IPAM is disabled. */
-  readonly ipam: AddressService | null;
-  /**
-   * Returns the IP families (IPv4, IPv6 or both) in which new pods get addresses. On Kubernetes,
-   * the families depend on the cluster's configuration.
-   */
-  readonly podIpFamilies: () => readonly Family[];
-  /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
-  readonly kubernetes: { podDelayReason(): Promise<string | null> } | null;
-  /** The network policies, which isolate a new pod at first, or null if they are disabled. */
-  readonly policies: { admitPod(portName: string): Promise<string | null> } | null;
-  readonly workloads: Pick<
-    WorkloadRegistryRunner,
-    'registry' | 'expectWorkload' | 'addSpec' | 'setRoutes'
-  >;
-  readonly workloadStore: WorkloadStore;
-  readonly env: Env;
-}
-
-/**
- * The router functions that the CNI service calls. They are passed to `CniService.start` rather
- * than to the constructor, because the service is constructed before the rest of the router.
- */
-export interface CniRouterOperations extends Pick<AttachOperations, 'expose'> {
-  /** Returns false while the router is starting or being reset. */
-  isReady(): boolean;
-}
+/** The section of `workloads.json` that belongs to the CNI service. */
+export const cniStoreSection: WorkloadStoreSectionSpec<{ bootId: string }> = {
+  schema: z.object({
+    /**
+     * The ID of the host boot during which the current pod addresses were allocated. The router
+     * compares it with the current boot ID to detect a reboot. Empty if no ID has been saved yet.
+     */
+    bootId: z.string(),
+  }),
+  empty: { bootId: '' },
+};
 
 export class CniService {
+  readonly #context: CniContext;
   readonly #podNetwork: PodNetwork;
   readonly #commands: CniCommandHandler;
-  readonly #spoolReplayer: CniSpoolReplayer;
-  readonly #workloadStore: WorkloadStoreSectionAccessor<CniState>;
-  /**
-   * The ID of the host's current boot, used to detect reboots. It combines the kernel's boot ID
-   * with the inode number of the host's network namespace. The inode number is needed if the host
-   * is itself a container, because restarting a container does not change the kernel's boot ID.
-   */
-  readonly #bootId: string;
-  readonly #env: Env;
-  readonly #kubernetes: CniServiceDeps['kubernetes'];
-  /**
-   * Ignored configuration fields that have already been logged. Holds at most MAX_LOGGED_FIELDS
-   * entries.
-   */
-  readonly #loggedIgnoredFields = new Set<string>();
-  #router: CniRouterOperations | null = null;
+  readonly #spoolDirectory: string;
+  readonly #queue = new SerialQueue();
+  readonly #replaying: WatchedOperation;
 
-  /**
-   * Creates the service.
-   * @throws {SysError} If a system call fails.
-   */
-  constructor(options: CniServiceOptions, deps: CniServiceDeps) {
-    const { hostDeps, connector, ipam, podIpFamilies, workloads, workloadStore } = deps;
-    const { env } = deps;
-    this.#env = env;
-    this.#kubernetes = deps.kubernetes;
-    this.#podNetwork = new PodNetwork(options, { ...hostDeps, connector });
-    this.#commands = new CniCommandHandler({
-      network: this.#podNetwork,
-      allocator: ipam,
-      ipv6Mapping: hostDeps.ipv6Mapping,
-      podIpFamilies,
-      expose: (subnet, signal) => this.#expose(subnet, signal),
-      isReady: () => this.#router?.isReady() ?? false,
-      isAttachedOutsideCni: (id) => workloads.registry.getSpec(id) !== null,
-      onConnected: (ident, port, { addresses, routes, staticRoutes }) => {
-        workloads.expectWorkload(ident, port);
-        workloads.addSpec(ident, {
-          ...EMPTY_ATTACH_SPEC,
-          cidrs: addresses.map(formatCidr),
-          staticRoutes: staticRoutes.map(toStoredRoute),
-        });
-        workloads.setRoutes(ident, routes.map(toStoredRoute));
-      },
-      admit: async (ident) => (await deps.policies?.admitPod(derivePodVethName(ident))) ?? null,
-      onIgnoredField: (field) => this.#logIgnoredField(field),
+  constructor(context: CniContext) {
+    this.#context = context;
+    this.#podNetwork = new PodNetwork(context);
+    this.#commands = new CniCommandHandler(context, this.#podNetwork);
+    this.#spoolDirectory = join(dirname(context.config.dbPrefix), 'cni');
+    this.#replaying = context.env.health.watchOperation((reason) =>
+      OPERATION_FAILED.create('pods/spool', `failed to replay spooled CNI requests: ${reason}`),
+    );
+    context.register({
+      routes: createCniApiRoutes(this),
+      report: () => ({ diagnostics: { Cni: this.#commands.counters } }),
     });
-    const directory = join(dirname(options.dbPrefix), 'cni');
-    this.#workloadStore = workloadStore.section(cniStoreSection);
-    this.#bootId = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
-    this.#spoolReplayer = new CniSpoolReplayer(directory, {
-      env,
-      runRequest: (request) => this.#commands.run(request, new AbortController().signal),
-    });
+    // Wait for the spooled requests that are in progress.
+    context.scope.add('CNI service', () => this.#queue.run('', async () => {}));
   }
 
   /**
    * Starts the service. It first replays the CNI requests that the plugin saved to disk while the
    * router was down. It then releases pod addresses that are left over from before a reboot.
-   * @param control Lets the service assign a gateway address to the bridge.
+   * Wait for it before serving the API, because those steps must run before any new request.
    */
-  async start(control: CniRouterOperations): Promise<void> {
-    this.#router = control;
-    await this.#spoolReplayer.start();
+  async start(): Promise<void> {
+    await this.#drain();
+    // Keep polling the spool directory after startup. A CNI plugin process may have failed to
+    // connect just before the router started, and may still be writing its request to disk.
+    this.#context.env.scheduler.every(5000, 'replay spooled CNI requests', () => this.#drain());
     await this.#releaseAfterReboot();
   }
 
@@ -139,39 +94,44 @@ export class CniService {
    * often send no CNI DEL for such pods, so the addresses would otherwise leak.
    */
   async #releaseAfterReboot(): Promise<void> {
-    const { bootId } = this.#workloadStore.loaded;
-    if (bootId === this.#bootId) return;
+    const { workloadStore, hostDeps, env } = this.#context;
+    // The inode number of the host's network namespace is needed if the host is itself a container,
+    // because restarting a container does not change the kernel's boot ID.
+    const currentBootId = `${readKernelBootId()} ${hostDeps.netns.host.inode}`;
+    const saved = workloadStore.section(cniStoreSection);
+    const { bootId } = saved.loaded;
+    if (bootId === currentBootId) return;
     try {
       if (bootId !== '') await this.#commands.removeLostAttachments();
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      this.#env.log.warn('failed to release pod addresses from the previous boot', fields);
+      env.log.warn('failed to release pod addresses from the previous boot', fields);
       return;
     }
-    this.#workloadStore.registerProvider('bootId', () => this.#bootId);
-    this.#workloadStore.markDirty();
+    saved.registerProvider('bootId', () => currentBootId);
+    saved.markDirty();
     // Write the new boot ID to disk immediately. Otherwise, after a crash, the router would detect
     // the same reboot again and could release the addresses of new pods.
-    await this.#workloadStore.flush();
+    await saved.flush();
   }
 
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     // First replay the requests that the plugin saved to disk while the router was down. Otherwise,
     // an old DEL request could undo a newer ADD request for the same pod interface.
-    await this.#spoolReplayer.drain();
+    await this.#drain();
     if (request.command === 'ADD') {
       const { config, containerId, ifName } = request;
       const ident = formatCniAttachmentId(String(config['name']), containerId, ifName);
-      if (this.#spoolReplayer.isPending(ident)) {
+      if (hasSpooledRequest(this.#spoolDirectory, ident)) {
         const msg = 'an earlier DEL of this interface has not succeeded yet';
         return { error: { code: CniErrorCode.tryAgainLater, msg, details: "see 'weave status'" } };
       }
-      const details = (await this.#kubernetes?.podDelayReason()) ?? null;
+      const details = (await this.#context.kubernetes?.podDelayReason()) ?? null;
       if (details !== null) {
         const msg = 'Weave Net has not finished setting up this node';
         return { error: { code: CniErrorCode.tryAgainLater, msg, details } };
       }
-      this.#spoolReplayer.prepare();
+      this.#prepareSpool();
     }
     return await this.#commands.run(request, signal);
   }
@@ -182,6 +142,10 @@ export class CniService {
       const ident = formatCniAttachmentId(pod.network, pod.containerId, pod.interface);
       return { ...pod, ips: this.#commands.addressesOf(ident) };
     });
+  }
+
+  counters(): Readonly<Record<string, number>> {
+    return this.#commands.counters;
   }
 
   interfaceNames(netns: string): readonly string[] {
@@ -205,32 +169,95 @@ export class CniService {
     await this.#commands.discardAttachment(ident);
   }
 
-  counters(): Readonly<Record<string, number>> {
-    return this.#commands.counters;
-  }
-
-  async stop(): Promise<void> {
-    await this.#spoolReplayer.stop();
+  /**
+   * Creates the directory in which the CNI plugin saves DEL requests while the router is down. Call
+   * this before attaching a pod, so that the directory exists when the pod is deleted.
+   */
+  #prepareSpool(): void {
+    try {
+      createSpoolDirectory(this.#spoolDirectory);
+    } catch (error) {
+      const fields = { code: errorCode(error), error: errorText(error) };
+      this.#context.env.log.warn(
+        'failed to create CNI spool directory; pods deleted while the router is down may leak addresses',
+        fields,
+      );
+    }
   }
 
   /**
-   * Logs a warning about an unknown field in the CNI configuration. Each field is logged only once,
-   * because the same configuration is sent for every pod.
+   * Executes the CNI requests that are waiting in the spool directory. Resolves when each request
+   * has been attempted once.
    */
-  #logIgnoredField(field: string): void {
-    if (this.#loggedIgnoredFields.has(field) || this.#loggedIgnoredFields.size >= MAX_LOGGED_FIELDS)
-      return;
-    this.#loggedIgnoredFields.add(field);
-    this.#env.log.warn('ignoring unknown field in CNI configuration', { field });
+  #drain(): Promise<void> {
+    return this.#queue.run('', () => this.#replaying.attemptAsync(() => this.#drainNow()));
   }
 
-  async #expose(subnet: Cidr | null, signal: AbortSignal): Promise<void> {
-    const address = subnet === null ? 'net:default' : `net:${formatCidr(subnet)}`;
-    await this.#router?.expose([address], { masquerade: true, signal });
+  async #drainNow(): Promise<void> {
+    let failure: string | null = null;
+    for (const path of listSpooledRequests(this.#spoolDirectory)) {
+      failure = (await this.#replay(path)) ?? failure;
+    }
+    if (failure !== null) throw new Error(failure);
+  }
+
+  /** Executes a request and deletes its file. Returns an error message if it must be retried. */
+  async #replay(path: string): Promise<string | null> {
+    const { env } = this.#context;
+    const request = cniRequestSchema.safeParse(readSpooledRequest(path));
+    const reply = request.success
+      ? await this.#commands.run(request.data, new AbortController().signal)
+      : { error: { code: CniErrorCode.invalidConfig, msg: z.prettifyError(request.error) } };
+    if ('error' in reply) {
+      if (!PERMANENT_ERRORS.includes(reply.error.code)) return reply.error.msg;
+      env.log.warn('discarding malformed spooled CNI request', { path, error: reply.error.msg });
+    }
+    removeSpooledRequest(path);
+    return null;
   }
 }
 
-const toStoredRoute = ({ destination, gateway }: PlannedRoute) => ({
-  destination: formatCidr(destination),
-  gateway,
+/**
+ * Defines the API endpoint that the CNI plugin calls. A single endpoint serves all CNI commands:
+ * the request body carries the command, and the response body carries any error code.
+ */
+export const createCniApiRoutes = (cni: Pick<CniService, 'run'>): Route[] => [
+  createPostRoute(
+    CniEndpoints.run,
+    cniRequestSchema,
+    (request, signal) => cni.run(request, signal),
+    {
+      mayBlock: true,
+    },
+  ),
+];
+
+const emptyOr =
+  (pattern: RegExp) =>
+  (text: string): boolean =>
+    text === '' || pattern.test(text);
+
+/** The body of `POST /cni`. */
+export const cniRequestSchema = z.strictObject({
+  plugin: z.enum(['weave-net', 'weave-ipam']),
+  command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
+  // Reject container IDs that contain a colon. The router reserves such IDs for addresses that it
+  // allocates for other purposes, and a CNI request must not be able to release those addresses.
+  containerId: z
+    .string()
+    .refine(
+      emptyOr(CNI_CONTAINER_ID_PATTERN),
+      'expected at most 128 letters, digits, "_", "." and "-"',
+    ),
+  netns: z
+    .string()
+    .max(MAX_NETNS_PATH_CHARS)
+    .refine(emptyOr(/^\/[^\0]*$/), 'expected a path'),
+  ifName: z.string().refine(emptyOr(CNI_INTERFACE_NAME_PATTERN), 'expected an interface name'),
+  config: z.record(z.string(), z.unknown()),
+  pod: z.string().max(512).optional(),
+  arguments: z
+    .strictObject({ ip: z.string().max(64).optional(), mac: z.string().max(64).optional() })
+    .optional(),
+  ipamResult: z.unknown().optional(),
 });

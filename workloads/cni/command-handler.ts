@@ -1,11 +1,12 @@
 /**
  * Implements the CNI commands: allocates addresses, creates and removes interfaces, and rolls back
  * when a step fails. Commands for the same attachment are serialised, and all others run
- * concurrently.
+ * concurrently. A pod's address stays allocated until a DEL or GC command releases it, even if the
+ * pod's interface disappears earlier.
  * Source: CNI specification 1.1.0 section 2; docs/weave-net-2/kubernetes.md 1.
  */
 
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
+import { derivePodVethName } from '../../host/linux/interface-names.js';
 import {
   CNI_ATTACHMENT_ID_PREFIX,
   CniError,
@@ -20,6 +21,7 @@ import { errorText } from '../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
+  FAMILIES,
   type Family,
   formatCidr,
   getAddressBitLength,
@@ -28,9 +30,11 @@ import {
   isLinkLocal,
   networkOf,
 } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
+import type { AddressService } from '../addresses/address-service.js';
+import type { FeatureContext } from '../context.js';
 import type { PlannedRoute } from '../registry/workload-connector.js';
+import { EMPTY_ATTACH_SPEC } from '../registry/workload-registry.js';
 import {
   type CniConfig,
   getBandwidthLimits,
@@ -40,15 +44,17 @@ import {
   type RequestedPodAddress,
   type RequestedPodIpsAndMac,
 } from './network-config.js';
+import type { PodNetwork } from './pod-network.js';
 import {
   addRoutes,
+  addressesFromPrevResult,
   buildCniResultFromAllocator,
   buildCniResultFromDelegatedIpam,
+  type CniAttachmentResult,
   createIpFamilyFilter,
+  formatCniResult,
   planPodRoutes,
-} from './pod-addressing.js';
-import type { PodNetwork } from './pod-network.js';
-import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } from './result.js';
+} from './result.js';
 
 /**
  * The queue key for tasks that assign a gateway address to the bridge. Tasks with the same key run
@@ -56,60 +62,18 @@ import { addressesFromPrevResult, type CniAttachmentResult, formatCniResult } fr
  */
 const EXPOSE_KEY = 'expose';
 
-/**
- * The part of the IP allocator that the CNI commands use. A pod's address stays allocated until a
- * CNI DEL or GC command releases it, even if the pod's interface disappears earlier.
- */
-export interface PodAddressAllocator {
-  readonly defaultSubnet: Cidr;
-  /** The whole IP range from which addresses are allocated, across all subnets. */
-  readonly universe: Cidr;
-  readonly client: Pick<
-    IpamClient,
-    'allocate' | 'claim' | 'freeIfOwnedBy' | 'list' | 'lookup' | 'release'
-  >;
-}
+/** Maximum number of distinct ignored configuration fields to log. */
+const MAX_LOGGED_FIELDS = 100;
 
-export type PodNetworkOperations = Pick<
-  PodNetwork,
-  | 'bridge'
-  | 'bridgeAddresses'
-  | 'attach'
-  | 'addresses'
-  | 'findMissingIdents'
-  | 'attachmentIdents'
-  | 'remove'
->;
-
-interface PodAddressesAndRoutes {
-  readonly addresses: readonly Cidr[];
-  /** The installed routes whose gateway is this host's address in the pod's subnet. */
-  readonly routes: readonly PlannedRoute[];
-  /** The other installed routes. */
-  readonly staticRoutes: readonly PlannedRoute[];
-}
-
-export interface CniCommandHandlerDeps {
-  readonly network: PodNetworkOperations;
-  /** The IP allocator, or null if IPAM is disabled. */
-  readonly allocator: PodAddressAllocator | null;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  /** Returns whether `weave attach` has given addresses to the workload with this ID. */
-  readonly isAttachedOutsideCni: (id: string) => boolean;
-  /** Returns the address families that the cluster uses for pods. */
-  readonly podIpFamilies: () => readonly Family[];
-  /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
-  readonly expose: (subnet: Cidr | null, signal: AbortSignal) => Promise<void>;
-  readonly isReady: () => boolean;
-  /** Called after a pod has been attached to the bridge. */
-  readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
-  /**
-   * Waits until an attached pod may send and receive. Returns null if it may, or otherwise the
-   * reason why it would stay isolated.
-   */
-  readonly admit: (ident: string) => Promise<string | null>;
-  /** Called for each configuration field that is ignored. */
-  readonly onIgnoredField: (field: string) => void;
+export interface CniContext extends FeatureContext {
+  /** The Kubernetes node, which may delay new pods, or null outside Kubernetes. */
+  readonly kubernetes: {
+    /** The IP families in which new pods get addresses. They depend on the cluster. */
+    readonly podFamilies: readonly Family[];
+    podDelayReason(): Promise<string | null>;
+  } | null;
+  /** The network policies, which isolate a new pod at first, or null if they are disabled. */
+  readonly policies: { admitPod(portName: string): Promise<string | null> } | null;
 }
 
 interface AttachmentRequest {
@@ -119,7 +83,13 @@ interface AttachmentRequest {
 }
 
 export class CniCommandHandler {
-  readonly #deps: CniCommandHandlerDeps;
+  readonly #context: CniContext;
+  readonly #network: PodNetwork;
+  /**
+   * Ignored configuration fields that have already been logged. Holds at most MAX_LOGGED_FIELDS
+   * entries.
+   */
+  readonly #loggedIgnoredFields = new Set<string>();
   /**
    * Runs the CNI commands for each pod interface one at a time. The queue's length is limited by
    * the number of API connections.
@@ -127,15 +97,17 @@ export class CniCommandHandler {
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
 
-  constructor(deps: CniCommandHandlerDeps) {
-    this.#deps = deps;
+  constructor(context: CniContext, network: PodNetwork) {
+    this.#context = context;
+    this.#network = network;
   }
 
   /** Runs a CNI command. It never rejects, because errors are returned in the reply. */
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     try {
-      const { network, onIgnoredField } = this.#deps;
-      const config = parseCniConfig(request.config, request, network.bridge, onIgnoredField);
+      const config = parseCniConfig(request.config, request, this.#context.config.bridge, (field) =>
+        this.#logIgnoredField(field),
+      );
       const { containerId, ifName, command } = request;
       const ident = formatCniAttachmentId(config.name, containerId, ifName);
       const attachment = { request, config, ident };
@@ -223,7 +195,7 @@ export class CniCommandHandler {
    * allocator.
    */
   #validateStaticAddresses(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
-    const { ipv6Mapping } = this.#deps;
+    const { ipv6Mapping } = this.#context.hostDeps;
     const { defaultSubnet, universe } = this.#requireAllocator();
     const network = ipv6Mapping.requireIpv4Cidr(subnet ?? defaultSubnet);
     const range = subnet === null ? universe : network;
@@ -254,8 +226,8 @@ export class CniCommandHandler {
   /** Attaches a pod, and removes it again if it would stay isolated. */
   async #addAndAdmit(attachment: AttachmentRequest, signal: AbortSignal) {
     const result = await this.#add(attachment, signal);
-    const reason = await this.#deps.admit(attachment.ident);
-    if (reason === null) return result;
+    const reason = await this.#context.policies?.admitPod(derivePodVethName(attachment.ident));
+    if (reason == null) return result;
     // If the connection has closed, the plugin may be repeating this ADD with the next router.
     signal.throwIfAborted();
     await this.#delete(attachment);
@@ -264,7 +236,7 @@ export class CniCommandHandler {
   }
 
   async #add({ request, config, ident }: AttachmentRequest, signal: AbortSignal) {
-    const { network, allocator, onConnected } = this.#deps;
+    const { ipam, workloads } = this.#context;
     if (request.netns === '') {
       throw new CniError(
         CniErrorCode.invalidEnvironment,
@@ -289,7 +261,7 @@ export class CniCommandHandler {
       });
       const planned = planPodRoutes(given);
       const addresses = given.ips.map(({ address }) => address);
-      const { interfaces, routedElsewhere } = await network.attach({
+      const { interfaces, routedElsewhere } = await this.#network.attach({
         ident,
         netns: request.netns,
         ifName: request.ifName,
@@ -308,25 +280,27 @@ export class CniCommandHandler {
       const isViaHost = ({ gateway }: PlannedRoute): boolean =>
         gateway !== null && hostAddresses.has(gateway);
       const [port = { name: '' }] = interfaces;
-      onConnected(ident, port.name, {
-        addresses,
-        routes: installed.filter(isViaHost),
-        staticRoutes: installed.filter((route) => !isViaHost(route)),
+      workloads.expectWorkload(ident, port.name);
+      workloads.addSpec(ident, {
+        ...EMPTY_ATTACH_SPEC,
+        cidrs: addresses.map(formatCidr),
+        staticRoutes: installed.filter((route) => !isViaHost(route)).map(toStoredRoute),
       });
+      workloads.setRoutes(ident, installed.filter(isViaHost).map(toStoredRoute));
       const routes = given.routes.filter(
         ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
       );
       return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
     } catch (error) {
       const fresh = granted?.fresh === true ? granted.cidrs : [];
-      for (const { address } of fresh) await allocator?.client.freeIfOwnedBy(ident, address);
+      for (const { address } of fresh) await ipam?.client.freeIfOwnedBy(ident, address);
       throw error;
     }
   }
 
   #buildResult(config: CniConfig, granted: readonly Cidr[]): CniAttachmentResult {
-    const { ipv6Mapping, podIpFamilies } = this.#deps;
-    return buildCniResultFromAllocator(config, granted, ipv6Mapping, podIpFamilies());
+    const { ipv6Mapping } = this.#context.hostDeps;
+    return buildCniResultFromAllocator(config, granted, ipv6Mapping, this.#podFamilies);
   }
 
   /**
@@ -335,10 +309,10 @@ export class CniCommandHandler {
    * the bridge has no address in that family, this method first tries to assign one to the bridge.
    */
   async #gatewayFor(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
-    const { network } = this.#deps;
+    const { ipam, attachments } = this.#context;
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
-      const all = network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
+      const all = this.#network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
       const hostAddresses = all.filter((cidr) => !isLinkLocal(cidr));
       return (
         hostAddresses.find((cidr) => cidrContains(networkOf(address), cidr.address)) ??
@@ -346,12 +320,13 @@ export class CniCommandHandler {
       );
     };
     let found = find();
-    if (found === undefined && (!usesThirdPartyIpam || this.#deps.allocator !== null)) {
+    if (found === undefined && (!usesThirdPartyIpam || ipam !== null)) {
       // The first pods on a host often start concurrently. Serialise these requests so that the
       // bridge is assigned an address only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
         const subnet = usesThirdPartyIpam ? null : getConfiguredSubnet(config);
-        if (find() === undefined) await this.#deps.expose(subnet, signal);
+        const wanted = subnet === null ? 'net:default' : `net:${formatCidr(subnet)}`;
+        if (find() === undefined) await attachments.expose([wanted], { masquerade: true, signal });
         return find();
       });
     }
@@ -366,28 +341,28 @@ export class CniCommandHandler {
 
   /** Removes an attachment. Succeeds even if there is nothing to delete. */
   async #delete({ request, config, ident }: AttachmentRequest): Promise<void> {
-    const { network, allocator: addresses } = this.#deps;
+    const { ipam, workloads } = this.#context;
     // Remove the interface first, because a released address may be reassigned immediately.
-    if (request.plugin === 'weave-net') await network.remove(ident);
-    if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
-    await addresses.client.release(ident);
+    if (request.plugin === 'weave-net') await this.#network.remove(ident);
+    if (ipam === null || isThirdPartyIpam(config.ipam.type)) return;
+    await ipam.client.release(ident);
     // Also release any address that is registered under the plain container ID, which is the key
     // that Weave Net 2 used. `weave attach` uses the same key, for an interface that stays.
-    if (this.#deps.isAttachedOutsideCni(request.containerId)) return;
-    await addresses.client.release(request.containerId);
+    if (workloads.registry.getSpec(request.containerId) !== null) return;
+    await ipam.client.release(request.containerId);
   }
 
   #check({ request, config, ident }: AttachmentRequest): void {
-    const { network, allocator: addresses } = this.#deps;
+    const { ipam } = this.#context;
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     if (
       !usesThirdPartyIpam &&
-      (addresses?.client.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
+      (ipam?.client.lookup(ident, getConfiguredSubnet(config)) ?? []).length === 0
     ) {
       throw checkFailed("the pod's IP address is not allocated on this host");
     }
     if (request.plugin === 'weave-ipam') return;
-    const present = network.addresses(ident, request.netns, request.ifName);
+    const present = this.#network.addresses(ident, request.netns, request.ifName);
     if (present === null)
       throw checkFailed(
         `pod interface ${request.ifName} is missing or not connected to the bridge`,
@@ -436,18 +411,16 @@ export class CniCommandHandler {
     prefix: string,
     keepsConnected: boolean,
   ): Promise<void> {
-    const { network, allocator: addresses } = this.#deps;
-    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
     const present = [
-      ...network.attachmentIdents(prefix),
-      ...held.filter((ident) => ident.startsWith(prefix)),
+      ...this.#network.attachmentIdents(prefix),
+      ...this.#listAllocatedIdents(prefix),
     ];
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
     const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {
         // Check for the interface only once this task is running, because a concurrent ADD command
         // may have created the interface while the task was queued.
-        const isKept = keepsConnected && network.findMissingIdents([ident]).length === 0;
+        const isKept = keepsConnected && this.#network.findMissingIdents([ident]).length === 0;
         if (!isKept) await this.#removeAttachment(ident);
       }),
     );
@@ -459,9 +432,11 @@ export class CniCommandHandler {
    * empty if the pod uses a third-party IPAM plugin.
    */
   addressesOf(ident: string): readonly Ip[] {
-    const { allocator: addresses, ipv6Mapping, podIpFamilies } = this.#deps;
-    const all = ipv6Mapping.withDerived(addresses?.client.lookup(ident, null) ?? []);
-    return all.map(({ address }) => address).filter((ip) => podIpFamilies().includes(ipFamily(ip)));
+    const { ipam, hostDeps } = this.#context;
+    const all = hostDeps.ipv6Mapping.withDerived(ipam?.client.lookup(ident, null) ?? []);
+    return all
+      .map(({ address }) => address)
+      .filter((ip) => this.#podFamilies.includes(ipFamily(ip)));
   }
 
   /**
@@ -469,11 +444,12 @@ export class CniCommandHandler {
    * interface no longer exists on the host.
    */
   lostAttachments(): readonly string[] {
-    const { network, allocator: addresses } = this.#deps;
-    const held = (addresses?.client.list() ?? []).map(({ ident }) => ident);
-    return network.findMissingIdents(
-      held.filter((ident) => ident.startsWith(CNI_ATTACHMENT_ID_PREFIX)),
-    );
+    return this.#network.findMissingIdents(this.#listAllocatedIdents(CNI_ATTACHMENT_ID_PREFIX));
+  }
+
+  #listAllocatedIdents(prefix: string): string[] {
+    const held = this.#context.ipam?.client.list() ?? [];
+    return held.map(({ ident }) => ident).filter((ident) => ident.startsWith(prefix));
   }
 
   /** Removes a pod's interface and releases its address. */
@@ -482,13 +458,13 @@ export class CniCommandHandler {
   }
 
   async #removeAttachment(ident: string): Promise<void> {
-    await this.#deps.network.remove(ident);
-    await this.#deps.allocator?.client.release(ident);
+    await this.#network.remove(ident);
+    await this.#context.ipam?.client.release(ident);
     this.counters.collected += 1;
   }
 
   #status(): null {
-    if (!this.#deps.isReady()) {
+    if (!this.#context.isReady()) {
       throw new CniError(
         CniErrorCode.notAvailable,
         'the router is starting',
@@ -497,13 +473,28 @@ export class CniCommandHandler {
     }
     // This call only checks that the bridge exists. It throws if the bridge is missing, because
     // pods cannot be attached without it.
-    this.#deps.network.bridgeAddresses();
+    this.#network.bridgeAddresses();
     return null;
   }
 
-  #requireAllocator(): PodAddressAllocator {
-    const { allocator: addresses } = this.#deps;
-    if (addresses !== null) return addresses;
+  /**
+   * Logs a warning about an unknown field in the CNI configuration. Each field is logged only once,
+   * because the same configuration is sent for every pod.
+   */
+  #logIgnoredField(field: string): void {
+    if (this.#loggedIgnoredFields.has(field) || this.#loggedIgnoredFields.size >= MAX_LOGGED_FIELDS)
+      return;
+    this.#loggedIgnoredFields.add(field);
+    this.#context.env.log.warn('ignoring unknown field in CNI configuration', { field });
+  }
+
+  get #podFamilies(): readonly Family[] {
+    return this.#context.kubernetes?.podFamilies ?? FAMILIES;
+  }
+
+  #requireAllocator(): AddressService {
+    const { ipam } = this.#context;
+    if (ipam !== null) return ipam;
     throw new CniError(
       CniErrorCode.invalidConfig,
       "the router's IP allocator is disabled",
@@ -514,3 +505,8 @@ export class CniCommandHandler {
 
 const checkFailed = (text: string): CniError =>
   new CniError(CniErrorCode.checkFailed, text, 'delete the pod, so that the runtime recreates it');
+
+const toStoredRoute = ({ destination, gateway }: PlannedRoute) => ({
+  destination: formatCidr(destination),
+  gateway,
+});

@@ -2,8 +2,9 @@
  * Creates, inspects and removes pod interfaces, given the network namespace paths that a container
  * runtime supplies.
  */
+
 import { existsSync } from 'node:fs';
-import type { BandwidthLimits, HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
+import type { BandwidthLimits, NetnsHandle } from '../../host/linux/host-deps.js';
 import { deriveIfbName, derivePodVethName } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import {
@@ -14,7 +15,8 @@ import {
 } from '../../lib/api/cni-endpoint.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { formatMac } from '../../lib/core/mac.js';
-import type { WorkloadConnector, WorkloadInterfaceSpec } from '../registry/workload-connector.js';
+import type { FeatureContext } from '../context.js';
+import type { WorkloadInterfaceSpec } from '../registry/workload-connector.js';
 import type { CniResultInterface } from './result.js';
 
 export type PodInterfaceSpec = Pick<
@@ -65,25 +67,12 @@ export interface AttachedPodInterface {
   readonly pod: string;
 }
 
-export interface PodNetworkOptions {
-  readonly bridge: string;
-  readonly procPath: string;
-}
-
-export type PodNetworkDeps = Pick<HostDeps, 'ip' | 'netns'> & {
-  readonly connector: WorkloadConnector;
-};
-
 /** Manages the pod interfaces on this host's bridge. */
 export class PodNetwork {
-  readonly bridge: string;
-  readonly #procPath: string;
-  readonly #deps: PodNetworkDeps;
+  readonly #context: FeatureContext;
 
-  constructor({ bridge, procPath }: PodNetworkOptions, deps: PodNetworkDeps) {
-    this.bridge = bridge;
-    this.#procPath = procPath;
-    this.#deps = deps;
+  constructor(context: FeatureContext) {
+    this.#context = context;
   }
 
   /**
@@ -91,10 +80,11 @@ export class PodNetwork {
    * @throws {CniError} If the bridge does not exist.
    */
   bridgeAddresses(): readonly Cidr[] {
-    const { ip, netns } = this.#deps;
-    const link = ip.link(netns.host, this.bridge);
+    const { ip, netns } = this.#context.hostDeps;
+    const { bridge } = this.#context.config;
+    const link = ip.link(netns.host, bridge);
     if (link !== null) return link.addresses;
-    const text = `the bridge ${this.bridge} does not exist`;
+    const text = `the bridge ${bridge} does not exist`;
     throw new CniError(
       CniErrorCode.notAvailable,
       text,
@@ -117,7 +107,7 @@ export class PodNetwork {
   }: PodInterfaceSpec): Promise<PodAttachResult> {
     const netns = this.#openNetns(path);
     try {
-      const { port, link, routedElsewhere } = await this.#deps.connector.attach({
+      const { port, link, routedElsewhere } = await this.#context.connector.attach({
         ...settings,
         netns,
         interfaceName: ifName,
@@ -125,7 +115,7 @@ export class PodNetwork {
         guardsMulticast: false,
       });
       try {
-        this.#deps.ip.limitBandwidth(port.name, bandwidth);
+        this.#context.hostDeps.ip.limitBandwidth(port.name, bandwidth);
       } catch (error) {
         await this.remove(ident);
         throw error;
@@ -144,8 +134,8 @@ export class PodNetwork {
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
     const netns = this.#openNetns(path);
     try {
-      const found = this.#deps.connector.find(netns, ifName, ident);
-      if (found === null || found.port.master !== this.bridge) return null;
+      const found = this.#context.connector.find(netns, ifName, ident);
+      if (found === null || found.port.master !== this.#context.config.bridge) return null;
       if (!found.port.up || !found.link.up) return null;
       return found.link.addresses.map(formatCidr);
     } finally {
@@ -154,7 +144,7 @@ export class PodNetwork {
   }
 
   connectedPods(): readonly AttachedPodInterface[] {
-    const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
+    const ports = new Map(this.#context.connector.podPorts().map((port) => [port.name, port]));
     return this.#bridgePorts(CNI_ATTACHMENT_ID_PREFIX).flatMap(({ alias, name }) => {
       const attachment = parseCniAttachmentId(alias);
       if (attachment === null) return [];
@@ -173,7 +163,7 @@ export class PodNetwork {
   interfaceNames(path: string): readonly string[] {
     const netns = this.#openNetns(path);
     try {
-      return this.#deps.ip.links(netns).map(({ name }) => name);
+      return this.#context.hostDeps.ip.links(netns).map(({ name }) => name);
     } finally {
       netns.close();
     }
@@ -192,7 +182,7 @@ export class PodNetwork {
    * on the host.
    */
   findMissingIdents(idents: readonly string[]): readonly string[] {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     const present = new Set(ip.links(netns.host).map(({ name }) => name));
     return idents.filter((ident) => !present.has(derivePodVethName(ident)));
   }
@@ -202,24 +192,26 @@ export class PodNetwork {
    * once they have been removed.
    */
   async remove(ident: string): Promise<void> {
-    const { ip, netns, connector } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     const portName = derivePodVethName(ident);
     const port = ip.link(netns.host, portName);
-    if (port !== null) await connector.detach(port);
+    if (port !== null) await this.#context.connector.detach(port);
     const ifb = ip.link(netns.host, deriveIfbName(portName));
     if (ifb !== null) await ip.remove(ifb.index);
   }
 
   #bridgePorts(prefix: string): LinkState[] {
-    const { ip, netns } = this.#deps;
+    const { ip, netns } = this.#context.hostDeps;
     return ip.links(netns.host).filter(({ alias }) => alias.startsWith(prefix));
   }
 
   #openNetns(path: string): NetnsHandle {
-    const { netns } = this.#deps;
+    const { netns } = this.#context.hostDeps;
     let handle: NetnsHandle;
     try {
-      handle = netns.open(listNetnsPathCandidates(path, this.#procPath).find(existsSync) ?? path);
+      handle = netns.open(
+        listNetnsPathCandidates(path, this.#context.config.procPath).find(existsSync) ?? path,
+      );
     } catch (error) {
       const text = `CNI_NETNS: error accessing namespace "${path}"`;
       throw new CniError(CniErrorCode.invalidEnvironment, text, String(error));

@@ -1,21 +1,34 @@
 /**
- * Formats CNI results for each version of the specification, and parses the results of other
- * plugins.
- * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
+ * Builds a pod's CNI result, formats it for each version of the specification, and parses the
+ * results of other plugins. By default, each address family gets its own gateway and default route.
+ * The network configuration or a third-party IPAM plugin can override this.
+ * Source: CNI specification 0.2.0 to 1.1.0, "Result types"; docs/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
-import { CniError, CniErrorCode } from '../../lib/api/cni-endpoint.js';
+import { CniError, CniErrorCode, type CniRequest } from '../../lib/api/cni-endpoint.js';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import {
   type Cidr,
+  cidrContains,
   type Family,
   formatCidr,
+  getAddressBitLength,
   type Ip,
   ipFamily,
+  networkOf,
   parseCidr,
   parseIp,
   parseIpOrNull,
 } from '../../lib/core/ip.js';
-import type { PodRoute } from './network-config.js';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
+import type { PlannedRoute } from '../registry/workload-connector.js';
+import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
+
+/** Index of the pod's end of the veth pair in the `interfaces` list of a CNI result. */
+const POD_INTERFACE = 1;
+const MULTICAST = ['ff00::/8', MULTICAST_NETWORK].map(parseCidr);
+const ANYWHERE = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') } as const;
 
 export interface CniResultInterface {
   readonly name: string;
@@ -25,7 +38,7 @@ export interface CniResultInterface {
 }
 
 /** A pod address and its gateway. */
-export interface CniResultAddress {
+interface CniResultAddress {
   readonly address: Cidr;
   readonly gateway: Ip | null;
 }
@@ -39,9 +52,6 @@ export interface CniAttachmentResult {
   readonly routes: readonly PodRoute[];
   readonly dns: Readonly<Record<string, unknown>>;
 }
-
-/** Index of the pod's end of the veth pair in the `interfaces` list of a CNI result. */
-const POD_INTERFACE = 1;
 
 export function formatCniResult(
   version: string,
@@ -104,7 +114,7 @@ const foreignResult = z.object({
  * @throws {CniError} If the result contains no address.
  * @throws {DecodeError} If an address is invalid.
  */
-export function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
+function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
   const parsed = foreignResult.safeParse(value);
   const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
   const old = [ip4, ip6].flatMap((part) => part ?? []);
@@ -154,4 +164,119 @@ export function addressesFromPrevResult(value: unknown, ifName: string): string[
       return owner?.name === ifName && Boolean(owner.sandbox);
     })
     .map(({ address }) => formatCidr(parseCidr(address)));
+}
+
+export const createIpFamilyFilter =
+  (ip: Ip) =>
+  ({ address }: Cidr): boolean =>
+    ipFamily(address) === ipFamily(ip);
+
+/**
+ * Builds a CNI result from the addresses that the router's IP allocator assigned to a pod.
+ * @param families The IP families (IPv4, IPv6 or both) in which the pod should have an address.
+ * @throws {CniError} If the pod would have no address in any of those families.
+ */
+export function buildCniResultFromAllocator(
+  config: CniConfig,
+  granted: readonly Cidr[],
+  ipv6Mapping: Ipv4ToIpv6Mapping,
+  families: readonly Family[],
+): CniAttachmentResult {
+  // Linux disables IPv6 on interfaces whose MTU is below 1280.
+  const supportsIpv6 = !config.mtu || config.mtu >= IPV6_MIN_MTU;
+  const all = supportsIpv6 ? ipv6Mapping.withDerived(granted) : granted;
+  const cidrs = families.flatMap((family) =>
+    all.filter(({ address }) => ipFamily(address) === family),
+  );
+  if (cidrs.length === 0) {
+    throw new CniError(
+      CniErrorCode.failed,
+      `this node uses IPv${families.join()}, so its pods need IPv${families.join()} addresses, but the router can only assign ${granted.map(formatCidr).join(' and ')}`,
+      'check --ipalloc-range6, and that IPv6 is enabled on the host (net.ipv6.conf.all.disable_ipv6)',
+    );
+  }
+  const { gateway = null, routes = [] } = config.ipam;
+  const ips = cidrs.map((address) => ({
+    address,
+    gateway: gateway !== null && createIpFamilyFilter(gateway)(address) ? gateway : null,
+  }));
+  return { interfaces: [], ips, routes, dns: mergeDnsSettings(config) };
+}
+
+/**
+ * Builds a CNI result from the output of a third-party IPAM plugin.
+ * @throws {CniError} If the plugin returned no address.
+ */
+export function buildCniResultFromDelegatedIpam(
+  { ipamResult }: CniRequest,
+  config: CniConfig,
+): CniAttachmentResult {
+  const foreign = parseDelegatedIpamResult(ipamResult);
+  return { ...foreign, dns: { ...foreign.dns, ...mergeDnsSettings(config) } };
+}
+
+/**
+ * Adds gateways and routes to a CNI result. If no routes are configured, default routes are added:
+ * - If any address already has a gateway, only the IP families with a gateway get a default route.
+ * - Otherwise, each of the pod's IP families gets a default route.
+ * @param gatewayFor Returns the gateway to use for a pod address that has no gateway yet.
+ */
+export async function addRoutes(
+  result: CniAttachmentResult,
+  config: CniConfig,
+  gatewayFor: (address: Cidr) => Promise<Ip>,
+): Promise<CniAttachmentResult> {
+  // Default routes are added only if neither the configuration nor a third-party IPAM plugin has
+  // specified any routes.
+  const isDefault = config.ipam.routes === undefined && result.routes.length === 0;
+  const hasGateway = result.ips.some(({ gateway }) => gateway !== null);
+  const ips: CniResultAddress[] = [];
+  const routes: PodRoute[] = [];
+  for (const { address, gateway: known } of result.ips) {
+    const isSameFamily = createIpFamilyFilter(address.address);
+    const isFirst = !ips.some((earlier) => isSameFamily(earlier.address));
+    const familyRoutes = isFirst
+      ? result.routes.filter(({ destination }) => isSameFamily(destination))
+      : [];
+    const needsDefaultRoute = isFirst && isDefault && (known !== null || !hasGateway);
+    const needsGateway = needsDefaultRoute || familyRoutes.some(usesPodGateway);
+    const gateway = known ?? (needsGateway ? await gatewayFor(address) : null);
+    ips.push({ address, gateway });
+    routes.push(...familyRoutes);
+    if (needsDefaultRoute && gateway !== null) {
+      routes.push({ destination: ANYWHERE[ipFamily(gateway)], gateway });
+    }
+  }
+  return { ...result, ips, routes };
+}
+
+/**
+ * Returns whether the pod's gateway should be the next hop of a route. This applies to routes that
+ * specify no gateway of their own, except for multicast routes, which need no next hop.
+ */
+const usesPodGateway = ({ destination, gateway }: PodRoute): boolean =>
+  gateway === null && !MULTICAST.some((network) => cidrContains(network, destination.address));
+
+/**
+ * Returns the routes to install in the pod. If a gateway is outside the pod's subnet, the list
+ * starts with an on-link host route to that gateway.
+ */
+export function planPodRoutes({
+  ips,
+  routes,
+}: Pick<CniAttachmentResult, 'ips' | 'routes'>): readonly PlannedRoute[] {
+  return ips.flatMap(({ address, gateway }, index) => {
+    const isSameFamily = createIpFamilyFilter(address.address);
+    if (ips.findIndex((other) => isSameFamily(other.address)) !== index) return [];
+    const planned = routes
+      .map((route) => ({
+        destination: networkOf(route.destination),
+        gateway: usesPodGateway(route) ? gateway : route.gateway,
+      }))
+      .filter(({ destination }) => isSameFamily(destination));
+    if (gateway === null || planned.length === 0) return planned;
+    if (cidrContains(networkOf(address), gateway)) return planned;
+    const itself = { address: gateway, prefixLength: getAddressBitLength(gateway) };
+    return [{ destination: itself, gateway: null }, ...planned];
+  });
 }

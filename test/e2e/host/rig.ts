@@ -15,6 +15,7 @@ import { PodNetwork } from '../../../workloads/cni/pod-network.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
 import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';
+import { fake } from '../../support/context.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { type HostOverrides, hostNetworkContext } from '../../support/fakes/host-store.js';
 import { generousTimeoutMs } from '../../support/wait.js';
@@ -36,7 +37,9 @@ export class FixtureNetwork extends HostNetwork {
     const { bridge } = deps.config;
     const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
     this.interfaceManager = new WorkloadInterfaceManager(connector, deps);
-    this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...deps, connector });
+    this.pods = new PodNetwork(
+      fake({ config: { bridge, procPath: '/proc' }, hostDeps: deps, connector }),
+    );
   }
 }
 

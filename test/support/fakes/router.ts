@@ -26,7 +26,7 @@ import {
   createReportRoutes,
   type EndpointLookupSources,
 } from '../../../router/report/http-routes.js';
-import { createCniApiRoutes } from '../../../workloads/cni/http-routes.js';
+import { createCniApiRoutes } from '../../../workloads/cni/cni-service.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
 import { fake } from '../context.js';

@@ -7,11 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import {
-  CniErrorCode,
-  type CniRequest,
-  formatCniAttachmentId,
-} from '../../../../lib/api/cni-endpoint.js';
+import { CniErrorCode, formatCniAttachmentId } from '../../../../lib/api/cni-endpoint.js';
 import {
   createSpoolDirectory,
   listSpooledRequests,
@@ -19,9 +15,9 @@ import {
 } from '../../../../lib/api/io/cni-spool.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { CniService, type CniServiceDeps } from '../../../../workloads/cni/cni-service.js';
-import { cniStoreSection } from '../../../../workloads/cni/state.js';
+import { CniService, cniStoreSection } from '../../../../workloads/cni/cni-service.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import { testContext } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
 
@@ -47,16 +43,17 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
       list: () => [{ ident: pod, watched: false, cidrs: [] }],
       release: async (ident: string) => void released.push(ident),
     };
-    const service = new CniService({ bridge: 'weave', procPath: '/proc', dbPrefix }, {
-      hostDeps: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
-      ipam: { client },
-      workloadStore: open(),
-      env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
-    } as unknown as CniServiceDeps);
-    await service.start({
-      isReady: () => true,
-      expose: async () => ({ changed: false, addresses: [] }),
+    const service = new CniService({
+      policies: null,
+      ...testContext({
+        config: { dbPrefix },
+        hostDeps: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
+        ipam: { client },
+        workloadStore: open(),
+        env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
+      }),
     });
+    await service.start();
   };
   await start();
   assert.deepEqual(released, [pod]);
@@ -86,28 +83,32 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
   const release = async (): Promise<void> => {
     if (isDiskFull) throw new Error('the disk is full');
   };
-  let poll = async (): Promise<void> => {};
-  const every = (_ms: number, _name: string, task: () => Promise<void>): void => {
+  let poll = (): unknown => null;
+  const every = (_ms: number, _name: string, task: () => unknown) => {
     poll = task;
+    return () => {};
   };
-  const section = { loaded: { bootId: '' }, registerProvider() {}, markDirty() {}, flush() {} };
-  const service = new CniService(
-    { bridge: 'weave', procPath: '/proc', dbPrefix: join(folder, 'db-') },
-    {
+  const section = {
+    loaded: { bootId: '' },
+    registerProvider() {},
+    markDirty() {},
+    async flush() {},
+  };
+  const service = new CniService({
+    policies: null,
+    ...testContext({
+      config: { dbPrefix: join(folder, 'db-') },
       hostDeps: { netns: { host: { inode: 1 } } },
       ipam: { client: { release } },
       workloads: { registry: { getSpec: () => null } },
       workloadStore: { section: () => section },
       env: { ...testEnv({ health }), scheduler: { every } },
-    } as unknown as CniServiceDeps,
-  );
-  await service.start({
-    isReady: () => true,
-    expose: async () => ({ changed: false, addresses: [] }),
+    }),
   });
+  await service.start();
   assert.match(problems(), /the disk is full/);
   assert.equal(listSpooledRequests(spool).length, 1);
-  const add = { ...request, command: 'ADD', netns: '/run/netns/c1' } as unknown as CniRequest;
+  const add = { ...request, command: 'ADD', netns: '/run/netns/c1' } as const;
   const reply = await service.run(add, new AbortController().signal);
   assert.equal('error' in reply && reply.error.code, CniErrorCode.tryAgainLater);
   assert.match(JSON.stringify(reply), /an earlier DEL/);

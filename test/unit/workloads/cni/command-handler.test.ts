@@ -1,18 +1,17 @@
 /** Tests the CNI commands with fake dependencies: results, gateways, rollback and serialisation. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../../lib/api/cni-endpoint.js';
 import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { silentLogger } from '../../../../lib/core/log.js';
 import { formatMac, type Mac } from '../../../../lib/core/mac.js';
-import {
-  CniCommandHandler,
-  type PodNetworkOperations,
-} from '../../../../workloads/cni/command-handler.js';
+import { CniCommandHandler } from '../../../../workloads/cni/command-handler.js';
 import type { PodInterfaceSpec } from '../../../../workloads/cni/pod-network.js';
+import { fake, testContext } from '../../../support/context.js';
 
-class FakeHost implements PodNetworkOperations {
-  readonly bridge = 'weave';
+class FakeHost {
   readonly pods = new Map<string, PodInterfaceSpec>();
   readonly held = new Map<string, Cidr>();
   bridgeCidrs = ['10.32.0.1/12'];
@@ -62,13 +61,21 @@ class FakeHost implements PodNetworkOperations {
    */
   constructor(ipv6: string | null = null) {
     this.ipv6Mapping = new Ipv4ToIpv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
-    this.verbs = new CniCommandHandler({
-      network: this,
-      onConnected: () => {},
-      admit: async () => this.isolationReason,
-      ipv6Mapping: this.ipv6Mapping,
-      podIpFamilies: () => this.families,
-      allocator: {
+    const listFamilies = () => this.families;
+    const context = testContext({
+      env: {
+        log: {
+          ...silentLogger,
+          warn: (_text, fields) => void this.ignored.push(`${fields?.['field']}`),
+        },
+      },
+      hostDeps: { ipv6Mapping: this.ipv6Mapping },
+      kubernetes: {
+        get podFamilies() {
+          return listFamilies();
+        },
+      },
+      ipam: {
         defaultSubnet: parseCidr('10.32.0.0/12'),
         universe: parseCidr('10.32.0.0/11'),
         client: {
@@ -94,16 +101,26 @@ class FakeHost implements PodNetworkOperations {
             [...this.held].map(([ident, cidr]) => ({ ident, watched: false, cidrs: [cidr] })),
         },
       },
-      isAttachedOutsideCni: (id) => id === 'attached',
-      expose: async (subnet) => {
-        this.exposed.push(subnet);
-        await Promise.resolve();
-        const cidrs = this.ipv6Mapping.withDerived([parseCidr('10.32.0.77/12')]);
-        this.bridgeCidrs.push(...cidrs.map(formatCidr));
+      workloads: {
+        registry: { getSpec: (id) => (id === 'attached' ? {} : null) },
+        expectWorkload: () => {},
+        addSpec: () => {},
+        setRoutes: () => {},
       },
-      isReady: () => true,
-      onIgnoredField: (field) => this.ignored.push(field),
+      attachments: {
+        expose: async ([wanted = '']) => {
+          this.exposed.push(
+            wanted === 'net:default' ? null : parseCidr(wanted.slice('net:'.length)),
+          );
+          await Promise.resolve();
+          const cidrs = this.ipv6Mapping.withDerived([parseCidr('10.32.0.77/12')]);
+          this.bridgeCidrs.push(...cidrs.map(formatCidr));
+          return {};
+        },
+      },
     });
+    const policies = { admitPod: async () => this.isolationReason };
+    this.verbs = new CniCommandHandler({ ...context, policies }, fake(this));
   }
 
   call(command: CniRequest['command'], config: object = {}, extra: Partial<CniRequest> = {}) {
