@@ -12,7 +12,10 @@ import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
-import { createNetworkPolicyFeature } from '../features/kubernetes/network-policy/index.js';
+import {
+  createNetworkPolicies,
+  createPolicyRoutes,
+} from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { createMulticastFeature } from '../features/multicast/index.js';
 import {
@@ -45,7 +48,7 @@ import { createPeerApi, createPeerManagementFeature } from './peers/index.js';
 import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-host.js';
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
-import { type StatusReportingFeature, startReporting } from './report/index.js';
+import { startReporting } from './report/index.js';
 import { formatResetCommand } from './state/check-state-files.js';
 import { RouterTakeOver } from './upgrade/take-over.js';
 
@@ -216,24 +219,14 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   peers.watchNetworkChanges();
 
   // 5. Start the local services. Network policies come before anything that can add a pod.
-  const findEndpoint: StatusReportingFeature['findEndpoint'] = (name) =>
-    reporting.findEndpoint(name);
-  const { ipam: addresses } = context;
-  const policies = await createNetworkPolicyFeature(config, {
-    ...context,
-    findEndpoint,
-    ranges: addresses && {
-      universe: addresses.universe,
-      list: () => addresses.client.status().entries,
-    },
-  });
+  const policies = await createNetworkPolicies(context);
 
   const cluster = add(
     'cluster watch',
     await watchCluster(policies?.watchedResources ?? [], context),
   );
 
-  if (cluster !== null) await add('network policies', policies)?.start(cluster);
+  if (cluster !== null) await policies?.start(cluster);
   const cni = new CniService({ ...context, policies });
 
   add('pod network report', kubernetes?.podNetwork(cni) ?? null);
@@ -246,6 +239,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     'reporting',
     await startReporting(context, { ...base, dataPlane, peers: peering, workloads, policies, api }),
   );
+  if (policies !== null)
+    context.register({ routes: createPolicyRoutes(policies, reporting.findEndpoint) });
   const dashboard = add(
     'dashboard',
     createDashboard({

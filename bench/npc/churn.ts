@@ -14,7 +14,7 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import { isConnectionAllowed } from '../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import {
   parseNamespace,
   parsePod,

@@ -3,7 +3,7 @@
  * health probes.
  */
 
-import type { NetworkPolicyFeature } from '../../features/kubernetes/network-policy/index.js';
+import type { PolicyService } from '../../features/kubernetes/network-policy/policy-service.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
@@ -40,7 +40,7 @@ export interface ReportSources {
   readonly dataPlane: DataPlaneFeature;
   readonly peers: PeerManagementFeature;
   readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
-  readonly policies: Pick<NetworkPolicyFeature, 'fault' | 'podAddresses'> | null;
+  readonly policies: Pick<PolicyService, 'fault' | 'podAddresses'> | null;
   readonly api: Pick<RouterHttpApi, 'rejectionCounters' | 'socketError'>;
   /** Returns false while the router is starting or being reset. */
   readonly isReady: () => boolean;

@@ -16,7 +16,7 @@ import { buildStartupRuleset } from '../../features/kubernetes/network-policy/co
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
-} from '../../features/kubernetes/network-policy/pod-ports-record.js';
+} from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { parseFlow } from '../../host/filter/parse-flow.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { parseIp } from '../../lib/core/ip.js';

@@ -12,7 +12,7 @@ import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-repli
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
 import { decodeNetworkRecord } from '../../features/docker/networks/network-directory.js';
 import { decodeRouteRecord } from '../../features/gateway/route-record.js';
-import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-ports-record.js';
+import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { formatPolicyText } from '../../features/membership/member-directory.js';
@@ -161,7 +161,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
       ),
   ],
   podPorts: [
-    'features/kubernetes/network-policy/pod-ports-record.ts',
+    'features/kubernetes/network-policy/pod-address-exchange.ts',
     (s) => {
       const names = [s('node-1'), s('shop/db')].map((name) => `\0${withLength(name)}`);
       return decodePodPortsRecord(afterHeader(8, `${names.join('')}\0`));

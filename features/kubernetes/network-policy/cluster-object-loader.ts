@@ -3,35 +3,68 @@
  * logged once and ignored, and its previous version is removed from the cluster state. Other
  * objects are not affected.
  */
-
-import type { Env } from '../../../lib/core/env.js';
+import type { HostContext } from '../../../host/context.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { truncateText } from '../../../lib/core/truncate-and-escape.js';
 import type { ReflectorSink } from '../client/reflector.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
 import type {
   ClusterObjectKind,
   ClusterObjectTypes,
   ClusterState,
 } from './compiler/cluster-state.js';
-import { parseResourceVersion } from './compiler/parse-objects.js';
+import { parseClusterPolicy } from './compiler/parse-cluster-policy.js';
+import {
+  isPolicyForSecondNetwork,
+  parseMultiNetworkPolicy,
+  parseNamespace,
+  parseNode,
+  parsePod,
+  parsePolicy,
+  parseResourceVersion,
+  parseSecondNetworkPod,
+  stripUnusedNodeFields,
+  stripUnusedPodFields,
+} from './compiler/parse-objects.js';
 import type { ObjectParseResult } from './compiler/parse-schemas.js';
-import type { NetworkPolicyCounters } from './counters.js';
-import type { PolicyWarning } from './policy-warning-reporter.js';
+import { CLUSTER_POLICY_API, type PolicyWarning } from './policy-warning-reporter.js';
 import type { InvalidKubernetesObjectReport } from './status-report.js';
-import type { WatchedClusterResources } from './watched-resources.js';
 
-export interface ClusterObjectLoaderDeps {
-  readonly sources: WatchedClusterResources;
-  readonly cluster: ClusterState;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  readonly counters: NetworkPolicyCounters;
-  readonly env: Env;
-  /** Called when the cluster state may have changed. */
-  readonly onChange: () => void;
-}
-
+/**
+ * The API resources that the policy controller watches, with their parsers. When Weave Net is
+ * a secondary pod network, the controller watches MultiNetworkPolicy instead of NetworkPolicy, and
+ * uses the pods' addresses on that network.
+ */
+export const PRIMARY_NETWORK_RESOURCES: WatchedClusterResources = {
+  namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
+  nodes: { path: '/api/v1/nodes', parse: parseNode, trim: stripUnusedNodeFields },
+  pods: { path: '/api/v1/pods', parse: parsePod, trim: stripUnusedPodFields },
+  policies: {
+    path: '/apis/networking.k8s.io/v1/networkpolicies',
+    parse: parsePolicy,
+    policyType: { apiVersion: 'networking.k8s.io/v1', kind: 'NetworkPolicy' },
+  },
+  clusternetworkpolicies: {
+    path: `/apis/${CLUSTER_POLICY_API.apiVersion}/${CLUSTER_POLICY_API.resource}`,
+    isOptional: true,
+    parse: parseClusterPolicy,
+    policyType: { apiVersion: CLUSTER_POLICY_API.apiVersion, kind: 'ClusterNetworkPolicy' },
+  },
+};
+export const SECONDARY_NETWORK_RESOURCES: WatchedClusterResources = {
+  ...PRIMARY_NETWORK_RESOURCES,
+  pods: { ...PRIMARY_NETWORK_RESOURCES.pods, parse: parseSecondNetworkPod },
+  // ClusterNetworkPolicy applies only to the primary network.
+  clusternetworkpolicies: { path: null, parse: parseClusterPolicy },
+  policies: {
+    path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
+    isOptional: true,
+    parse: parseMultiNetworkPolicy,
+    isRelevant: isPolicyForSecondNetwork,
+    policyType: { apiVersion: 'k8s.cni.cncf.io/v1beta1', kind: 'MultiNetworkPolicy' },
+  },
+};
 const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies']);
-
 /**
  * Maximum number of invalid objects to show in the status output. Additional invalid objects are
  * only counted and logged. Policies are exempt, so that no other object can hide one.
@@ -43,21 +76,57 @@ const MAX_PROBLEMS = 1000;
  */
 const MAX_LINES = 50;
 
+interface ObjectSource<T> extends Pick<WatchedResource, 'isOptional'> {
+  /** The resource's URL path, or null if the resource is not watched. */
+  readonly path: string | null;
+  readonly parse: (raw: unknown, ipv6Mapping: Ipv4ToIpv6Mapping) => ObjectParseResult<T>;
+  /**
+   * Removes the unused fields from a Kubernetes object to save memory. It is provided only for pods
+   * and nodes, which are large and numerous.
+   */
+  readonly trim?: (raw: unknown) => unknown;
+  /**
+   * Reports whether a Kubernetes object is relevant to Weave Net. Other objects are ignored. If
+   * this function is omitted, all objects are relevant.
+   */
+  readonly isRelevant?: (raw: unknown) => boolean;
+  /** The API type, if the objects are policies. Problems with policies are reported as events. */
+  readonly policyType?: { readonly apiVersion: string; readonly kind: string };
+}
+
+type WatchedClusterResources = {
+  readonly [K in ClusterObjectKind]: ObjectSource<ClusterObjectTypes[K]>;
+};
+
 interface ObjectProblem extends InvalidKubernetesObjectReport {
   /** The warning for the user, or null if the object is not a policy. */
   readonly warning: PolicyWarning | null;
 }
 
 export class ClusterObjectLoader {
-  readonly #deps: ClusterObjectLoaderDeps;
+  /** The number of invalid Kubernetes objects that have been skipped or corrected since startup. */
+  problemsSinceStart = 0;
+  readonly #context: HostContext;
+  readonly #sources: WatchedClusterResources;
+  readonly #cluster: ClusterState;
+  /** Called when the cluster state may have changed. */
+  readonly #onChange: () => void;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
    * Apart from policies, it holds at most MAX_PROBLEMS entries.
    */
   readonly #problems = new Map<string, ObjectProblem>();
 
-  constructor(deps: ClusterObjectLoaderDeps) {
-    this.#deps = deps;
+  constructor(
+    context: HostContext,
+    sources: WatchedClusterResources,
+    cluster: ClusterState,
+    onChange: () => void,
+  ) {
+    this.#context = context;
+    this.#sources = sources;
+    this.#cluster = cluster;
+    this.#onChange = onChange;
   }
 
   problems(): readonly InvalidKubernetesObjectReport[] {
@@ -71,7 +140,7 @@ export class ClusterObjectLoader {
   }
 
   sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
-    const { trim } = this.#deps.sources[kind];
+    const { trim } = this.#sources[kind];
     return {
       ...(trim === undefined ? {} : { trim }),
       replaceAll: (objects) => this.#replaceAll(kind, objects),
@@ -81,38 +150,38 @@ export class ClusterObjectLoader {
   }
 
   #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
-    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
-    const { parse, isRelevant = () => true } = sources[kind];
+    const { parse, isRelevant = () => true } = this.#sources[kind];
     for (const [key, problem] of this.#problems) {
       if (problem.kind === kind) this.#problems.delete(key);
     }
     const objects: ClusterObjectTypes[K][] = [];
     let lines = 0;
     for (const raw of raws.filter(isRelevant)) {
-      const parsed = parse(raw, ipv6Mapping);
+      const parsed = parse(raw, this.#context.hostDeps.ipv6Mapping);
       if (parsed.ok) objects.push(parsed.value);
       if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
     }
-    cluster.replaceAll(kind, objects);
-    onChange();
+    this.#cluster.replaceAll(kind, objects);
+    this.#onChange();
   }
 
   #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
-    const { cluster, ipv6Mapping, onChange, sources } = this.#deps;
-    const { parse, isRelevant } = sources[kind];
+    const { parse, isRelevant } = this.#sources[kind];
     if (isRelevant?.(raw) === false) {
       this.#remove(kind, raw);
       return;
     }
-    const parsed = parse(raw, ipv6Mapping);
+    const parsed = parse(raw, this.#context.hostDeps.ipv6Mapping);
     this.#recordProblem(kind, raw, parsed, true);
-    const isChanged = parsed.ok ? cluster.set(kind, parsed.value) : this.#removeFrom(kind, raw);
-    if (isChanged) onChange();
+    const isChanged = parsed.ok
+      ? this.#cluster.set(kind, parsed.value)
+      : this.#removeFrom(kind, raw);
+    if (isChanged) this.#onChange();
   }
 
   #remove(kind: ClusterObjectKind, raw: unknown): void {
     this.#problems.delete(problemKey(kind, objectName(raw)));
-    if (this.#removeFrom(kind, raw)) this.#deps.onChange();
+    if (this.#removeFrom(kind, raw)) this.#onChange();
   }
 
   /**
@@ -122,7 +191,7 @@ export class ClusterObjectLoader {
   #removeFrom(kind: ClusterObjectKind, raw: unknown): boolean {
     const { name, namespace, uid, version } = readMetadata(raw);
     const isNamespaced = NAMESPACED.has(kind);
-    return this.#deps.cluster.delete(kind, {
+    return this.#cluster.delete(kind, {
       name,
       uid,
       version,
@@ -160,7 +229,7 @@ export class ClusterObjectLoader {
     // again.
     const isKnown = before !== undefined && before.reason === problem.reason;
     if (isKnown) return true;
-    this.#deps.counters.objectProblems += 1;
+    this.problemsSinceStart += 1;
     if (before !== undefined || problem.warning !== null || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
     if (!shouldLog) return true;
@@ -168,7 +237,7 @@ export class ClusterObjectLoader {
     const text = parsed.ok
       ? 'applied a Kubernetes object after correcting or skipping its invalid fields'
       : 'ignoring an invalid Kubernetes object; all valid policies are still enforced';
-    this.#deps.env.log.warn(text, { kind, name, code, reason });
+    this.#context.env.log.warn(text, { kind, name, code, reason });
     return true;
   }
 
@@ -178,7 +247,7 @@ export class ClusterObjectLoader {
     isIgnored: boolean,
     reason: string,
   ): PolicyWarning | null {
-    const { policyType } = this.#deps.sources[kind];
+    const { policyType } = this.#sources[kind];
     if (policyType === undefined) return null;
     const { name, namespace, uid } = readMetadata(raw);
     const state = isIgnored ? 'is not enforced' : 'is not enforced as written';

@@ -77,8 +77,10 @@ export class DropLog {
    * plus one `other` entry per protocol.
    */
   readonly #blockedCounts = new Map<string, { protocol: string; port: string; count: number }>();
-  #suppressedLineCount = 0;
-  #malformedPacketCount = 0;
+  /** The number of log lines that rate limiting has suppressed. */
+  suppressedLineCount = 0;
+  /** The number of logged packets whose IP header was truncated or invalid. */
+  malformedPacketCount = 0;
 
   constructor(deps: DropLogDeps, nowMs: number) {
     this.#deps = deps;
@@ -86,16 +88,6 @@ export class DropLog {
       { capacity: BURST, refillMs: REFILL_INTERVAL_MS },
       nowMs,
     );
-  }
-
-  /** The number of log lines that rate limiting has suppressed. */
-  get suppressedLineCount(): number {
-    return this.#suppressedLineCount;
-  }
-
-  /** The number of logged packets whose IP header was truncated or invalid. */
-  get malformedPacketCount(): number {
-    return this.#malformedPacketCount;
   }
 
   blockedCounts(): readonly BlockedConnectionCount[] {
@@ -106,7 +98,7 @@ export class DropLog {
   handlePacket(payload: Uint8Array, prefix: string, nowMs: number): void {
     const flow = parseFlow(payload);
     if (flow === null) {
-      this.#malformedPacketCount += 1;
+      this.malformedPacketCount += 1;
       return;
     }
     if (!flow.opensConnection || isLinkLocalIcmpv6(flow)) return;
@@ -139,7 +131,7 @@ export class DropLog {
     const isRepeated = flowState !== undefined && flowState.nextMs > nowMs;
     if (isRepeated || !this.#logTokenBucket.tryTake(nowMs)) {
       if (flowState !== undefined) flowState.suppressed += 1;
-      this.#suppressedLineCount += 1;
+      this.suppressedLineCount += 1;
       return null;
     }
     this.#flows.set(key, { nextMs: nowMs + REPEAT_MS, suppressed: 0 });

@@ -2,59 +2,48 @@
  * Publishes the addresses of this node's pods in the mesh's signed records, and applies the other
  * nodes' records to the cluster state. It also determines which address ranges can hold pods.
  */
-import { equalBytes } from '../../../lib/core/bytes.js';
-import type { Env } from '../../../lib/core/env.js';
-import type { Cidr, Ip } from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+
+import { LRUCache } from 'lru-cache';
+import {
+  ByteReader,
+  ByteWriter,
+  decodeUtf8,
+  encodeUtf8,
+  equalBytes,
+} from '../../../lib/core/bytes.js';
+import { DecodeError } from '../../../lib/core/errors.js';
+import { type Cidr, type Ip, ipBytes, ipFromBytes } from '../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
-import {
-  HOST_RECORD_TYPE,
-  MAX_RECORD_CONTENT_BYTES,
-  type RecordPubSub,
-} from '../../../mesh/records/signed-record.js';
+import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.js';
+import type { FeatureContext } from '../../../workloads/context.js';
 import { POD_ADDRESSES_UNPUBLISHED } from '../problems.js';
-import { AddressReuseTracker, ownersOf } from './address-reuse-tracker.js';
 import { isSubjectToPolicies, namespacedName } from './compiler/cluster-objects.js';
-import type { ClusterState } from './compiler/cluster-state.js';
-import type { PortOwnership } from './compiler/remote-pod-ports.js';
-import {
-  decodePodPortsRecord,
-  encodePodPortsRecord,
-  type PodPortsRecord,
-} from './pod-ports-record.js';
+import type { ClusterState, PortOwnership } from './compiler/cluster-state.js';
 
-/** The IPAM range, and its division among the peers. */
-export interface AllocationRanges {
-  readonly universe: Cidr;
-  /** Returns the ranges in ascending order, or an empty list before the first division. */
-  list(): readonly { readonly token: number; readonly size: number; readonly peer: PeerName }[];
-}
+const WITHDRAWN = new Uint8Array(0);
+/**
+ * How long a released address stays unusable for another pod, so that every node has removed it
+ * from the former pod's sets. IPAM avoids such addresses unless they are requested or the last ones.
+ */
+const HOLD_DOWN_MS = 5000;
+/** How long a former owner's idle conntrack entries can last (`nf_conntrack_generic_timeout`). */
+const MEMORY_MS = 600_000;
+const MAX_RELEASED_ADDRESSES = 16_384;
+/** Matches every valid node name, `NAMESPACE/NAME`, and result of `formatPodId`. */
+const NAME = /^[\w.:/-]{0,400}$/;
 
-export interface PodAddressMesh {
-  readonly localPeer: PeerName;
-  readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns a peer's entry, or undefined if the peer is unreachable. */
-  findPeer(name: PeerName): { readonly uid: bigint; readonly nickname: string } | undefined;
-  /** Null if IPAM is disabled. */
-  readonly ranges: AllocationRanges | null;
-}
-
-export interface PodAddressExchangeDeps {
+interface PodAddressExchangeDeps {
   readonly nodeName: string;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  readonly mesh: PodAddressMesh;
   readonly cluster: ClusterState;
-  readonly env: Env;
   /** Called when the cluster state has changed. */
   readonly onChange: () => void;
   /** Called with addresses that have passed to a new pod on another node. */
   readonly onRemoteReuse: (addresses: ReadonlySet<Ip>) => void;
 }
 
-const WITHDRAWN = new Uint8Array(0);
-
 export class PodAddressExchange {
+  readonly #context: FeatureContext;
   readonly #deps: PodAddressExchangeDeps;
   readonly #reuse = new AddressReuseTracker();
   /** The latest record from each peer. */
@@ -66,9 +55,10 @@ export class PodAddressExchange {
   /** The nodes' revision at the last call of `handleClusterChange`. */
   #nodesRevision = -1;
 
-  constructor(deps: PodAddressExchangeDeps) {
+  constructor(context: FeatureContext, deps: PodAddressExchangeDeps) {
+    this.#context = context;
     this.#deps = deps;
-    deps.env.health.watch(() => {
+    context.env.health.watch(() => {
       const count = this.#localPorts.length;
       if (count === 0 || this.#published !== WITHDRAWN) return null;
       return POD_ADDRESSES_UNPUBLISHED.create(
@@ -80,7 +70,7 @@ export class PodAddressExchange {
 
   start(): void {
     this.#updatePodRanges();
-    this.#deps.mesh.records.subscribe(HOST_RECORD_TYPE.podPorts, {
+    this.#context.mesh.records.subscribe(HOST_RECORD_TYPE.podPorts, {
       decode: decodePodPortsRecord,
       onRecords: (peer, [record]) => {
         if (record === undefined) this.#received.delete(peer);
@@ -105,11 +95,12 @@ export class PodAddressExchange {
 
   /** Publishes this node's pod ports. `ports` is null if the router does not track them. */
   publish(ports: readonly PortOwnership[] | null): void {
-    const { nodeName, mesh, env } = this.#deps;
+    const { mesh, localPeer, env } = this.#context;
+    const { nodeName } = this.#deps;
     this.#reuse.update(this.#localPorts, ports ?? [], env.clock.nowMs());
     this.#releaseFromFormerPods(ports ?? []);
     this.#localPorts = ports ?? [];
-    const uid = mesh.findPeer(mesh.localPeer)?.uid ?? 0n;
+    const uid = mesh.findPeer(localPeer)?.uid ?? 0n;
     const encoded = ports === null ? WITHDRAWN : encodePodPortsRecord({ uid, nodeName, ports });
     const content = encoded.length > MAX_RECORD_CONTENT_BYTES ? WITHDRAWN : encoded;
     if (equalBytes(content, this.#published)) return;
@@ -119,7 +110,7 @@ export class PodAddressExchange {
 
   /** Reports whether a local port must stay blocked, because another pod just had its address. */
   isHeldDown(port: PortOwnership): boolean {
-    return this.#reuse.isHeldDown(port, this.#deps.env.clock.nowMs());
+    return this.#reuse.isHeldDown(port, this.#context.env.clock.nowMs());
   }
 
   /**
@@ -127,11 +118,11 @@ export class PodAddressExchange {
    * This covers the releases that this process did not see, such as those before a reboot.
    */
   #releaseFromFormerPods(ports: readonly PortOwnership[]): void {
-    const { cluster, env } = this.#deps;
+    const { env } = this.#context;
     const before = ownersOf(this.#localPorts);
     const added = new Map([...ownersOf(ports)].filter(([address]) => !before.has(address)));
     if (added.size === 0) return;
-    for (const pod of cluster.pods.values()) {
+    for (const pod of this.#deps.cluster.pods.values()) {
       for (const address of isSubjectToPolicies(pod) ? pod.addresses : []) {
         const owner = added.get(address) ?? '';
         if (owner === '' || owner === pod.runtimeUid || owner === namespacedName(pod)) continue;
@@ -141,7 +132,8 @@ export class PodAddressExchange {
   }
 
   #apply(peer: PeerName): void {
-    const { mesh, cluster, env, onChange, onRemoteReuse } = this.#deps;
+    const { mesh, env } = this.#context;
+    const { cluster, onChange, onRemoteReuse } = this.#deps;
     const received = this.#received.get(peer);
     // A record from the peer's previous run is ignored. Weave Net 2 would never replace it.
     const isValid =
@@ -164,9 +156,11 @@ export class PodAddressExchange {
   }
 
   #updatePodRanges(): void {
-    const { mesh, cluster, ipv6Mapping, onChange } = this.#deps;
-    if (mesh.ranges === null) return;
-    const ranges = mesh.ranges.list();
+    const { ipam, hostDeps } = this.#context;
+    const { cluster, onChange } = this.#deps;
+    if (ipam === null) return;
+    // The ranges are in ascending order. There are none before the initial split.
+    const ranges = ipam.client.status().entries;
     const podRanges: { start: number; end: number }[] = [];
     for (const { token, size, peer } of ranges) {
       if (this.#isOutsideCluster(peer)) continue;
@@ -174,16 +168,16 @@ export class PodAddressExchange {
       if (last?.end === token) last.end += size;
       else podRanges.push({ start: token, end: token + size });
     }
-    const cidrs = ranges.length === 0 ? [mesh.ranges.universe] : podRanges.flatMap(splitIntoCidrs);
-    if (cluster.setPodRanges(ipv6Mapping.withDerived(cidrs))) onChange();
+    const cidrs = ranges.length === 0 ? [ipam.universe] : podRanges.flatMap(splitIntoCidrs);
+    if (cluster.setPodRanges(hostDeps.ipv6Mapping.withDerived(cidrs))) onChange();
   }
 
   /** Reports whether a peer is known not to be a node. A node's nickname is its node name. */
   #isOutsideCluster(peer: PeerName): boolean {
-    const { mesh, cluster } = this.#deps;
-    if (peer === mesh.localPeer || this.#received.has(peer)) return false;
+    const { mesh, localPeer } = this.#context;
+    if (peer === localPeer || this.#received.has(peer)) return false;
     const nickname = mesh.findPeer(peer)?.nickname;
-    return nickname !== undefined && !cluster.nodes.has(`/${nickname}`);
+    return nickname !== undefined && !this.#deps.cluster.nodes.has(`/${nickname}`);
   }
 }
 
@@ -197,4 +191,104 @@ function splitIntoCidrs({ start, end }: { start: number; end: number }): Cidr[] 
     address += 2 ** bits;
   }
   return cidrs;
+}
+
+/** Returns the pod that owns each address. */
+const ownersOf = (ports: readonly PortOwnership[]): ReadonlyMap<Ip, string> =>
+  new Map(ports.flatMap(({ pod, addresses }) => addresses.map((address) => [address, pod])));
+
+/** Detects when an address passes from one pod to another, on any node. */
+class AddressReuseTracker {
+  readonly #released = new LRUCache<Ip, { readonly pod: string; readonly atMs: number }>({
+    max: MAX_RELEASED_ADDRESSES,
+  });
+
+  /** Records a change of one node's ports, and returns the addresses that have changed owner. */
+  update(
+    before: readonly PortOwnership[],
+    after: readonly PortOwnership[],
+    nowMs: number,
+  ): ReadonlySet<Ip> {
+    const oldOwners = ownersOf(before);
+    const newOwners = ownersOf(after);
+    for (const [address, pod] of oldOwners) {
+      if (newOwners.get(address) !== pod) this.release(address, pod, nowMs);
+    }
+    const reused = [...newOwners].filter(
+      ([address, pod]) =>
+        oldOwners.get(address) !== pod && this.#msSinceOtherOwner(address, pod, nowMs) < MEMORY_MS,
+    );
+    return new Set(reused.map(([address]) => address));
+  }
+
+  release(address: Ip, pod: string, nowMs: number): void {
+    this.#released.set(address, { pod, atMs: nowMs });
+  }
+
+  /** Reports whether other nodes may still take one of the port's addresses for another pod's. */
+  isHeldDown({ pod, addresses }: PortOwnership, nowMs: number): boolean {
+    return addresses.some((address) => this.#msSinceOtherOwner(address, pod, nowMs) < HOLD_DOWN_MS);
+  }
+
+  #msSinceOtherOwner(address: Ip, pod: string, nowMs: number): number {
+    const released = this.#released.get(address);
+    return released === undefined || released.pod === pod ? Infinity : nowMs - released.atMs;
+  }
+}
+
+/**
+ * The record in which a node publishes the addresses of its pods. The record has these
+ * fields, with sizes in bytes:
+ *
+ *   router UID 8 ‖ node name ‖ for each port: pod ‖ count 1 ‖ for each address: length 1 ‖ address
+ *
+ * The node name and the pod (`PodPort.pod`) are ASCII strings with a 2-byte length.
+ */
+interface PodPortsRecord {
+  /** The publishing router's UID in the topology, which changes whenever the router restarts. */
+  readonly uid: bigint;
+  readonly nodeName: string;
+  readonly ports: readonly PortOwnership[];
+}
+
+/** Encodes a record. A name that no Kubernetes object can have is replaced by an empty string. */
+export function encodePodPortsRecord({ uid, nodeName, ports }: PodPortsRecord): Uint8Array {
+  const writer = new ByteWriter().u64be(uid);
+  const writeName = (name: string): void => {
+    const bytes = encodeUtf8(NAME.test(name) ? name : '');
+    writer.u16be(bytes.length).bytes(bytes);
+  };
+  writeName(nodeName);
+  for (const { pod, addresses } of ports) {
+    writeName(pod);
+    const listed = addresses.slice(0, 255).map(ipBytes);
+    writer.u8(listed.length);
+    for (const bytes of listed) writer.u8(bytes.length).bytes(bytes);
+  }
+  return writer.finish();
+}
+
+/** @throws {DecodeError} If the record is malformed. */
+export function decodePodPortsRecord(content: Uint8Array): PodPortsRecord {
+  const reader = new ByteReader(content);
+  const readName = (): string => {
+    const name = decodeUtf8(reader.bytes(reader.u16be()));
+    if (NAME.test(name)) return name;
+    throw new DecodeError('record-invalid', 'a record of pod addresses contains an invalid name');
+  };
+  const readAddress = (): Ip => {
+    const bytes = reader.bytes(reader.u8());
+    if (bytes.length === 4 || bytes.length === 16) return ipFromBytes(bytes);
+    throw new DecodeError(
+      'record-invalid',
+      'a record of pod addresses contains an invalid address',
+    );
+  };
+  const uid = reader.u64be();
+  const nodeName = readName();
+  const ports: PortOwnership[] = [];
+  while (reader.remainingBytes > 0) {
+    ports.push({ pod: readName(), addresses: Array.from({ length: reader.u8() }, readAddress) });
+  }
+  return { uid, nodeName, ports };
 }

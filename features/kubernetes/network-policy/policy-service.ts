@@ -20,27 +20,28 @@ import {
   deriveLinkLocalAddress,
   type PodBridgePort,
 } from '../../../host/firewall/port-security-set-elements.js';
-import type { HostNetwork } from '../../../host/host-network.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.js';
 import { cacheResult } from '../../../lib/core/cache-result.js';
-import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { type Cidr, type Ip, ipFromBytes } from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+import { type Ip, ipFromBytes } from '../../../lib/core/ip.js';
 import { ReportMetrics } from '../../../lib/core/metrics.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
-import type { KubernetesApiRequest, KubernetesClient } from '../client/client.js';
+import type { FeatureContext } from '../../../workloads/context.js';
+import type { KubernetesApiRequest } from '../client/client.js';
 import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';
 import { PODS_BLOCKED, WATCH_FAILED } from '../problems.js';
-import { ClusterObjectLoader } from './cluster-object-loader.js';
-import { DELETE_BRIDGE_TABLE_SCRIPT } from './compiler/bridge-filter-table.js';
+import {
+  ClusterObjectLoader,
+  PRIMARY_NETWORK_RESOURCES,
+  SECONDARY_NETWORK_RESOURCES,
+} from './cluster-object-loader.js';
 import type { PodPort as PolicyPort } from './compiler/cluster-objects.js';
 import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.js';
 import { PolicyCompiler } from './compiler/compiler.js';
 import {
+  DELETE_BRIDGE_TABLE_SCRIPT,
   NETWORK_POLICY_TABLES,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
@@ -51,24 +52,32 @@ import {
   type LocalTrafficMatchMethod,
   type Ruleset,
 } from './compiler/ruleset.js';
-import { NetworkPolicyCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
 import { explainRequest } from './explain-request.js';
 import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
-import { PodAddressExchange, type PodAddressMesh } from './pod-address-exchange.js';
+import type { buildNetworkPolicyConfig } from './options.js';
+import { PodAddressExchange } from './pod-address-exchange.js';
 import {
   describePolicyWarnings,
+  findUnenforcedPolicies,
   type PolicyWarning,
   PolicyWarningReporter,
 } from './policy-warning-reporter.js';
 import { formatNetworkPolicyReport, type NetworkPolicyReport } from './status-report.js';
-import { findUnenforcedPolicies } from './unenforced-policies.js';
-import { PRIMARY_NETWORK_RESOURCES, SECONDARY_NETWORK_RESOURCES } from './watched-resources.js';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
 
+/**
+ * Maximum number of distinct error codes that get their own failure counter. Failures with any
+ * further code are counted under `other`. A limit is needed because the codes come from external
+ * programs.
+ */
+const MAX_CODES = 64;
+
+/** How often to look for policy kinds that Weave Net does not enforce. */
+const SCAN_INTERVAL_MS = 15_000;
 /** Timeout for each request of a scan. It is short because `weave npc explain` waits for a scan. */
 const SCAN_TIMEOUT_MS = 2000;
 
@@ -84,38 +93,9 @@ const POD_UNKNOWN =
 const POD_UNKNOWN_ADVICE =
   "check that this node reaches the API server, and that 'kubectl get pods -A' lists the pod; a static pod needs its mirror pod";
 
-export interface PolicyOptions {
-  readonly version: string;
-  /** This host's node name in the API server. */
-  readonly nodeName: string;
-  readonly bridge: string;
-  readonly meshPort: number;
-  /** The port of the router's DNS server, or null if it is disabled. */
-  readonly dnsPort: number | null;
-  readonly allowMulticast: boolean;
-  /** The default IPAM subnet, or undefined if IPAM is disabled. */
-  readonly podSubnet?: Cidr | undefined;
-  readonly ipv6Mapping: Ipv4ToIpv6Mapping;
-  /**
-   * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
-   * objects instead of NetworkPolicy objects.
-   */
-  readonly isSecondNetwork: boolean;
-  /** The value of `--no-masq-local`. */
-  readonly noMasqLocal?: boolean;
-}
-
-/** The host services that are needed to enforce policies. */
-export interface PolicyHostServices {
-  readonly network: Pick<HostNetwork, 'nftTables' | 'portSecurity' | 'policyProblem'>;
-  readonly hostDeps: Pick<HostDeps, 'sysctl' | 'netns'>;
-}
-
-/** The API server watch that supplies the cluster's objects. */
-export interface PolicyClusterWatch
-  extends Pick<ResourceWatcher, 'isSynced' | 'failures' | 'failureCount'> {
-  readonly client: Pick<KubernetesClient, 'server' | 'requestJson' | 'tokenAdvice'>;
-}
+export type PolicyContext = FeatureContext<
+  ReturnType<typeof buildNetworkPolicyConfig> & { readonly noMasqLocal: boolean }
+>;
 
 export class PolicyService {
   /** The resource kinds to watch for the lifetime of the process. */
@@ -125,10 +105,20 @@ export class PolicyService {
    * result is cached for up to a second.
    */
   readonly metrics: () => Promise<string>;
-  readonly #options: PolicyOptions;
-  readonly #env: Env;
+  readonly #context: PolicyContext;
+  /** This host's node name in the API server. */
+  readonly #nodeName: string;
+  /**
+   * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
+   * objects instead of NetworkPolicy objects.
+   */
+  readonly #isSecondNetwork: boolean;
   readonly #cluster: ClusterState;
-  readonly #counters = new NetworkPolicyCounters();
+  readonly #counters = { fullApplies: 0, changeApplies: 0, repairs: 0 };
+  /** The number of nftables failures for each of at most MAX_CODES error codes, and `other`. */
+  readonly #failures = new Map<string, number>();
+  /** The numbers of NFLOG queue overflows and malformed NFLOG messages. */
+  readonly #lost = { packets: 0, malformed: 0 };
   readonly #enforcementDelays = createEnforcementDelayHistogram();
   readonly #loader: ClusterObjectLoader;
   readonly #warnings: PolicyWarningReporter;
@@ -138,9 +128,7 @@ export class PolicyService {
   readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   readonly #podAddresses: PodAddressExchange;
-  /** The host's networking services, or null until `start` is called. */
-  #host: PolicyHostServices | null = null;
-  #clusterWatch: PolicyClusterWatch | null = null;
+  #clusterWatch: ResourceWatcher | null = null;
   #managedTables: ManagedNftTables<Ruleset> | null = null;
   /**
    * Maps each pod bridge port, as reported by the port security module, to the equivalent object
@@ -157,43 +145,36 @@ export class PolicyService {
   /** When the current series of refused pods began and was last extended. */
   #refusals: { readonly firstMs: number; readonly lastMs: number } | null = null;
 
-  constructor(
-    options: PolicyOptions,
-    { env, mesh }: { readonly env: Env; readonly mesh: PodAddressMesh },
-  ) {
+  constructor(context: PolicyContext) {
+    const { config, env, processEnv } = context;
     const { log, clock } = env;
-    this.#options = options;
-    this.#env = env;
-    this.#cluster = new ClusterState(options.nodeName);
-    const sources = options.isSecondNetwork
-      ? SECONDARY_NETWORK_RESOURCES
-      : PRIMARY_NETWORK_RESOURCES;
-    this.#loader = new ClusterObjectLoader({
-      sources,
-      cluster: this.#cluster,
-      ipv6Mapping: options.ipv6Mapping,
-      counters: this.#counters,
-      env,
-      onChange: () => this.#handleChange(),
-    });
+    const nodeName = processEnv['HOSTNAME'] || config.nickname;
+    this.#context = context;
+    this.#nodeName = nodeName;
+    this.#isSecondNetwork = config.kubernetes?.isSecondNetwork ?? false;
+    this.#cluster = new ClusterState(nodeName);
+    const sources = this.#isSecondNetwork ? SECONDARY_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
+    this.#loader = new ClusterObjectLoader(context, sources, this.#cluster, () =>
+      this.#handleChange(),
+    );
     this.watchedResources = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
       const { path, isOptional = false } = sources[kind];
       return path === null ? [] : { path, isOptional, sink: this.#loader.sink(kind) };
     });
-    this.#warnings = new PolicyWarningReporter(options.nodeName, env);
+    this.#warnings = new PolicyWarningReporter(nodeName, env);
     const explain = explainDrop.bind(null, this.#cluster);
     this.#dropLog = new DropLog({ log, explain }, clock.nowMs());
     this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) => this.#dropLog.handlePacket(payload, prefix, clock.nowMs()),
-      onLost: (what) => this.#counters.countLost(what),
+      onLost: (what) => {
+        this.#lost[what] += 1;
+      },
     });
     this.#conntrackFlusher = new ConntrackFlusher(env);
-    this.#podAddresses = new PodAddressExchange({
-      ...options,
-      mesh,
+    this.#podAddresses = new PodAddressExchange(context, {
+      nodeName,
       cluster: this.#cluster,
-      env,
       onChange: () => this.#managedTables?.handleChange(),
       onRemoteReuse: (addresses) => this.#flushRemoteAddresses(addresses),
     });
@@ -203,27 +184,35 @@ export class PolicyService {
     );
     env.health.watch(() => this.#findBlockedPods());
     const registry = new Registry();
-    this.registerMetrics(registry);
+    this.#registerMetrics(registry);
+    context.register({ registerMetrics: (metrics) => this.#registerMetrics(metrics.registry) });
     this.metrics = cacheResult(() => registry.metrics(), METRICS_CACHE_TTL_MS, clock);
   }
 
-  registerMetrics(registry: Registry): void {
-    registerPolicyMetrics(new ReportMetrics(registry, async () => this.report(), this.#env.log));
+  #registerMetrics(registry: Registry): void {
+    registerPolicyMetrics(
+      new ReportMetrics(registry, async () => this.report(), this.#context.env.log),
+    );
     registry.registerMetric(this.#enforcementDelays);
   }
 
   /**
    * Starts enforcement. Call this after the host's network is set up, and before pods can be added.
+   * @param watch A running watch that includes `watchedResources`.
    */
-  async start(host: PolicyHostServices, source: PolicyClusterWatch): Promise<void> {
-    const { nodeName, bridge, allowMulticast, podSubnet } = this.#options;
-    const { health, log } = this.#env;
-    const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast, podSubnet });
-    this.#host = host;
-    this.#clusterWatch = source;
+  async start(watch: ResourceWatcher): Promise<void> {
+    const { config, host, ipam, scope, env } = this.#context;
+    const { bridge, allowMulticast } = config;
+    const { health, log, scheduler } = env;
+    const compiler = new PolicyCompiler(this.#cluster, this.#nodeName, {
+      allowMulticast,
+      podSubnet: ipam?.defaultSubnet,
+    });
+    scope.add('network policies', () => this.stop());
+    this.#clusterWatch = watch;
     await this.#checkIpvs();
     this.#podAddresses.start();
-    this.#managedTables = host.network.nftTables.manage<Ruleset>({
+    this.#managedTables = host.nftTables.manage<Ruleset>({
       tables: NETWORK_POLICY_TABLES,
       rules: {
         start: () =>
@@ -239,13 +228,14 @@ export class PolicyService {
       observer: {
         onApplied: ({ state, full, waitedMs }) => {
           if (full !== null) {
-            this.#counters.countApply(full);
+            this.#counters[full ? 'fullApplies' : 'changeApplies'] += 1;
             this.#enforcementDelays.observe(waitedMs / 1000);
           }
           this.#handleApplied(state);
         },
         onFailed: ({ code }) => {
-          this.#counters.countFailure(code);
+          const key = this.#failures.has(code) || this.#failures.size < MAX_CODES ? code : 'other';
+          this.#failures.set(key, (this.#failures.get(key) ?? 0) + 1);
           // Log the problem now, because the retry may succeed before the list is read.
           health.list();
         },
@@ -255,16 +245,24 @@ export class PolicyService {
         },
       },
     });
-    host.network.portSecurity.onPortsChanged = () => this.#updatePorts();
+    host.portSecurity.onPortsChanged = () => this.#updatePorts();
     this.#updatePorts();
     if (this.#cluster.ports === null) {
       // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
       // earlier router process left. The port names in that table may now belong to other pods.
       // Ignore errors, because some kernels don't support bridge tables.
-      await host.network.nftTables.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
+      await host.nftTables.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
     this.#managedTables.start();
     this.#handleChange();
+    scheduler.every(1000, 'network policies', () => this.check());
+    scheduler.every(1000, 'network policy warnings', () => this.reportWarnings());
+    scheduler.every(
+      SCAN_INTERVAL_MS,
+      'unenforced policy kinds',
+      () => this.scanUnenforcedPolicies(),
+      true,
+    );
   }
 
   /**
@@ -288,7 +286,7 @@ export class PolicyService {
   async scanUnenforcedPolicies(): Promise<void> {
     const client = this.#clusterWatch?.client;
     // Those kinds apply to the primary network, so they are not a secondary network's concern.
-    if (client === undefined || this.#options.isSecondNetwork) return;
+    if (client === undefined || this.#isSecondNetwork) return;
     const requestJson = (call: KubernetesApiRequest) =>
       client.requestJson({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
     this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson });
@@ -300,15 +298,12 @@ export class PolicyService {
       await this.#warnings.report(this.#policyWarnings(), this.#clusterWatch.client);
   }
 
-  /**
-   * Stops updating the rules, but leaves them in force. The cluster state is still tracked, so the
-   * service can be started again.
-   */
+  /** Stops updating the rules, but leaves them in force. */
   async stop(): Promise<void> {
     await this.#managedTables?.stop();
     this.#managedTables = null;
     this.#isEnforcing = false;
-    if (this.#host !== null) this.#host.network.portSecurity.onPortsChanged = () => {};
+    this.#context.host.portSecurity.onPortsChanged = () => {};
     this.#dropReader.close();
     this.#conntrackFlusher.close();
   }
@@ -330,18 +325,18 @@ export class PolicyService {
    * @throws {WeaveError} If the kernel rejects the update, or the router is stopping.
    */
   async admitPod(portName: string): Promise<string | null> {
-    if (await this.#host?.network.portSecurity.waitUntilOpen(portName, ADMISSION_TIMEOUT_MS)) {
+    if (await this.#context.host.portSecurity.waitUntilOpen(portName, ADMISSION_TIMEOUT_MS)) {
       this.#refusals = null;
       return null;
     }
-    const lastMs = this.#env.clock.nowMs();
+    const lastMs = this.#context.env.clock.nowMs();
     this.#refusals = { firstMs: this.#recentRefusals?.firstMs ?? lastMs, lastMs };
     const problem = this.#findBlockedPods();
     return problem === null ? (this.fault() ?? POD_UNKNOWN) : formatProblem(problem);
   }
 
   get #recentRefusals() {
-    const ageMs = this.#env.clock.nowMs() - (this.#refusals?.lastMs ?? 0);
+    const ageMs = this.#context.env.clock.nowMs() - (this.#refusals?.lastMs ?? 0);
     return ageMs < REFUSAL_MEMORY_MS ? this.#refusals : null;
   }
 
@@ -376,9 +371,17 @@ export class PolicyService {
    * @throws {RequestError} If a pod is unknown or the port is invalid.
    */
   async explain(from: string, to: string, port: string): Promise<PolicyExplanationReply> {
-    // The host firewall cannot prevent the source NAT of packets that IPVS forwards.
-    const keepsPodSources = this.#options.noMasqLocal === true && this.#localTrafficMatch === null;
-    const context = { ...this.#options, cluster: this.#cluster, keepsPodSources };
+    const { config, hostDeps, ipam } = this.#context;
+    const context = {
+      cluster: this.#cluster,
+      podSubnet: ipam?.defaultSubnet,
+      ipv6Mapping: hostDeps.ipv6Mapping,
+      isSecondNetwork: this.#isSecondNetwork,
+      meshPort: config.port,
+      dnsPort: config.dns?.listen.port ?? null,
+      // The host firewall cannot prevent the source NAT of packets that IPVS forwards.
+      keepsPodSources: config.noMasqLocal && this.#localTrafficMatch === null,
+    };
     const [reply] = await Promise.all([
       explainRequest(context, this.#clusterWatch?.client, { from, to, port }),
       // The periodic scan reports failures.
@@ -428,14 +431,14 @@ export class PolicyService {
     // while some policies are unknown.
     if (closedBridge !== null || !this.#isSynced) return;
     if (!this.#isEnforcing) {
-      this.#env.log.info('cluster state synced; enforcing network policies');
+      this.#context.env.log.info('cluster state synced; enforcing network policies');
     }
     this.#isEnforcing = true;
     this.#openPorts(portsToOpen);
   }
 
   #updatePorts(): void {
-    const ports = this.#host?.network.portSecurity.ports() ?? null;
+    const ports = this.#context.host.portSecurity.ports();
     // Reuse the object for an unchanged port, so that the compiler can skip it.
     this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
     // Publish first, while the cluster state still shows each address with its former pod.
@@ -452,7 +455,7 @@ export class PolicyService {
     this.#hasHeldDownPorts = ports.length < ready.length;
     if (ports.length === 0) return;
     this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
-    this.#host?.network.portSecurity.openPorts(ports);
+    this.#context.host.portSecurity.openPorts(ports);
   }
 
   /** Keeps a new pod on another node from inheriting connections to this node's pods. */
@@ -468,18 +471,19 @@ export class PolicyService {
    * notification.
    */
   async #checkIpvs(): Promise<boolean> {
-    if (this.#host === null) return false;
-    const { network, hostDeps } = this.#host;
+    const { host, hostDeps } = this.#context;
     const hasIpvs = hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) !== null;
     if (hasIpvs === (this.#localTrafficMatch !== null)) return false;
     if (!hasIpvs) this.#localTrafficMatch = null;
     else {
-      const test = network.nftTables.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
+      const test = host.nftTables.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
       this.#localTrafficMatch = await test.then(
         () => 'addresses',
         () => 'sockets',
       );
-      this.#env.log.info('detected IPVS; also enforcing network policies on IPVS Service traffic');
+      this.#context.env.log.info(
+        'detected IPVS; also enforcing network policies on IPVS Service traffic',
+      );
     }
     return true;
   }
@@ -493,22 +497,20 @@ export class PolicyService {
             ? 'starting'
             : 'waiting',
       settled: this.#managedTables?.isSettled ?? false,
-      error: this.#host?.network.policyProblem ?? this.#rulesError,
+      error: this.#context.host.policyProblem ?? this.#rulesError,
     };
   }
 
   report(): NetworkPolicyReport {
     const { pods, namespaces, policies } = this.#cluster;
-    const { version, nodeName } = this.#options;
-    const counters = this.#counters;
     return {
-      version,
-      node: nodeName,
+      version: this.#context.version,
+      node: this.#nodeName,
       ...this.#state(),
       closedPorts: (this.#cluster.ports ?? []).filter(({ isClosed }) => isClosed).length,
       objects: {
         pods: pods.size,
-        localPods: [...pods.values()].filter(({ nodeName: node }) => node === nodeName).length,
+        localPods: [...pods.values()].filter(({ nodeName }) => nodeName === this.#nodeName).length,
         namespaces: namespaces.size,
         policies: policies.size,
       },
@@ -517,20 +519,15 @@ export class PolicyService {
         failing: this.#clusterWatch?.failures ?? [],
         failures: this.#clusterWatch?.failureCount ?? 0,
       },
-      rules: {
-        fullApplies: counters.fullApplies,
-        changeApplies: counters.changeApplies,
-        repairs: counters.repairs,
-        failures: Object.fromEntries(counters.failures()),
-      },
+      rules: { ...this.#counters, failures: Object.fromEntries(this.#failures) },
       problems: this.#loader.problems(),
       unenforced: this.#unenforcedPolicies.map(({ message }) => message),
-      problemsSinceStart: counters.objectProblems,
+      problemsSinceStart: this.#loader.problemsSinceStart,
       blocked: this.#dropLog.blockedCounts(),
       linesSuppressed: this.#dropLog.suppressedLineCount,
       lost: {
-        packets: counters.lostPackets,
-        malformed: counters.malformedMessages + this.#dropLog.malformedPacketCount,
+        packets: this.#lost.packets,
+        malformed: this.#lost.malformed + this.#dropLog.malformedPacketCount,
       },
     };
   }

@@ -6,10 +6,8 @@ import {
 } from '../../../features/dashboard/http-routes.js';
 import { createGatewayRoutes } from '../../../features/gateway/http-routes.js';
 import { parseRoutedNetwork } from '../../../features/gateway/route-record.js';
-import {
-  createPolicyRoutes,
-  type NetworkPolicyOperations,
-} from '../../../features/kubernetes/network-policy/http-routes.js';
+import { createPolicyRoutes } from '../../../features/kubernetes/network-policy/index.js';
+import type { PolicyService } from '../../../features/kubernetes/network-policy/policy-service.js';
 import { createMemberApiRoutes } from '../../../features/membership/http-routes.js';
 import { createAllowRuleRoutes } from '../../../features/rules/http-routes.js';
 import { formatAllowRule, parseRule } from '../../../features/rules/rule.js';
@@ -24,7 +22,6 @@ import {
   createEndpointLookupRoute,
   createEndpointResolver,
   createReportRoutes,
-  type EndpointLookupSources,
 } from '../../../router/report/http-routes.js';
 import { createCniApiRoutes } from '../../../workloads/cni/cni-service.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
@@ -60,7 +57,11 @@ export class FakeRouter {
   /** A service that is null is disabled. Set these before calling `routes`. */
   ipam: FakeIpam | null = null;
   names: DnsNameOperations | null = null;
-  policies: (NetworkPolicyOperations & Pick<EndpointLookupSources, 'podAddresses'>) | null = null;
+  policies:
+    | (Pick<PolicyService, 'statusText' | 'metrics' | 'explain'> & {
+        podAddresses(pod: string): readonly string[];
+      })
+    | null = null;
   readonly peers = new FakePeers(this.calls, () => this.ipam);
   readonly members = new FakeMembers();
   readonly attachments = new FakeAttachments(this.calls);
@@ -87,7 +88,12 @@ export class FakeRouter {
       ...createMemberApiRoutes(this.members, () => ({ changed: true, formerNameInRules: null })),
       ...createWorkloadApiRoutes(this),
       ...createDashboardRoutes(sources, this.recorder),
-      ...(policies === null ? [] : createPolicyRoutes(policies, findEndpoint)),
+      ...(policies === null
+        ? []
+        : createPolicyRoutes(
+            fake<PolicyService>({ ...policies, report: () => ({}), podAddresses: () => [] }),
+            findEndpoint,
+          )),
       ...createFirewallProbeRoutes({
         probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),

@@ -117,7 +117,6 @@ test('every command rejects unusable argument values without side effects', asyn
   control.names = new FakeNames();
   control.policies = {
     statusText: () => '',
-    report: () => null,
     metrics: async () => '',
     podAddresses: () => [],
     explain: (_from, _to, port) => {

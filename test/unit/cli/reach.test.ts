@@ -279,7 +279,6 @@ test("all commands accept a workload's name, ID, DNS name or address", async (t)
   const explained: string[] = [];
   control.policies = {
     statusText: () => '',
-    report: () => null,
     metrics: async () => '',
     podAddresses: (name) => (name === 'iso/i1' ? ['fd00::a20:9', '10.32.0.9'] : []),
     explain: async (from, to) => {
@@ -325,7 +324,6 @@ test('weave trace explains the policies between IPv6-only pods, and reports no f
   const { control, weave, startRouter } = await mesh(t, false);
   control.policies = {
     statusText: () => '',
-    report: () => null,
     metrics: async () => '',
     podAddresses: (name) => [name === 'six/a' ? 'fd00::a20:8' : 'fd00::a20:9'],
     explain: async () => ({ allowed: true, lines: ['allowed'] }),
@@ -350,7 +348,6 @@ async function clusterNode(t: Parameters<typeof fixture>[0]) {
   ]);
   made.control.policies = {
     statusText: () => '',
-    report: () => null,
     metrics: async () => '',
     podAddresses: (name) => pods.get(name) ?? [],
     explain: async (_from, _to, port) => {

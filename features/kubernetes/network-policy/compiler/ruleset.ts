@@ -82,7 +82,7 @@ export type Chain =
     };
 
 /**
- * The contents of the nftables sets that bridge-filter-table.ts uses to filter frames by bridge
+ * The contents of the nftables sets that the bridge table uses to filter frames by bridge
  * port. The interface names in these sets are already quoted for nftables.
  */
 export interface BridgePortFilterSets {

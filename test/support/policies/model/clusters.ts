@@ -9,11 +9,9 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { PodAddressMesh } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import type { Protocol } from '../../../../host/filter/filter-rule.js';
 import { type Ip, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { fc } from '../../fast-check.js';
 import { loadVectors } from '../../vectors.js';
 import {
@@ -313,11 +311,9 @@ export function arbitraryTieredClusterModel(
 }
 
 /** A mesh for a policy service that learns about pods only from the API server. */
-export const MESH_WITHOUT_PEERS: PodAddressMesh = {
-  localPeer: 1 as PeerName,
+export const MESH_WITHOUT_PEERS = {
   records: { subscribe: () => {}, publish: () => {} },
   findPeer: () => undefined,
-  ranges: null,
 };
 
 /** Builds a `Cluster` from a generated model. `nodeOf` maps a pod's index to its node name. */

@@ -1,13 +1,11 @@
 /** Tests what a failed read of the nftables tables does to the feature that owns them. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import {
-  type PolicyHostServices,
-  PolicyService,
-} from '../../../../features/kubernetes/network-policy/policy-service.js';
+import { PolicyService } from '../../../../features/kubernetes/network-policy/policy-service.js';
 import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { withFakeNftables } from '../../../support/fakes/nftables.js';
 import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.js';
@@ -26,26 +24,23 @@ test('a node stays ready when a read of its policy rules fails, and the next rea
     return 'unchanged';
   };
   const hostDeps = withFakeNftables(env, { fingerprint });
+  const host = { nftTables: new NftTableManager(hostDeps), portSecurity: { ports: () => [] } };
   const service = new PolicyService(
-    {
-      version: '',
-      nodeName: 'a',
-      bridge: 'weave',
-      meshPort: 6783,
-      dnsPort: null,
-      allowMulticast: false,
-      isSecondNetwork: false,
-      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    },
-    { env, mesh: MESH_WITHOUT_PEERS },
+    testContext({
+      env: { ...env, scheduler: { every: () => () => {} } },
+      mesh: MESH_WITHOUT_PEERS,
+      host,
+      hostDeps,
+    }),
   );
-  const network = { nftTables: new NftTableManager(hostDeps), portSecurity: { ports: () => [] } };
-  await service.start({ network, hostDeps } as unknown as PolicyHostServices, {
-    client: { server: '', requestJson: async () => null, tokenAdvice: undefined },
-    isSynced: true,
-    failures: [],
-    failureCount: 0,
-  });
+  await service.start(
+    fake({
+      client: { server: '', requestJson: async () => null, tokenAdvice: undefined },
+      isSynced: true,
+      failures: [],
+      failureCount: 0,
+    }),
+  );
   t.after(() => service.stop());
   await advance(10);
   assert.equal(service.fault(), null);

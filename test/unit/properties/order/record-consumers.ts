@@ -17,8 +17,10 @@ import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/rou
 import { gatewayStateSchema } from '../../../../features/gateway/state.js';
 import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { parsePod } from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { PodAddressExchange } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { encodePodPortsRecord } from '../../../../features/kubernetes/network-policy/pod-ports-record.js';
+import {
+  encodePodPortsRecord,
+  PodAddressExchange,
+} from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { encodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../../features/multicast/multicast-table.js';
 import { compileAllowTables } from '../../../../features/rules/compile-nft-tables.js';
@@ -372,12 +374,15 @@ const podAddresses: Consumer = {
       cluster.set('pods', pod.value);
     }
     const findPeer = (host: PeerName) => ({ uid: uidOf(host), nickname: `n${host}` });
-    const exchange = new PodAddressExchange({
-      ...{ nodeName: 'n1', ipv6Mapping: NO_IPV6, cluster, env },
-      mesh: { localPeer: SELF, records, findPeer, ranges: null },
-      onChange: () => {},
-      onRemoteReuse: () => {},
-    });
+    const exchange = new PodAddressExchange(
+      testContext({ env, localPeer: SELF, mesh: { records, findPeer } }),
+      {
+        nodeName: 'n1',
+        cluster,
+        onChange: () => {},
+        onRemoteReuse: () => {},
+      },
+    );
     exchange.start();
     return {
       check: () => exchange.check(),

@@ -2,6 +2,7 @@
  * Tests how the policy controller reads pods and policies from the API server and discards unneeded
  * fields.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Reflector } from '../../../../../features/kubernetes/client/reflector.js';
@@ -9,28 +10,22 @@ import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
 } from '../../../../../features/kubernetes/client/second-network-annotation.js';
-import { ClusterObjectLoader } from '../../../../../features/kubernetes/network-policy/cluster-object-loader.js';
-import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { parsePod } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { NetworkPolicyCounters } from '../../../../../features/kubernetes/network-policy/counters.js';
-import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.js';
 import {
+  ClusterObjectLoader,
   PRIMARY_NETWORK_RESOURCES,
   SECONDARY_NETWORK_RESOURCES,
-} from '../../../../../features/kubernetes/network-policy/watched-resources.js';
+} from '../../../../../features/kubernetes/network-policy/cluster-object-loader.js';
+import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { parsePod } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
-import { testEnv } from '../../../../support/env.js';
+import { testContext } from '../../../../support/context.js';
+
+const context = testContext({ hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) } });
 
 test('pod fields that network policies do not need are discarded when pods are listed', () => {
   const cluster = new ClusterState();
-  const deps = {
-    sources: PRIMARY_NETWORK_RESOURCES,
-    cluster,
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    counters: new NetworkPolicyCounters(),
-    env: testEnv(),
-  };
-  const intake = new ClusterObjectLoader({ ...deps, onChange: () => {} });
+  const intake = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster, () => {});
   const sink = intake.sink('pods');
   const kept: unknown[] = [];
   const replaceAll = (pods: readonly unknown[]): void => {
@@ -59,17 +54,7 @@ test('pod fields that network policies do not need are discarded when pods are l
 
 test("network policies with the policy-for annotation are enforced on the pods' secondary network addresses", () => {
   const cluster = new ClusterState();
-  const deps = {
-    cluster,
-    counters: new NetworkPolicyCounters(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-  };
-  const intake = new ClusterObjectLoader({
-    ...deps,
-    sources: SECONDARY_NETWORK_RESOURCES,
-    env: testEnv(),
-    onChange: () => {},
-  });
+  const intake = new ClusterObjectLoader(context, SECONDARY_NETWORK_RESOURCES, cluster, () => {});
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
   const connected = buildPodConnectedCondition(interfaces);
   const pod = (name: string, conditions: object[], annotation = ''): object => ({
@@ -130,14 +115,12 @@ test("network policies with the policy-for annotation are enforced on the pods' 
 
 test('deleting an object triggers a recompilation only if the object was known', () => {
   let changes = 0;
-  const policies = new ClusterObjectLoader({
-    sources: PRIMARY_NETWORK_RESOURCES,
-    cluster: new ClusterState(),
-    ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    counters: new NetworkPolicyCounters(),
-    env: testEnv(),
-    onChange: () => changes++,
-  }).sink('policies');
+  const policies = new ClusterObjectLoader(
+    context,
+    PRIMARY_NETWORK_RESOURCES,
+    new ClusterState(),
+    () => changes++,
+  ).sink('policies');
   const policy = { metadata: { name: 'a', namespace: 'x', uid: '1' }, spec: {} };
   policies.set(policy);
   changes = 0;
@@ -149,14 +132,12 @@ test('deleting an object triggers a recompilation only if the object was known',
 
 test('invalid policies are reported alike in any order, even among many invalid pods', () => {
   const report = (names: readonly string[], podCount: number) => {
-    const loader = new ClusterObjectLoader({
-      sources: PRIMARY_NETWORK_RESOURCES,
-      cluster: new ClusterState(),
-      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-      counters: new NetworkPolicyCounters(),
-      env: testEnv(),
-      onChange: () => {},
-    });
+    const loader = new ClusterObjectLoader(
+      context,
+      PRIMARY_NETWORK_RESOURCES,
+      new ClusterState(),
+      () => {},
+    );
     const invalid = (name: string) => ({ metadata: { name, namespace: 'x', uid: name }, spec: 7 });
     for (let pod = 0; pod < podCount; pod++) loader.sink('pods').set(invalid(`${pod}`));
     for (const name of names) loader.sink('policies').set(invalid(name));

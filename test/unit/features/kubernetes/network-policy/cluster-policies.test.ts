@@ -7,13 +7,10 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
 import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import type { Ruleset } from '../../../../../features/kubernetes/network-policy/compiler/ruleset.js';
-import {
-  type PolicyHostServices,
-  PolicyService,
-} from '../../../../../features/kubernetes/network-policy/policy-service.js';
+import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.js';
 import type { ManagedNftTablesSpec } from '../../../../../host/firewall/nft-table-manager.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
+import { testContext } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { type CustomKind, KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
@@ -52,27 +49,9 @@ function startApi(t: TestContext): KubernetesApi {
 async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = false) {
   const time = { ms: 0 };
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
-  const options = {
-    version: '',
-    nodeName: 'node',
-    bridge: 'weave',
-    meshPort: 6783,
-    dnsPort: null,
-    allowMulticast: false,
-  };
-  const ipv6Mapping = new Ipv4ToIpv6Mapping(null);
-  const service = new PolicyService(
-    { ...options, isSecondNetwork, ipv6Mapping },
-    { env, mesh: MESH_WITHOUT_PEERS },
-  );
-  const client = new KubernetesClient({ KUBE_API: api.url });
-  // Skip the watcher's delays, by advancing its clock whenever it is read.
-  let watcherMs = 0;
-  const clock = { nowMs: () => (watcherMs += 30_000), wallMs: () => 0 };
-  const watcher = new ResourceWatcher(client, service.watchedResources, { ...env, clock });
-  const keep = ({ rules, observer }: ManagedNftTablesSpec<Ruleset>) => ({
+  const keep = ({ rules, observer }: ManagedNftTablesSpec<unknown>) => ({
     start: () => {},
-    stop: () => {},
+    stop: async () => {},
     handleSynced: () => {},
     handleChange: () => observer?.onApplied?.({ state: rules.compile(), full: null, waitedMs: 0 }),
   });
@@ -81,11 +60,25 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = f
     portSecurity: { ports: () => [] },
     policyProblem: null as string | null,
   };
-  const host = {
-    network,
-    hostDeps: { sysctl: { read: () => null }, netns: {} },
-  } as unknown as PolicyHostServices;
-  await service.start(host, watcher);
+  const service = new PolicyService(
+    testContext({
+      config: { nickname: 'node', kubernetes: { isSecondNetwork } },
+      env: { ...env, scheduler: { every: () => () => {} } },
+      mesh: MESH_WITHOUT_PEERS,
+      host: network,
+      hostDeps: {
+        ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+        sysctl: { read: () => null },
+        netns: {},
+      },
+    }),
+  );
+  const client = new KubernetesClient({ KUBE_API: api.url });
+  // Skip the watcher's delays, by advancing its clock whenever it is read.
+  let watcherMs = 0;
+  const clock = { nowMs: () => (watcherMs += 30_000), wallMs: () => 0 };
+  const watcher = new ResourceWatcher(client, service.watchedResources, { ...env, clock });
+  await service.start(watcher);
   watcher.start();
   t.after(() => watcher.stop());
   const explain = () => service.explain('shop/a', 'shop/b', '80');

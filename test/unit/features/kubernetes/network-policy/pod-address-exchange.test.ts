@@ -1,4 +1,5 @@
 /** Tests how the nodes' own lists of pod addresses override the API server's. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
@@ -10,18 +11,19 @@ import {
   parsePod,
 } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import type { ObjectParseResult } from '../../../../../features/kubernetes/network-policy/compiler/parse-schemas.js';
-import { PodAddressExchange } from '../../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
-} from '../../../../../features/kubernetes/network-policy/pod-ports-record.js';
+  PodAddressExchange,
+} from '../../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { formatPodId } from '../../../../../lib/api/cni-endpoint.js';
 import { DecodeError } from '../../../../../lib/core/errors.js';
 import { formatCidr, type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
-import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
+import { type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../../mesh/records/signed-record.js';
+import { testContext } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { fc } from '../../../../support/fast-check.js';
 
@@ -36,23 +38,27 @@ function startNode() {
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
   const cluster = new ClusterState('n1');
   const peers = new Map([1, 2, 3].map((n) => [n, { uid: BigInt(n), nickname: `n${n}` }]));
-  const ranges: { token: number; size: number; peer: PeerName }[] = [];
+  const ranges: { token: Ipv4; size: number; peer: PeerName }[] = [];
   const published: Uint8Array[] = [];
   const reused: Ip[] = [];
   let subscriber: RecordSubscriber<unknown> | undefined;
-  const exchange = new PodAddressExchange({
-    ...{ nodeName: 'n1', ipv6Mapping, cluster, env },
+  const context = testContext({
+    env,
+    hostDeps: { ipv6Mapping },
     mesh: {
-      localPeer: 1 as PeerName,
       records: {
-        subscribe: (_type, added) => {
+        subscribe: (_type: number, added: unknown) => {
           subscriber = added as RecordSubscriber<unknown>;
         },
         publish: (_type, _number, content) => void published.push(content),
       },
       findPeer: (name) => peers.get(name),
-      ranges: { universe: parseCidr('10.32.0.0/24'), list: () => ranges },
     },
+    ipam: { universe: parseCidr('10.32.0.0/24'), client: { status: () => ({ entries: ranges }) } },
+  });
+  const exchange = new PodAddressExchange(context, {
+    nodeName: 'n1',
+    cluster,
     onChange: () => {},
     onRemoteReuse: (addresses) => reused.push(...addresses),
   });
@@ -244,7 +250,7 @@ test('the ranges of a host outside the cluster hold no pods', () => {
   for (const [index, end] of bounds.slice(1).entries()) {
     const start = bounds[index] ?? 0;
     const peer = (index + 1) as PeerName;
-    ranges.push({ token: parseIpv4('10.32.0.0') + start, size: end - start, peer });
+    ranges.push({ token: (parseIpv4('10.32.0.0') + start) as Ipv4, size: end - start, peer });
   }
   const podRanges = (): string[] => cluster.podRanges.map(formatCidr);
   exchange.handleClusterChange();

@@ -1,19 +1,13 @@
 /** Tests how the policy service starts and stops, and why it refuses pods. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { WatchFailure } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/bridge-filter-table.js';
-import {
-  createNetworkPolicyFeature,
-  type NetworkPolicyFeatureConfig,
-  type NetworkPolicyFeatureDeps,
-} from '../../../../../features/kubernetes/network-policy/index.js';
-import {
-  type PolicyHostServices,
-  PolicyService,
-} from '../../../../../features/kubernetes/network-policy/policy-service.js';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+import { createNetworkPolicies } from '../../../../../features/kubernetes/network-policy/index.js';
+import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.js';
 import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
+import { type Fake, type FullContext, fake, testContext } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
 import { problemLines } from '../../../../support/problems.js';
@@ -31,20 +25,16 @@ const createWatch = (isSynced: boolean) => ({
 });
 
 function createService(
+  host: Fake<FullContext['host']>,
   env = testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
 ): PolicyService {
   return new PolicyService(
-    {
-      version: '',
-      nodeName: 'a',
-      bridge: 'weave',
-      meshPort: 6783,
-      dnsPort: null,
-      allowMulticast: false,
-      isSecondNetwork: false,
-      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-    },
-    { env, mesh: MESH_WITHOUT_PEERS },
+    testContext({
+      env: { ...env, scheduler: { every: () => () => {} } },
+      mesh: MESH_WITHOUT_PEERS,
+      host,
+      hostDeps: { sysctl: { read: () => null }, netns: {} },
+    }),
   );
 }
 
@@ -59,12 +49,9 @@ test('leftover per-port nftables rules are deleted at startup if per-port filter
         throw new Error('this kernel has no tables of the bridge family');
       },
     };
-    const host = {
-      network: { nftTables: filter, portSecurity: { ports: () => ports } },
-      hostDeps: { sysctl: { read: () => null }, netns: {} },
-    };
-    const service = createService();
-    await service.start(host as unknown as PolicyHostServices, createWatch(false));
+    const host = { nftTables: filter, portSecurity: { ports: () => ports } };
+    const service = createService(host);
+    await service.start(fake(createWatch(false)));
     assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
   }
 });
@@ -80,12 +67,9 @@ test("policies are applied when another feature's resource kind is the last to b
       syncCount += 1;
     },
   };
-  const host = {
-    network: { nftTables: { manage: () => kept }, portSecurity: { ports: () => [] } },
-    hostDeps: { sysctl: { read: () => null }, netns: {} },
-  };
-  const service = createService();
-  await service.start(host as unknown as PolicyHostServices, watcher);
+  const host = { nftTables: { manage: () => kept }, portSecurity: { ports: () => [] } };
+  const service = createService(host);
+  await service.start(fake(watcher));
   await service.check();
   assert.equal(syncCount, 0);
   watcher.isSynced = true;
@@ -105,20 +89,17 @@ async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read'
     return 'fingerprint';
   };
   const nft = {
-    apply: async () => call('apply'),
+    apply: async () => void call('apply'),
     fingerprint: () => call('read'),
-    watch: () => null,
+    watch: () => async () => {},
   };
-  const nftTables = new NftTableManager({ nft, netns: {}, env } as never);
+  const nftTables = new NftTableManager(fake({ nft, netns: {}, env }));
   const host = {
-    network: {
-      nftTables,
-      portSecurity: { ports: () => [], waitUntilOpen: async () => world.isPortOpen },
-    },
-    hostDeps: { sysctl: { read: () => null }, netns: {} },
+    nftTables,
+    portSecurity: { ports: () => [], waitUntilOpen: async () => world.isPortOpen },
   };
-  const service = createService(env);
-  await service.start(host as unknown as PolicyHostServices, world.watch);
+  const service = createService(host, env);
+  await service.start(fake(world.watch));
   t.after(() => service.stop());
   const verdicts = () => [
     env.health
@@ -190,10 +171,7 @@ test('disabling policies deletes only the tables that exist, because the kernel 
         script += text;
       },
     };
-    await createNetworkPolicyFeature(
-      { expectNpc: false } as NetworkPolicyFeatureConfig,
-      { hostDeps: { nft, netns: {} } } as unknown as NetworkPolicyFeatureDeps,
-    );
+    await createNetworkPolicies(testContext({ hostDeps: { nft, netns: {} } }));
     return script.match(/(?<=delete table )\w+/g);
   };
   assert.deepEqual(await deletedTables(), null);

@@ -9,8 +9,10 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
-import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import {
+  explainConnection,
+  isConnectionAllowed,
+} from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.js';
 import { parseIp } from '../../../../../../lib/core/ip.js';
