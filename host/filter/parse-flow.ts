@@ -3,7 +3,7 @@
  * TCP, UDP or SCTP ports.
  * Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
-import { type Ip, ipFromBytes } from '../../lib/core/ip.js';
+import { IPV6_OPTION_HEADERS, type Ip, ipFromBytes } from '../../lib/core/ip.js';
 
 /**
  * The number of bytes to capture per packet. This covers an IPv4 header with options, or an IPv6
@@ -34,11 +34,6 @@ const PROTOCOLS: ReadonlyMap<number, FlowProtocol> = new Map([
   [58, 'ICMPv6'],
   [132, 'SCTP'],
 ]);
-/**
- * The protocol numbers of the IPv6 extension headers that the parser skips: hop-by-hop options (0),
- * routing (43) and destination options (60). All three have the same format for their length field.
- */
-const EXTENSIONS: ReadonlySet<number> = new Set([0, 43, 60]);
 const FRAGMENT = 44;
 const MAX_EXTENSIONS = 8;
 
@@ -77,7 +72,7 @@ function parseIpv6Flow(packet: Uint8Array): PacketFlow | null {
       isLaterFragment ||= (view.getUint16(at + 2) & 0xfff8) !== 0;
       next = view.getUint8(at);
       at += 8;
-    } else if (EXTENSIONS.has(next)) {
+    } else if (IPV6_OPTION_HEADERS.includes(next)) {
       next = view.getUint8(at);
       at += (view.getUint8(at + 1) + 1) * 8;
     } else break;

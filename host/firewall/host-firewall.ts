@@ -233,7 +233,7 @@ export class HostFirewall {
   #compileTransitTables(): NftTableSpec[] {
     if (this.#rulesetInput === null) return [];
     const { config, hasIpv6 } = this.#context;
-    const { bridge, bridgeMac, exposures, isWorkloadGateway = false } = this.#rulesetInput;
+    const { bridge, bridgeMac, exposures, isWorkloadGateway } = this.#rulesetInput;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
     return buildTransitTables({

@@ -62,7 +62,7 @@ export function buildTrustedSubnetChains(
   subnets: readonly Cidr[],
   meshPort: number,
   isTracking: boolean,
-  routerUid = 0,
+  routerUid: number,
 ): NftChains {
   if (subnets.length === 0) return {};
   const ports = `udp dport ${meshPort}-${meshPort + 1}`;

@@ -101,7 +101,7 @@ export interface DnsRedirect {
 
 export interface HostRulesetInput {
   /** Whether the kernel supports IPv6. */
-  readonly hasIpv6?: boolean;
+  readonly hasIpv6: boolean;
   readonly bridge: string;
   /** The bridge's MAC address, in colon-separated form. */
   readonly bridgeMac: string;
@@ -112,45 +112,45 @@ export interface HostRulesetInput {
    */
   readonly meshPort: number;
   /** The port on which the DNS server listens, or null if DNS is disabled. */
-  readonly dnsPort?: number | null;
+  readonly dnsPort: number | null;
   readonly exposures: readonly ExposedHostAddress[];
   /** The addresses of the host's interfaces other than the overlay bridge. */
-  readonly otherAddresses?: readonly Cidr[];
+  readonly otherAddresses: readonly Cidr[];
   /** The bridges of the Docker and Podman networks that currently exist. */
-  readonly containerBridges?: readonly string[];
+  readonly containerBridges: readonly string[];
   /** The interface indexes of the bridges that lead to a physical network. */
-  readonly lanBridgeIndexes?: readonly number[];
+  readonly lanBridgeIndexes: readonly number[];
   /**
    * Whether the host has an address on a host-only bridge, such as `docker0`, other than the
    * overlay bridge.
    */
-  readonly hasLocalBridge?: boolean;
+  readonly hasLocalBridge: boolean;
   /** Whether workloads may be using this host as their gateway, even without masquerading. */
-  readonly isWorkloadGateway?: boolean;
+  readonly isWorkloadGateway: boolean;
   /** The underlay addresses of the other hosts in the mesh. */
-  readonly neighbours?: readonly Ip[];
+  readonly neighbours: readonly Ip[];
   /**
    * The address ranges of local workloads, each written as `FIRST-LAST`. Traffic to these ranges
    * keeps its source address. If this is null, no range is exempt from masquerading.
    */
-  readonly unmasqueradedRanges?: readonly string[] | null;
-  readonly dnsRedirect?: DnsRedirect | null;
-  readonly lans?: RoutedLanSubnets;
+  readonly unmasqueradedRanges: readonly string[] | null;
+  readonly dnsRedirect: DnsRedirect | null;
+  readonly lans: RoutedLanSubnets;
   /** Whether network policies are enforced in the cluster. */
-  readonly hasNetworkPolicies?: boolean;
+  readonly hasNetworkPolicies: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
-  readonly trustedSubnets?: readonly Cidr[];
+  readonly trustedSubnets: readonly Cidr[];
   /** The user that the router runs as. Like root, it may send data traffic to trusted subnets. */
-  readonly routerUid?: number;
+  readonly routerUid: number;
   /** Whether another program's rules may apply NAT to forwarded traffic. */
-  readonly hasThirdPartyNat?: boolean;
+  readonly hasThirdPartyNat: boolean;
   /**
    * Whether VXLAN traffic may bypass conntrack. This is only safe if no other firewall relies on
    * connection state to accept that traffic.
    */
-  readonly canUntrackVxlan?: boolean;
+  readonly canUntrackVxlan: boolean;
   /** The interface that receives most VXLAN traffic from other hosts, or null if there is none. */
-  readonly underlayLink?: Pick<LinkState, 'name' | 'index'> | null;
+  readonly underlayLink: Pick<LinkState, 'name' | 'index'> | null;
 }
 
 /** The nftables keywords and constants for each address family. */
@@ -161,7 +161,7 @@ const FAMILIES = {
 type FamilySyntax = (typeof FAMILIES)[Family];
 
 export function buildHostTables(input: HostRulesetInput): NftTableSpec[] {
-  const families = input.hasIpv6 === true ? ([4, 6] as const) : ([4] as const);
+  const families = input.hasIpv6 ? ([4, 6] as const) : ([4] as const);
   return families.map((family) => buildTable(family, filterByFamily(family, input)));
 }
 
@@ -174,7 +174,7 @@ export function buildHostGuardRules(
   links: readonly LinkState[],
 ): FlushGuardRule[] {
   const lanPorts = links
-    .filter(({ name, index }) => name !== input.bridge && input.lanBridgeIndexes?.includes(index))
+    .filter(({ name, index }) => name !== input.bridge && input.lanBridgeIndexes.includes(index))
     .flatMap(({ name }) => links.filter(({ master }) => master === name));
   // Not every kernel can match a port's bridge, and a port that is not known yet must be covered.
   const onBridges = (
@@ -203,7 +203,7 @@ export function buildHostGuardRules(
 const UDP = 17;
 
 function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): FlushGuardRule[] {
-  const { bridge, meshPort, exposures, trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const { bridge, meshPort, exposures, trustedSubnets, lans } = input;
   const ports = [`${WEAVE_INTERFACE_NAME_PREFIX}*`, `${DOCKER_VETH_NAME_PREFIXES[1]}*`];
   const fromWorkloads = [bridge, ...DOCKER_BRIDGES, ...ports].map((name) =>
     matchInterface('iifname', name),
@@ -242,8 +242,7 @@ function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): Flush
 
 /** Returns the input with only the addresses of the given family. */
 function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInput {
-  const { exposures, neighbours = [], trustedSubnets = [], unmasqueradedRanges = null } = input;
-  const { dnsRedirect: nameServer = null, lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const { exposures, neighbours, trustedSubnets, unmasqueradedRanges, dnsRedirect, lans } = input;
   const isInFamily = (text: string): boolean => isIpv6(text as Ip) === (family === 6);
   return {
     ...input,
@@ -254,19 +253,19 @@ function filterByFamily(family: Family, input: HostRulesetInput): HostRulesetInp
     neighbours: neighbours.filter(isInFamily),
     trustedSubnets: trustedSubnets.filter(({ address }) => isInFamily(address)),
     unmasqueradedRanges: unmasqueradedRanges?.filter(isInFamily) ?? null,
-    dnsRedirect: nameServer && {
-      ...nameServer,
-      addresses: nameServer.addresses.filter(isInFamily),
+    dnsRedirect: dnsRedirect && {
+      ...dnsRedirect,
+      addresses: dnsRedirect.addresses.filter(isInFamily),
     },
   };
 }
 
 /** Returns whether NAT is in use on the host, so that conntrack rules add no overhead. */
 export function usesConntrack(input: HostRulesetInput): boolean {
-  const { exposures, containerBridges = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const { exposures, containerBridges, lans } = input;
   // Assume that other software uses NAT if any Docker network exists.
-  const hasOtherNat = input.hasThirdPartyNat === true || containerBridges.length > 0;
-  const hasDnsRedirect = Object.keys(dnsRedirectChains('ip', input.dnsRedirect ?? null)).length > 0;
+  const hasOtherNat = input.hasThirdPartyNat || containerBridges.length > 0;
+  const hasDnsRedirect = Object.keys(dnsRedirectChains('ip', input.dnsRedirect)).length > 0;
   const isGateway = lans.offeredLans.length > 0 || lans.isExitNode === true;
   return (
     hasOtherNat || hasDnsRedirect || isGateway || exposures.some(({ masquerade }) => masquerade)
@@ -276,8 +275,8 @@ export function usesConntrack(input: HostRulesetInput): boolean {
 function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const names = FAMILIES[family];
   const { ip } = names;
-  const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
-  const { trustedSubnets = [], lans = NO_ROUTED_LAN_SUBNETS } = input;
+  const { bridge, apiPorts, meshPort, exposures, containerBridges, neighbours } = input;
+  const { trustedSubnets, lans } = input;
   const unmasqueradedRanges = input.unmasqueradedRanges ?? [];
   const masqueraded = formatUniqueSubnets(
     exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr),
@@ -285,7 +284,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
-  const dnsRedirect = dnsRedirectChains(ip, input.dnsRedirect ?? null);
+  const dnsRedirect = dnsRedirectChains(ip, input.dnsRedirect);
   const isTracking = usesConntrack(input);
   const lanePorts = listLanePortRanges(input);
   // Match the mesh's port numbers without checking whether the packet is TCP or UDP. This keeps
@@ -294,7 +293,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
   const notToNeighbours =
     neighbours.length === 0 ? '' : `ip daddr != { ${neighbours.join(', ')} } `;
   const isolation = isolationRules(family, input);
-  const dnsPort = input.dnsRedirect?.port ?? input.dnsPort ?? null;
+  const dnsPort = input.dnsRedirect?.port ?? input.dnsPort;
   const chains = {
     ...(isTracking && switchedChain(ip, input)),
     'port-input': buildPortInputChain(
@@ -328,7 +327,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
         // their traffic would appear to come from this host.
         ...toPeers.map((match) => `${match} goto other-hosts`),
         ...(isTracking ? ['ct state new jump switched'] : []),
-        ...(input.hasNetworkPolicies === true
+        ...(input.hasNetworkPolicies
           ? masqueraded.flatMap((network) =>
               clearMasqueradeMark(ip, bridge, network, unmasqueradedRanges),
             )
@@ -361,9 +360,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
     ...(isTracking && preserveSourceChain(ip)),
     ...lanChains(bridge, lans, exposures, isTracking),
     ...(masqueraded.length > 0 && natChain(names, masqueraded, unmasqueradedRanges)),
-    ...(isTracking &&
-      input.canUntrackVxlan === true &&
-      untrackedVxlan(ip, meshPort + 1, neighbours)),
+    ...(isTracking && input.canUntrackVxlan && untrackedVxlan(ip, meshPort + 1, neighbours)),
   };
   const sets = {
     ...(isTracking && bridgedPairsSet(names)),
@@ -378,29 +375,19 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
  * list if there are none. Lanes never use the DNS port, which workloads must be able to reach.
  */
 function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
-  const count = countLanePorts(meshPort, dnsPort ?? null);
+  const count = countLanePorts(meshPort, dnsPort);
   if (count === 0) return [];
   const first = getLaneUdpPort(meshPort, 1);
   return [count === 1 ? `${first}` : `${first}-${getLaneUdpPort(meshPort, count)}`];
 }
 
 function isolationRules(family: Family, input: HostRulesetInput) {
-  const {
-    bridge,
-    bridgeMac,
-    exposures,
-    lanBridgeIndexes = [],
-    lans = NO_ROUTED_LAN_SUBNETS,
-  } = input;
+  const { exposures, lans } = input;
   return buildIsolationRules({
+    ...input,
     ip: FAMILIES[family].ip,
-    bridge,
-    bridgeMac,
-    lanBridgeIndexes,
-    containerBridges: [...new Set([...DOCKER_BRIDGES, ...(input.containerBridges ?? [])])],
+    containerBridges: [...new Set([...DOCKER_BRIDGES, ...input.containerBridges])],
     vxlanPort: input.meshPort + 1,
-    exposedAddresses: exposures,
-    otherAddresses: input.otherAddresses ?? [],
     remoteLans: lans.remoteLans ?? [],
     unmasqueraded: lans.unmasqueraded ?? [],
     internetMatch: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
@@ -408,7 +395,7 @@ function isolationRules(family: Family, input: HostRulesetInput) {
     // and from the underlay.
     usesConntrack:
       usesConntrack(input) ||
-      ((input.hasLocalBridge === true || input.isWorkloadGateway === true) && exposures.length > 0),
+      ((input.hasLocalBridge || input.isWorkloadGateway) && exposures.length > 0),
   });
 }
 
@@ -440,7 +427,7 @@ const loopbackChain = (
  */
 function fastVxlan(
   family: Family,
-  { underlayLink = null, meshPort }: HostRulesetInput,
+  { underlayLink, meshPort }: HostRulesetInput,
   bridges: readonly string[],
 ): string[] {
   if (underlayLink === null || bridges.includes(underlayLink.name)) return [];

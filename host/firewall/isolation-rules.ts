@@ -9,7 +9,6 @@
  * router is stopped. Only the exemptions from these rules require the router to have detected an
  * interface.
  */
-
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge, isPodmanBridge } from '../../lib/core/docker-bridges.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
@@ -31,7 +30,7 @@ export interface IsolationInput {
   readonly bridgeMac: string;
   readonly vxlanPort: number;
   /** This host's overlay addresses in the table's address family. */
-  readonly exposedAddresses: readonly ExposedHostAddress[];
+  readonly exposures: readonly ExposedHostAddress[];
   /** The addresses of this host's other interfaces. */
   readonly otherAddresses: readonly Cidr[];
   /** The interface indexes of the bridges that connect to a physical network. */
@@ -101,7 +100,7 @@ export function buildIsolationRules(input: IsolationInput): {
   readonly chains: NftChains;
 } {
   const { bridge, bridgeMac } = input;
-  const subnets = subnetsOf(input.exposedAddresses);
+  const subnets = subnetsOf(input.exposures);
   const forward = [`iifname != "${bridge}" jump from-outside`];
   if (input.usesConntrack) forward.push(`oifname "${DOCKER_GATEWAY_BRIDGE}" jump to-gateway`);
   const chains = {
@@ -164,14 +163,12 @@ const listLanDevices = ({ unmasqueraded }: IsolationInput): string[] => [
 ];
 
 /** Returns rules that admit traffic to the subnets that `weave expose` has opened. */
-const admitOpenSubnets = ({ ip, exposedAddresses }: IsolationInput): string[] =>
-  subnetsOf(exposedAddresses.filter(({ open }) => open)).map(
-    (subnet) => `${ip} daddr ${subnet} return`,
-  );
+const admitOpenSubnets = ({ ip, exposures }: IsolationInput): string[] =>
+  subnetsOf(exposures.filter(({ open }) => open)).map((subnet) => `${ip} daddr ${subnet} return`);
 
 /** Returns the chain that filters every packet that is routed into the overlay. */
 function ingressChain(input: IsolationInput): NftChains {
-  const { ip, exposedAddresses } = input;
+  const { ip, exposures } = input;
   const routedLans = ip === 'ip' ? input.unmasqueraded.map(({ network }) => network) : [];
   return {
     ingress: {
@@ -182,10 +179,10 @@ function ingressChain(input: IsolationInput): NftChains {
         ),
         ...dropOverlaySources(
           input,
-          exposedAddresses.filter(({ masquerade }) => masquerade),
+          exposures.filter(({ masquerade }) => masquerade),
         ),
         // Such a packet could pass as a reply in a connection between two workloads.
-        ...subnetsOf(exposedAddresses).map(
+        ...subnetsOf(exposures).map(
           (subnet) =>
             `${ip} daddr ${subnet} iifname ${formatContainerBridges(input)} ${matchUnpublished(input)}jump overlay-sources`,
         ),
@@ -201,7 +198,7 @@ function ingressChain(input: IsolationInput): NftChains {
         // so their source addresses can only be dropped after DNAT connections have been admitted.
         ...dropOverlaySources(
           input,
-          exposedAddresses.filter(({ masquerade }) => !masquerade),
+          exposures.filter(({ masquerade }) => !masquerade),
         ),
         ...admitRoutedLans(input),
         // Even in an open subnet, a routed LAN's addresses are valid only on that LAN's interface,
@@ -221,9 +218,9 @@ function ingressChain(input: IsolationInput): NftChains {
  * packet for any local address on any interface.
  */
 function hostAddressChains(input: IsolationInput): NftChains {
-  const { ip, bridge, exposedAddresses } = input;
-  if (exposedAddresses.length === 0) return {};
-  const addresses = [...new Set(exposedAddresses.map(({ cidr }) => cidr.address))];
+  const { ip, bridge, exposures } = input;
+  if (exposures.length === 0) return {};
+  const addresses = [...new Set(exposures.map(({ cidr }) => cidr.address))];
   return {
     prerouting: {
       // Run before DNAT, because a port may be published on an overlay address only.
@@ -234,7 +231,7 @@ function hostAddressChains(input: IsolationInput): NftChains {
         `meta pkttype != 0 iifname ${formatContainerBridges(input)} goto overlay-sources`,
         // Run before conntrack, so that a forged packet cannot change the state of a connection.
         ...listLanDevices(input).flatMap((device) =>
-          subnetsOf(exposedAddresses).map(
+          subnetsOf(exposures).map(
             (subnet) =>
               `${ip} saddr ${subnet} ${ip} daddr ${subnet} iifname "${device}" counter drop`,
           ),
@@ -244,7 +241,7 @@ function hostAddressChains(input: IsolationInput): NftChains {
     'to-host': {
       rules: [
         `${fromLocalBridge(input)} return`,
-        ...dropOverlaySources(input, exposedAddresses),
+        ...dropOverlaySources(input, exposures),
         ...admitRoutedLans(input),
         ...admitOpenSubnets(input),
         'counter drop',
@@ -284,7 +281,7 @@ function containerChains(input: IsolationInput, subnets: readonly string[]): Nft
   const dropVxlan = `udp dport ${input.vxlanPort} counter drop`;
   return {
     // A container that can use a workload's address can forge a request, and then send "replies".
-    'overlay-sources': { rules: dropOverlaySources(input, input.exposedAddresses) },
+    'overlay-sources': { rules: dropOverlaySources(input, input.exposures) },
     'from-bridges': {
       rules: [
         // Containers of all networks share this bridge. Docker's own rule between them exempts

@@ -3,6 +3,7 @@
 import {
   type Cidr,
   cidrContains,
+  cidrsOverlap,
   formatCidr,
   getAddressBitLength,
   type Ip,
@@ -34,11 +35,7 @@ export function describeOverlappingRoutes(
 ): string[] {
   return otherRoutes
     .filter((route) => !isDefaultRoute(route))
-    .filter(
-      ({ destination }) =>
-        cidrContains(networkOf(network), destination.address) ||
-        cidrContains(networkOf(destination), network.address),
-    )
+    .filter(({ destination }) => cidrsOverlap(network, destination))
     .map(
       ({ destination, device }) =>
         `${formatRouteDestination(destination)} ` +

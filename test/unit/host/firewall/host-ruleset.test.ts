@@ -1,7 +1,11 @@
 /** Tests the generated nftables ruleset for the host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildHostTables, type HostRulesetInput } from '../../../../host/firewall/host-ruleset.js';
+import {
+  buildHostTables,
+  type HostRulesetInput,
+  NO_ROUTED_LAN_SUBNETS,
+} from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 
@@ -12,9 +16,40 @@ const exposure = (cidr: string, masquerade: boolean) => ({
   open: false,
 });
 
+/** Builds the tables of a host that has nothing but what `input` gives it. */
+const buildTables = (input: Partial<HostRulesetInput>) =>
+  buildHostTables({
+    hasIpv6: false,
+    bridge: 'weave',
+    bridgeMac,
+    apiPorts: [],
+    meshPort: 6783,
+    dnsPort: null,
+    exposures: [],
+    otherAddresses: [],
+    containerBridges: [],
+    lanBridgeIndexes: [],
+    hasLocalBridge: false,
+    isWorkloadGateway: false,
+    neighbours: [],
+    unmasqueradedRanges: null,
+    dnsRedirect: null,
+    lans: NO_ROUTED_LAN_SUBNETS,
+    hasNetworkPolicies: false,
+    trustedSubnets: [],
+    routerUid: 0,
+    hasThirdPartyNat: false,
+    canUntrackVxlan: false,
+    underlayLink: null,
+    ...input,
+  });
+
 /** Returns the hooks and rules of the host's tables, one per line. */
-const listRules = (input: HostRulesetInput, skippedChains: readonly string[] = []): string =>
-  buildHostTables(input)
+const listRules = (
+  input: Partial<HostRulesetInput>,
+  skippedChains: readonly string[] = [],
+): string =>
+  buildTables(input)
     .flatMap(({ chains }) => Object.entries(chains))
     .filter(([name]) => !skippedChains.includes(name))
     .flatMap(([, { hook = '', rules }]) => [hook, ...rules])
@@ -201,10 +236,10 @@ test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own 
     unmasqueradedRanges: ['10.2.1.0-10.2.1.63'],
     dnsRedirect: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
   };
-  const [ipv4, ipv6, ...more] = buildHostTables({ ...input, hasIpv6: true });
+  const [ipv4, ipv6, ...more] = buildTables({ ...input, hasIpv6: true });
   assert.ok(ipv4?.family === 'ip' && ipv6?.family === 'ip6');
   assert.deepEqual(more, []);
-  assert.deepEqual([ipv4], buildHostTables(input));
+  assert.deepEqual([ipv4], buildTables(input));
   assert.doesNotMatch(JSON.stringify(ipv4), /ip6|::/);
   // The IPv6 table contains no IPv4 addresses or matches.
   assert.doesNotMatch(
