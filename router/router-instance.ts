@@ -221,15 +221,12 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // 5. Start the local services. Network policies come before anything that can add a pod.
   const policies = await createNetworkPolicies(context);
 
-  const cluster = add(
-    'cluster watch',
-    await watchCluster(policies?.watchedResources ?? [], context),
-  );
+  const cluster = await watchCluster(context, policies?.watchedResources ?? []);
 
   if (cluster !== null) await policies?.start(cluster);
   const cni = new CniService({ ...context, policies });
 
-  add('pod network report', kubernetes?.podNetwork(cni) ?? null);
+  kubernetes?.registerReport(context, cni);
 
   dataPlane.startFlowSampling();
 
@@ -347,21 +344,12 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await peers.initialDialsStarted;
   lifecycle.checkIdentity();
 
-  if (kubernetes !== null) {
-    const router = {
-      peers: peerApi.commands,
-      members: context.members &&
-        membership && {
-          members: context.members,
-          connections: () => context.runner.status().connections,
-          rotateTo: membership.service.rotateTo.bind(membership.service),
-        },
-      attachments: context.attachments,
-      names: context.names,
-      reporter: reporting.reporter,
-    };
-    add('node setup', kubernetes.start(router, { env, cni, name: localPeer }));
-  }
+  kubernetes?.start(context, {
+    cni,
+    reporter: reporting.reporter,
+    peerCommands: peerApi.commands,
+    rotator: membership?.service ?? null,
+  });
 
   return { context, dataPlane, systemd };
 }

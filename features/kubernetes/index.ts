@@ -2,13 +2,13 @@
  * The entry point of Kubernetes support. The implementation is imported on demand, so a host
  * outside a cluster doesn't spend memory on it.
  */
-import type { Env } from '../../lib/core/env.js';
+
+import type { BaseContext } from '../../lib/api/router-context.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { ResourceWatcher, WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode } from './node/kubernetes-node.js';
-import type { NodeDeps } from './node/node-components.js';
-import type { NodeConfig } from './node/router-services.js';
-import type { Environment } from './options.js';
+import type { NodeDeps } from './node/prepare-node.js';
+import type { Environment, NodeConfig } from './options.js';
 
 export type { KubernetesNode };
 
@@ -26,19 +26,18 @@ export async function prepareKubernetes(
   return await prepareNode(config, config.kubernetes, deps);
 }
 
-export interface ClusterWatchDeps {
-  readonly env: Env;
-  readonly processEnv: Environment;
-  readonly kubernetes: KubernetesNode | null;
-}
-
 /**
  * Starts watching the API server for the resource kinds that the node needs, and for `otherKinds`.
  * Returns null if there is nothing to watch.
  */
 export async function watchCluster(
+  {
+    env,
+    scope,
+    processEnv,
+    kubernetes,
+  }: BaseContext & { readonly kubernetes: KubernetesNode | null },
   otherKinds: readonly WatchedResource[],
-  { env, processEnv, kubernetes }: ClusterWatchDeps,
 ): Promise<ResourceWatcher | null> {
   const kinds = [...(kubernetes?.watchedResources ?? []), ...otherKinds];
   if (kinds.length === 0) return null;
@@ -47,6 +46,7 @@ export async function watchCluster(
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
   const watcher = new ResourceWatcher(client, kinds, env);
   watcher.start();
+  scope.add('cluster watch', () => watcher.stop());
   return watcher;
 }
 

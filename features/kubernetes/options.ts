@@ -50,6 +50,18 @@ export interface KubernetesConfig {
   readonly isSecondNetwork: boolean;
 }
 
+/** The router's options that a node reads. */
+export interface NodeConfig {
+  /** The settings of the node, or null if this host is not a Kubernetes node. */
+  readonly kubernetes: KubernetesConfig | null;
+  readonly ipam: IpamConfig | null;
+  readonly peers: readonly string[];
+  readonly dbPrefix: string;
+  readonly hostRoot: string;
+  readonly procPath: string;
+  readonly socketPath: string | null;
+}
+
 /** Maps each router option to the environment variable that sets it and to its default value. */
 export const MANIFEST_ENV_VARIABLES_BY_OPTION = {
   nickname: ['HOSTNAME', ''],

@@ -25,7 +25,7 @@ import {
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
 import { parse as parseYaml } from 'yaml';
 import { buildReleaseManifest } from '../../deploy/package/release-files.js';
-import { REPLACEMENT_POD_WAIT_MS } from '../../features/kubernetes/node/rollout-feature.js';
+import { REPLACEMENT_POD_WAIT_MS } from '../../features/kubernetes/node/rollout-coordinator.js';
 import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.js';
 import { findProgram } from '../support/cluster/programs.js';
 import { runSync } from '../support/shell.js';

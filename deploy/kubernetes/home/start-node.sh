@@ -25,7 +25,7 @@ is_busy() {
 }
 
 # Kills the router if it misses six checks in a row. It responds to a check by deleting a file
-# (watchdog-responder.ts). A busy router may only be starved, so it is spared until it has used ten
+# (pod-volume.ts). A busy router may only be starved, so it is spared until it has used ten
 # seconds of CPU time without responding. Counting checks ignores any pause of the whole machine.
 # The function also returns once the router has exited.
 kill_if_hung() {

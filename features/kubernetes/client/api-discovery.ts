@@ -5,8 +5,7 @@
  */
 
 import * as z from 'zod';
-import type { JsonClient } from './client.js';
-import { getObject } from './client.js';
+import { getObject, type JsonClient } from './client.js';
 
 const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
 const resourcesSchema = z.object({

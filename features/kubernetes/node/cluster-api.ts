@@ -7,13 +7,11 @@
 import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
-import type { KubernetesClient } from '../client/client.js';
-import { getObject, ignoreStatus } from '../client/client.js';
+import { getObject, ignoreStatus, type KubernetesClient } from '../client/client.js';
 import { BRIDGE_ADDRESS_ANNOTATION, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, peerNameSchema } from './cluster-record.js';
-import type { RotationNote, StoredPassword } from './load-or-generate-password.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
@@ -59,6 +57,29 @@ const rotationNoteSchema = z.object({
   removedPeers: z.array(peerNameSchema),
 });
 type ConfigMap = z.infer<typeof configMapSchema>;
+
+/**
+ * Metadata about a password rotation. It is written to the Kubernetes Secret in the same update as
+ * the new password.
+ */
+export interface RotationNote {
+  /**
+   * The CA key that the rotation replaces, or null if the old CA key does not sign the new one. If
+   * this field is set, the note is deleted from the Secret once the rotation's membership snapshot
+   * has been published.
+   */
+  readonly previousCaKey: string | null;
+  /** The names of the peers that are removed from the network as part of the password rotation. */
+  readonly removedPeers: readonly string[];
+}
+
+export interface StoredPassword {
+  /** The password, or null if the Secret has no entry for it. */
+  readonly password: string | null;
+  readonly rotation: RotationNote | null;
+  /** The names of all entries in the Secret. */
+  readonly keys?: readonly string[];
+}
 
 const fromBase64 = (text: string): string => Buffer.from(text, 'base64').toString('utf8');
 

@@ -1,66 +1,146 @@
 /**
  * Implements `weaver --kubernetes`, which runs the router on a Kubernetes node. prepare-node.ts
- * creates the node before the router starts. Once the router is running, `start` runs the node's
- * features: membership, rolling updates and node setup.
+ * creates the node before the router starts. Once the router is running, `start` begins cluster
+ * membership, rolling updates and node setup.
  */
 
-import type { RouterFeature } from '../../../lib/api/router-feature.js';
-import type { PodNetworkReport } from '../../../lib/api/status-report.js';
-import type { Env } from '../../../lib/core/env.js';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
 import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
-import { MembershipFeature } from './membership-feature.js';
-import type { NodeComponents } from './node-components.js';
+import type { SecondNetworkController } from '../second-network/second-network-controller.js';
+import { type NodeContext, type RouterServices, type RunContext, watchCheck } from './context.js';
 import { maintainHostsFile } from './node-hosts-file.js';
-import { rotationError } from './password-secret-sync.js';
-import { ROUTER_STARTING } from './readiness-file.js';
-import { RolloutFeature } from './rollout-feature.js';
-import type { NodeRouterServices } from './router-services.js';
-import { SetupFeature } from './setup-feature.js';
+import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
+import type { PodRange } from './pod-range.js';
+import { ROUTER_STARTING, type WatchdogResponder } from './pod-volume.js';
+import {
+  createRolloutCoordinator,
+  REPLACEMENT_POD_WAIT_MS,
+  type RolloutCoordinator,
+} from './rollout-coordinator.js';
+import { NodeSetup } from './set-up-node.js';
 
-interface NodeStartDeps {
-  readonly cni: PodCniOperations;
-  /** The router's peer name. */
-  readonly name: PeerName;
-  readonly env: Env;
+const MEMBERS_INTERVAL_MS = 10_000;
+const PASSWORD_INTERVAL_MS = 1_000;
+/** How long a status report waits for the Secret to be read. */
+const REPORT_WAIT_MS = 500;
+
+/** What `prepareNode` creates besides the context. */
+interface NodeParts {
+  /** The pod range of the cluster. A second network does not use it. */
+  readonly podRange: PodRange;
+  readonly watchdog: WatchdogResponder;
+  /**
+   * The controller that attaches pods when Weave Net runs as a secondary pod network. Null if Weave
+   * Net is the cluster's primary network.
+   */
+  readonly secondNetwork: SecondNetworkController | null;
+  /**
+   * Additional environment variables for the router, with settings that were obtained from the
+   * cluster: the network password, the pod range, the peers and the initial IPAM peer count. Don't
+   * log this object, because it contains the password.
+   */
+  readonly environmentVariables: Environment;
 }
 
 export class KubernetesNode {
-  readonly #components: NodeComponents;
-  readonly #rollout: RolloutFeature;
-  /** The features that belong to the running router, or null while it is starting. */
-  #runningFeatures: {
-    readonly membership: MembershipFeature;
-    readonly setup: SetupFeature;
+  readonly #context: NodeContext;
+  readonly #parts: NodeParts;
+  readonly #rollout: RolloutCoordinator | null;
+  /** The services of the running router, or null while it is starting. */
+  #run: {
+    readonly setup: NodeSetup;
+    /** The link to the password Secret, or null if there is no password or no Secret. */
+    readonly passwordSync: PasswordSecretSync | null;
   } | null = null;
+  #isLeaving = false;
 
-  /** Use `prepareNode` to create an instance. */
-  constructor(components: NodeComponents) {
-    this.#components = components;
-    this.#rollout = new RolloutFeature(components);
+  constructor(context: NodeContext, parts: NodeParts) {
+    this.#context = context;
+    this.#parts = parts;
+    this.#rollout = createRolloutCoordinator(context);
+  }
+
+  /** Joins the cluster and sets up the node. Call this whenever a router has started. */
+  start(router: FeatureContext, services: RouterServices): void {
+    const { env, scope, members } = router;
+    const { podRange, watchdog, secondNetwork } = this.#parts;
+    const aborter = new AbortController();
+    // The node's own configuration applies, with the health tracker and scheduler of this run.
+    const context: RunContext = {
+      ...router,
+      ...this.#context,
+      ...services,
+      env,
+      signal: aborter.signal,
+    };
+    const secret = context.kubernetes.passwordSecret;
+    const setup = new NodeSetup(context);
+    this.#run = {
+      setup,
+      passwordSync: members && secret && new PasswordSecretSync(context, members, secret),
+    };
+    scope.add(
+      'watchdog',
+      watchdog.watch(() => services.reporter.health.checkLiveness().ok),
+    );
+    this.#followCluster(context);
+    this.#rollout?.start(context);
+    void setup.run(podRange, secondNetwork);
+    scope.add('node setup', () => {
+      this.#run = null;
+      aborter.abort();
+    });
+    maintainHostsFile(context);
+  }
+
+  /** Lists this node in the ConfigMap, removes deleted nodes, and follows the password Secret. */
+  #followCluster({ membership, members, localPeer, peerCommands, env, scope }: RunContext): void {
+    const { health, scheduler } = env;
+    const isMember =
+      members && ((peer: string) => members.store.holderOf(parsePeerName(peer)) !== null);
+    membership.join(formatPeerName(localPeer), peerCommands, isMember);
+    scope.add('cluster membership', () => membership.leave());
+    scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
+    health.watch(() => membership.findReplacementProblem());
+    if (isMember === null) return;
+    health.watch(() => this.#permittedPasswordSync?.problem ?? null);
+    const removeDeletedNodes = watchCheck(health, 'remove deleted nodes', () =>
+      membership.removeDeletedNodes(isMember, (deleted) =>
+        this.#requirePasswordSync().rotate(deleted),
+      ),
+    );
+    scheduler.every(MEMBERS_INTERVAL_MS, 'remove deleted nodes', removeDeletedNodes);
+    scheduler.every(PASSWORD_INTERVAL_MS, 'password Secret sync', async () => {
+      await this.#permittedPasswordSync?.poll();
+    });
   }
 
   get client(): KubernetesClient {
-    return this.#components.client;
+    return this.#context.client;
   }
 
   /** The resource kinds to watch while the router is running. */
   get watchedResources(): readonly WatchedResource[] {
-    const { membership: member, secondNetwork } = this.#components;
-    return [...member.watchedResources, ...(secondNetwork?.watchedResources ?? [])];
+    return [
+      ...this.#context.membership.watchedResources,
+      ...(this.#parts.secondNetwork?.watchedResources ?? []),
+    ];
   }
 
   get environmentVariables(): Environment {
-    return this.#components.environmentVariables;
+    return this.#parts.environmentVariables;
   }
 
   /** Whether the router's peers come from the cluster's node list instead of from a setting. */
   get connectsToNodes(): boolean {
-    return this.#components.kubernetes.connectsToNodes;
+    return this.#context.kubernetes.connectsToNodes;
   }
 
   /**
@@ -69,9 +149,9 @@ export class KubernetesNode {
    * addresses are not known yet, or if Weave Net is a secondary network.
    */
   get podFamilies(): readonly Family[] {
-    const { membership: member, processEnv, secondNetwork } = this.#components;
-    if (secondNetwork !== null) return FAMILIES;
-    const nodeFamilies = member.nodeWithOwnName()?.families ?? [];
+    const { membership, processEnv } = this.#context;
+    if (this.#parts.secondNetwork !== null) return FAMILIES;
+    const nodeFamilies = membership.nodeWithOwnName()?.families ?? [];
     const service = parseIpOrNull(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
       (family) =>
@@ -86,9 +166,9 @@ export class KubernetesNode {
    * configuration survives a reboot, so the kubelet starts pods before node setup has completed.
    */
   async podDelayReason(): Promise<string | null> {
-    const { nodeFiles, secondNetwork } = this.#components;
-    if (secondNetwork !== null || !(await nodeFiles).isAwaitingSetup()) return null;
-    const reason = await this.#runningFeatures?.setup.delayReason();
+    if (this.#parts.secondNetwork !== null || !(await this.#context.nodeFiles).isAwaitingSetup())
+      return null;
+    const reason = await this.#run?.setup.delayReason();
     return reason ?? 'check the log of the Weave Net pod on this node';
   }
 
@@ -96,60 +176,28 @@ export class KubernetesNode {
    * Returns the name of the node on which a peer runs, or null if the peer is not a cluster node.
    */
   nodeOf(peer: string): string | null {
-    return this.#components.membership.nodeOf(peer);
+    return this.#context.membership.nodeOf(peer);
   }
 
-  /**
-   * Returns a router feature that adds the `podNetwork` section to the status report. This method
-   * may be called before `start`.
-   */
-  podNetwork(pods: PodCniOperations): RouterFeature {
-    return {
+  /** Adds the pod network to the status report. This may be called before `start`. */
+  registerReport({ register }: FeatureContext, pods: PodCniOperations): void {
+    register({
       report: async () => {
-        await this.#runningFeatures?.membership.refreshProblems();
-        const nodes = this.#components.membership.reportNodes();
-        return { podNetwork: { ...this.#reportPods(pods), nodes } };
+        // Bring the problems with the Secret up to date.
+        const sync = this.#permittedPasswordSync;
+        if (sync !== null) await waitAtMost(sync.refresh(), REPORT_WAIT_MS);
+        const { secondNetwork } = this.#parts;
+        return {
+          podNetwork: {
+            role: secondNetwork === null ? 'only' : 'second',
+            pods: new Set(pods.connectedPods().map(({ containerId }) => containerId)).size,
+            waiting: secondNetwork?.waitingPodCount ?? 0,
+            runtime: secondNetwork?.runtimeName ?? '',
+            nodes: this.#context.membership.reportNodes(),
+          },
+        };
       },
-    };
-  }
-
-  #reportPods(pods: PodCniOperations): PodNetworkReport {
-    const { secondNetwork } = this.#components;
-    const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId)).size;
-    if (secondNetwork === null) return { role: 'only', pods: connected, waiting: 0, runtime: '' };
-    return {
-      role: 'second',
-      pods: connected,
-      waiting: secondNetwork.waitingPodCount,
-      runtime: secondNetwork.runtimeName,
-    };
-  }
-
-  /**
-   * Joins the cluster and sets up the node. Call this after the router has started, and again if
-   * the router restarts with a different peer name. Calling `stop` on the returned object cancels
-   * the background tasks that this method starts.
-   */
-  start(router: NodeRouterServices, { cni: pods, name, env }: NodeStartDeps): RouterFeature {
-    // The features report their problems to this run's tracker, so that the problems end with it.
-    const components = { ...this.#components, env };
-    const membership = new MembershipFeature(components, router);
-    const setup = new SetupFeature(components, router);
-    this.#runningFeatures = { membership, setup };
-    components.watchdog.isAlive = () =>
-      this.#runningFeatures === null || router.reporter.health.checkLiveness().ok;
-    membership.start(name);
-    this.#rollout.start(env);
-    setup.start(pods);
-    maintainHostsFile(components);
-    return {
-      stop: async () => {
-        this.#runningFeatures = null;
-        setup.stop();
-        this.#rollout.stop();
-        membership.stop();
-      },
-    };
+    });
   }
 
   /**
@@ -157,18 +205,59 @@ export class KubernetesNode {
    * standby, so that a restart of this container does not take the node back.
    */
   handOver(): void {
-    this.#components.secondNetwork?.close();
-    this.#components.readinessFile.enterStandby();
+    this.#parts.secondNetwork?.close();
+    this.#context.readinessFile.enterStandby();
   }
 
-  /** Delays shutdown if this pod is being replaced. See `RolloutFeature.waitForReplacement`. */
-  waitForReplacement(): Promise<void> {
-    return this.#rollout.waitForReplacement();
+  /**
+   * Delays shutdown by `REPLACEMENT_POD_WAIT_MS` if this pod is being replaced. The delay keeps the
+   * network up until the new pod takes over. It is needed because the DaemonSet controller deletes
+   * an unready pod without waiting for its replacement to start. There is no delay if the
+   * replacement needs this pod's resources.
+   */
+  async waitForReplacement(): Promise<void> {
+    const { api, kubernetes, env } = this.#context;
+    const { log } = env;
+    if (this.#isLeaving) return;
+    this.#isLeaving = true;
+    // If the API server does not respond, assume that there is no replacement pod and shut down
+    // immediately.
+    const isAdmitted = await this.#rollout?.shutDown().catch(() => false);
+    if (!isAdmitted && !(await api.isPodReplaced(kubernetes.nodeName).catch(() => false))) return;
+    log.info('this pod is being replaced; routing continues until the new pod is up');
+    await sleep(REPLACEMENT_POD_WAIT_MS);
   }
 
-  /** Stores a new password in the Secret. See `MembershipFeature.storeNewPassword`. */
+  /**
+   * Stores the password of a rotation that a user has requested on this node. The caller must
+   * publish the snapshot only if this succeeds.
+   * @returns A description of the Secret, for the user.
+   * @throws {RequestError} With code `password-secret`.
+   */
   async storeNewPassword(password: string, removedPeers: readonly string[]): Promise<string> {
-    if (this.#runningFeatures === null) throw rotationError(ROUTER_STARTING);
-    return await this.#runningFeatures.membership.storeNewPassword(password, removedPeers);
+    const sync = this.#requirePasswordSync();
+    await sync.storeNewPassword(password, removedPeers, true);
+    return `the Secret ${sync.secretName}`;
+  }
+
+  #requirePasswordSync(): PasswordSecretSync {
+    if (this.#run === null) throw rotationError(ROUTER_STARTING);
+    const sync = this.#permittedPasswordSync;
+    if (sync !== null) return sync;
+    throw rotationError(
+      this.#run.passwordSync !== null
+        ? 'this machine has no Node in the cluster'
+        : 'the other nodes could not learn it; set PASSWORD_SECRET to the Secret that holds it',
+    );
+  }
+
+  /**
+   * The link to the Secret, or null while this machine has no Node. A deleted or replaced machine
+   * may still be able to read the Secret, and would then rejoin after its removal.
+   */
+  get #permittedPasswordSync(): PasswordSecretSync | null {
+    return this.#context.membership.ownNode() === undefined
+      ? null
+      : (this.#run?.passwordSync ?? null);
   }
 }

@@ -14,14 +14,15 @@
  */
 
 import { EventEmitter, once } from 'node:events';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type { ClusterNodeReport } from '../../../lib/api/status-report.js';
 import type { Env } from '../../../lib/core/env.js';
-import { errorCode, errorText } from '../../../lib/core/errors.js';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { joinLabels } from '../../../lib/core/truncate-and-escape.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
+import type { KubernetesConfig } from '../options.js';
 import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
@@ -32,28 +33,27 @@ import {
   listUncertifiedNodes,
 } from './deleted-node-tracker.js';
 import { NodeList, type NodeState } from './node-list.js';
-import type { RouterMembershipOperations } from './node-membership.js';
-import type { RouterPeerOperations } from './router-services.js';
 
-type Membership = Pick<RouterMembershipOperations, 'isMember'>;
+export interface PeerCommands {
+  /** Adds or replaces the peer addresses that the router dials. */
+  connect(peers: readonly string[], replace: boolean): Promise<unknown>;
+  /** Takes over the address ranges of a peer that has been permanently removed. */
+  removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
+}
 
-export interface ClusterMembershipOptions {
-  readonly nodeName: string;
-  /**
-   * Whether the router automatically connects to all nodes in the cluster. If false, the user has
-   * configured an explicit list of peers.
-   */
-  readonly connectsToNodes: boolean;
+/** Reports whether a peer is a member of the mesh. */
+type IsMember = (peer: string) => boolean;
+
+/** The controller is part of the node's context, so it cannot take that context. */
+interface ClusterMembershipDeps {
+  readonly kubernetes: KubernetesConfig;
   /**
    * Additional peers for the router to dial, such as the nodes of another cluster on the same
    * network.
    */
   readonly otherPeers: readonly string[];
   /** Whether this node has already served pods under its peer name. */
-  readonly isInService?: boolean;
-}
-
-export interface ClusterMembershipDeps {
+  readonly isInService: boolean;
   readonly api: ClusterApi;
   /** Returns the IP addresses of this host. */
   readonly localAddresses: () => readonly Ip[];
@@ -72,20 +72,21 @@ export interface ClusterMembershipDeps {
 const TARGETS_DELAY_MS = 1_000;
 const TARGETS_JITTER_MS = 4_000;
 const TARGETS_RETRY_MS = 10_000;
+/** How long a node that has pods waits for the node list before it starts without it. */
+const NODES_TIMEOUT_MS = 10_000;
 /** Maximum number of node names in one warning. */
 const MAX_NAMED_NODES = 5;
 
 export class ClusterMembershipController {
-  readonly #options: ClusterMembershipOptions;
   readonly #deps: ClusterMembershipDeps;
-  readonly #nodes = new NodeList(() => this.#nodesChanged());
+  readonly nodes = new NodeList(() => this.#nodesChanged());
   /**
    * The Kubernetes resources that this controller needs. The caller must start watching them before
    * it calls `peers`.
    */
-  readonly watchedResources: readonly WatchedResource[];
+  readonly watchedResources = [{ path: NODES_PATH, sink: this.nodes }];
   /** The running router, or null if it is stopped. */
-  #router: RouterPeerOperations | null = null;
+  #router: PeerCommands | null = null;
   #reclaimer: AddressRangeReclaimer | null = null;
   #deletedNodeTracker: DeletedNodeTracker | null = null;
   #timer: NodeJS.Timeout | undefined;
@@ -99,10 +100,8 @@ export class ClusterMembershipController {
   /** Whether the Node with this node's name exists and describes this machine. */
   #isNodeLocal = false;
 
-  constructor(options: ClusterMembershipOptions, deps: ClusterMembershipDeps) {
-    this.#options = options;
+  constructor(deps: ClusterMembershipDeps) {
     this.#deps = deps;
-    this.watchedResources = [{ path: NODES_PATH, sink: this.#nodes }];
   }
 
   /**
@@ -121,20 +120,21 @@ export class ClusterMembershipController {
    * pod addresses. Returns an error message if so or if that is unknown, or null otherwise.
    */
   nameConflict(): string | null {
-    if (!this.#options.isInService && !this.#reclaimer?.hasReadRecord)
-      return this.notListedReason();
+    if (!this.#deps.isInService && !this.#reclaimer?.hasReadRecord) return this.notListedReason();
     return this.#reclaimer?.nameConflict ?? null;
   }
 
   /** Returns the Node that has this node's name, even if it belongs to another machine. */
   nodeWithOwnName(): NodeState | undefined {
-    return this.#nodes.stateOf(this.#options.nodeName);
+    return this.nodes.stateOf(this.#deps.kubernetes.nodeName);
   }
 
   /** Returns whether Weave Net has set up any other node. */
   hasOtherWeaveNodes(): boolean {
-    const others = [...this.#nodes.uids.keys()].filter((name) => name !== this.#options.nodeName);
-    return others.some((name) => this.#nodes.stateOf(name)?.isSetUp);
+    const others = [...this.nodes.uids.keys()].filter(
+      (name) => name !== this.#deps.kubernetes.nodeName,
+    );
+    return others.some((name) => this.nodes.stateOf(name)?.isSetUp);
   }
 
   /**
@@ -147,15 +147,15 @@ export class ClusterMembershipController {
 
   /** Checks whether this machine still has its Node. Call this regularly, as addresses change. */
   checkOwnNode(): void {
-    if (!this.#nodes.isComplete) return;
-    const { nodeName } = this.#options;
+    if (!this.nodes.isComplete) return;
+    const { nodeName } = this.#deps.kubernetes;
     const { clock } = this.#deps.env;
     const node = this.nodeWithOwnName();
     this.#isNodeLocal = node !== undefined && this.#describesThisMachine(node);
     if (this.#isNodeLocal) this.#ownNodeUid = node?.uid;
     if (this.#reclaimer === null) return;
     // Hide another machine's Node, so that this router does not register under it.
-    const nodes = new Map(this.#nodes.uids);
+    const nodes = new Map(this.nodes.uids);
     if (!this.#isNodeLocal) nodes.delete(nodeName);
     this.#reclaimer.handleNodes(nodes, clock.nowMs());
     this.#armTimer();
@@ -170,7 +170,7 @@ export class ClusterMembershipController {
       : `this machine does not have its address ${node.internalIps.join(' or ')}`;
     return NODE_REPLACED.create(
       'membership',
-      `this machine no longer counts as the Node "${this.#options.nodeName}", because ${evidence}`,
+      `this machine no longer counts as the Node "${this.#deps.kubernetes.nodeName}", because ${evidence}`,
     );
   }
 
@@ -183,28 +183,28 @@ export class ClusterMembershipController {
   }
 
   /** Waits until the cluster's nodes have been listed. Returns false on timeout. */
-  async waitForNodes(timeoutMs: number): Promise<boolean> {
-    if (this.#nodes.isComplete) return true;
+  async waitForNodes(timeoutMs = NODES_TIMEOUT_MS): Promise<boolean> {
+    if (this.nodes.isComplete) return true;
     const signal = AbortSignal.timeout(timeoutMs);
     await once(this.#events, 'listed', { signal }).catch(() => {});
-    return this.#nodes.isComplete;
+    return this.nodes.isComplete;
   }
 
   /**
    * Waits until the cluster's nodes have been listed, and returns the node addresses that the
    * router should connect to. Returns null on timeout.
    */
-  async peers(timeoutMs: number): Promise<readonly string[] | null> {
+  async peers(timeoutMs = NODES_TIMEOUT_MS): Promise<readonly string[] | null> {
     if (!(await this.waitForNodes(timeoutMs))) return null;
     await waitAtMost(this.#loadApiServerAddresses(), timeoutMs);
-    const peers = this.#nodes.peers(this.#options.nodeName);
+    const peers = this.nodes.peers(this.#deps.kubernetes.nodeName);
     this.#dialTargetsKey = peers.join();
     return peers;
   }
 
   /** Asks for the API servers' addresses until they are known. Returns false if it must retry. */
   async #loadApiServerAddresses(): Promise<boolean> {
-    const nodes = this.#nodes;
+    const nodes = this.nodes;
     if (!nodes.hasControlPlane || nodes.apiServerAddresses.length > 0) return true;
     try {
       nodes.apiServerAddresses = await this.#deps.api.apiServerAddresses();
@@ -217,56 +217,40 @@ export class ClusterMembershipController {
 
   /** Returns the other nodes that the router is expected to reach. */
   reportNodes(): readonly ClusterNodeReport[] {
-    const { nodeName, connectsToNodes } = this.#options;
+    const { nodeName, connectsToNodes } = this.#deps.kubernetes;
     const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
-    return (connectsToNodes ? this.#nodes.otherNodes(nodeName) : []).map((node) => ({
-      name: node.name,
+    return (connectsToNodes ? this.nodes.otherNodes(nodeName) : []).map((node) => ({
+      ...node,
       peer: peers.get(node.name) ?? null,
-      addresses: node.addresses,
-      hasOwnAddress: node.hasOwnAddress,
     }));
   }
 
-  /** Returns the state of each node by name, or null if the nodes have not been listed yet. */
-  nodeStates(): ReadonlyMap<string, NodeState> | null {
-    return this.#nodes.isComplete ? this.#nodes.states : null;
-  }
-
-  /**
-   * Returns the IP ranges that appear in the cluster's Node objects. See `NodeList.addressRanges`.
-   */
-  addressRanges(): ReturnType<NodeList['addressRanges']> {
-    return this.#nodes.addressRanges();
-  }
-
-  nodeCount(): number {
-    return this.#nodes.uids.size;
-  }
-
-  /** See `NodeList.ipamInitMode`. */
-  ipamInitMode(): string {
-    return this.#nodes.ipamInitMode(this.#options.nodeName);
+  /** Clears the NetworkUnavailable condition of this machine's Node, and publishes its address. */
+  async markNetworkAvailable(bridgeAddress: string): Promise<void> {
+    const { nodeName } = this.#deps.kubernetes;
+    if (this.ownNode() === undefined)
+      throw new WeaveError('no-own-node', `the cluster has no Node "${nodeName}" for this machine`);
+    await this.#deps.api.markNetworkAvailable(nodeName, bridgeAddress);
   }
 
   /**
    * Registers a newly started router in the `weave-net` ConfigMap, and starts keeping the peer list
    * there up to date.
    * @param peer The router's peer name, formatted as a MAC address.
-   * @param members The router's membership, or null if the network has no password. If it has one,
+   * @param isMember Null if the network has no password. If it has one,
    *   the ConfigMap marks the network as encrypted.
    */
-  join(peer: string, router: RouterPeerOperations, members: Membership | null): void {
+  join(peer: string, router: PeerCommands, isMember: IsMember | null): void {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
-    const self = { peer, node: this.#options.nodeName };
-    const isReady = (node: string): boolean => this.#nodes.stateOf(node)?.isReady ?? false;
-    const isMember = (other: string): boolean => members?.isMember(other) ?? false;
+    const self = { peer, node: this.#deps.kubernetes.nodeName };
+    const isReady = (node: string): boolean => this.nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
     this.#listedInClusterUid = null;
     this.#deletedNodeTracker = new DeletedNodeTracker(peer);
     this.#reclaimer = new AddressRangeReclaimer(
       self,
-      { random, isReady, isMember, isEncrypted: members !== null },
+      { random, isReady, ...(isMember && { isMember, isEncrypted: true }) },
       clock.nowMs(),
     );
     this.#nodesChanged();
@@ -294,7 +278,7 @@ export class ClusterMembershipController {
     // Ignore the UID, because the cached record may predate the machine's new registration.
     const peers = this.#reclaimer?.record.peers ?? [];
     const node = peers.find((entry) => entry.peer === peer)?.node;
-    if (node === undefined || this.#nodes.stateOf(node) === undefined) return null;
+    if (node === undefined || this.nodes.stateOf(node) === undefined) return null;
     return peers.findLast((entry) => entry.node === node)?.peer === peer ? node : null;
   }
 
@@ -305,7 +289,7 @@ export class ClusterMembershipController {
    * @returns A problem if deleted nodes cannot be removed.
    */
   async removeDeletedNodes(
-    members: Membership,
+    isMember: IsMember,
     rotate: (removedPeers: readonly string[]) => Promise<void>,
   ): Promise<Problem | null> {
     const { api } = this.#deps;
@@ -316,11 +300,11 @@ export class ClusterMembershipController {
     const snapshotOf = (record: ClusterRecord, nodes: NodeUids): ClusterMembershipSnapshot => ({
       record,
       nodes,
-      isReady: (node) => this.#nodes.stateOf(node)?.isReady ?? false,
-      isInitializing: (node) => this.#nodes.stateOf(node)?.families.length === 0,
-      isMember: (peer) => members.isMember(peer),
+      isReady: (node) => this.nodes.stateOf(node)?.isReady ?? false,
+      isInitializing: (node) => this.nodes.stateOf(node)?.families.length === 0,
+      isMember,
     });
-    let view = snapshotOf(reclaim.record, this.#nodes.uids);
+    let view = snapshotOf(reclaim.record, this.nodes.uids);
     let due = deletedNodes.peersToRemove(view, clock.nowMs());
     if (due.length === 0) return null;
     const warn = (reason: string, fix?: string): Problem => {
@@ -333,7 +317,7 @@ export class ClusterMembershipController {
     };
     try {
       // The cached record may be minutes old, and a machine may have registered again since then.
-      view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.#nodes.uids);
+      view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.nodes.uids);
       due = deletedNodes.peersToRemove(view, clock.nowMs());
       const uncertified = listUncertifiedNodes(view);
       if (due.length > 0 && uncertified.length > 0) {
@@ -357,7 +341,7 @@ export class ClusterMembershipController {
   }
 
   #nodesChanged(): void {
-    if (!this.#nodes.isComplete) return;
+    if (!this.nodes.isComplete) return;
     this.#events.emit('listed');
     this.checkOwnNode();
     if (this.#reclaimer === null) return;
@@ -367,7 +351,7 @@ export class ClusterMembershipController {
   }
 
   #scheduleTargetUpdate(delayMs: number): void {
-    if (!this.#options.connectsToNodes || this.#targetsTimer !== undefined) return;
+    if (!this.#deps.kubernetes.connectsToNodes || this.#targetsTimer !== undefined) return;
     this.#targetsTimer = setTimeout(() => {
       this.#targetsTimer = undefined;
       void this.#updateTargets();
@@ -378,11 +362,11 @@ export class ClusterMembershipController {
     const { log } = this.#deps.env;
     const isLoaded = await this.#loadApiServerAddresses();
     if (!isLoaded && this.#router !== null) this.#scheduleTargetUpdate(TARGETS_RETRY_MS);
-    const peers = this.#nodes.peers(this.#options.nodeName);
+    const peers = this.nodes.peers(this.#deps.kubernetes.nodeName);
     const targets = peers.join();
     if (targets === this.#dialTargetsKey || this.#router === null) return;
     try {
-      await this.#router.connect([...peers, ...this.#options.otherPeers], true);
+      await this.#router.connect([...peers, ...this.#deps.otherPeers], true);
       this.#dialTargetsKey = targets;
       log.info('updated peers from the node list', { count: peers.length });
     } catch (error) {
@@ -426,7 +410,7 @@ export class ClusterMembershipController {
   async #perform(
     reclaim: AddressRangeReclaimer,
     action: AddressReclaimAction,
-    router: RouterPeerOperations,
+    router: PeerCommands,
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;

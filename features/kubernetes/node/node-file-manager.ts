@@ -2,6 +2,7 @@
  * Manages the files that Weave Net puts on a Kubernetes node: the CNI plugins, their configuration
  * and the router's stored state.
  */
+
 import { existsSync, readFileSync } from 'node:fs';
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
@@ -27,7 +28,7 @@ import { type Cidr, isIpv6, isLinkLocal } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
-import type { Environment } from '../options.js';
+import type { Environment, NodeConfig } from '../options.js';
 import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../problems.js';
 import { detachAllPods, HostPortCheck } from './cni-cache.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
@@ -41,7 +42,6 @@ import {
   usesMultus,
 } from './cni-precedence.js';
 import { HostCommandRunner } from './host-command-runner.js';
-import type { NodeConfig } from './router-services.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 /**

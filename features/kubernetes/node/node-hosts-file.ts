@@ -6,23 +6,23 @@
  * Kubernetes has no setting for this. The kubelet overwrites addresses that others add to its Node,
  * and a static pod gets only a copy of the node's /etc/hosts.
  */
+
 import { open } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errorCode } from '../../../lib/core/errors.js';
 import { parseIpOrNull } from '../../../lib/core/ip.js';
-import type { RunningComponents } from './node-components.js';
+import { type RunContext, watchCheck } from './context.js';
 import type { NodeState } from './node-list.js';
-import { watchCheck } from './watch-check.js';
 
 const HOSTS_FILE = '/etc/kubernetes/weave-hosts';
 const UPDATE_INTERVAL_MS = 2_000;
 
 type NodeAddresses = ReadonlyMap<string, Pick<NodeState, 'bridgeAddress' | 'internalIps'>>;
 
-export function maintainHostsFile({ config, kubernetes, membership, env }: RunningComponents) {
+export function maintainHostsFile({ config, kubernetes, membership, env }: RunContext) {
   const path = join(config.procPath, '1/root', HOSTS_FILE);
   const update = watchCheck(env.health, `update ${HOSTS_FILE}`, async () => {
-    await updateHostsFile(path, kubernetes.nodeName, membership.nodeStates());
+    await updateHostsFile(path, kubernetes.nodeName, membership.nodes.states);
     return null;
   });
   env.scheduler.every(UPDATE_INTERVAL_MS, HOSTS_FILE, update);

@@ -130,11 +130,17 @@ export class NodeList implements ReflectorSink {
     return this.#isComplete;
   }
 
+  get count(): number {
+    return this.#nodes.size;
+  }
+
   get uids(): NodeUids {
     return new Map([...this.#nodes].map(([name, { state }]) => [name, state.uid]));
   }
 
-  get states(): ReadonlyMap<string, NodeState> {
+  /** The state of each node by name, or null if the nodes have not been listed yet. */
+  get states(): ReadonlyMap<string, NodeState> | null {
+    if (!this.#isComplete) return null;
     return new Map([...this.#nodes].map(([name, { state }]) => [name, state]));
   }
 

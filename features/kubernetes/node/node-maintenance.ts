@@ -17,109 +17,64 @@
  */
 
 import { join } from 'node:path';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
+import type { IpamStatusReport } from '../../../lib/api/status-report.js';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.js';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
-import type { Logger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { CNI_NOT_IN_USE } from '../problems.js';
 import { findContainerRuntime } from '../runtime/cri-client.js';
-import type { PodCniOperations } from '../second-network/pod-connector.js';
 import { readCachedAttachments } from './cni-cache.js';
-import type { NodeState } from './node-list.js';
-import type { NodeCheck } from './watch-check.js';
-
-export interface NodeMaintenanceDeps {
-  readonly host: {
-    /** Returns the CNI files that have been deleted since setup. */
-    missingFiles(): Promise<readonly string[]>;
-    /** Restores the missing CNI files. */
-    restoreFiles(): Promise<void>;
-    /** Returns a problem if the container runtime will not attach new pods to Weave Net. */
-    precedenceProblem(): Promise<Problem | null>;
-    /**
-     * Returns the name of an invalid CNI configuration file that sorts before Weave Net's file, or
-     * null if there is none.
-     */
-    invalidConfig(): Promise<string | null>;
-    /** Returns a warning if edits to the CNI configuration disable a setting, or null otherwise. */
-    conflistProblems(): Promise<Problem | null>;
-    /**
-     * Reads the saved list of addresses (in CIDR notation) that the router has assigned to the
-     * bridge. The list includes addresses from before the router last restarted.
-     */
-    bridgeAddresses(): Promise<readonly string[]>;
-    saveBridgeAddresses(addresses: readonly string[]): Promise<void>;
-  };
-  readonly router: {
-    /**
-     * Checks whether the router is ready. Returns null if it is, or otherwise a message that
-     * explains why not.
-     */
-    notReadyReason(): Promise<string | null>;
-    /** Returns the addresses of all local workloads in CIDR notation. */
-    workloadAddresses(): Promise<readonly string[]>;
-    /** Returns the bridge's current addresses in CIDR notation. */
-    exposures(): Promise<readonly string[]>;
-    /** Returns the bridge's addresses in the pods' subnet, and allocates one if there is none. */
-    expose(): Promise<readonly string[]>;
-    hide(cidr: string): Promise<void>;
-  };
-  readonly cluster: {
-    /** Returns the state of this node's Node object, or undefined if there is none. */
-    node(): NodeState | undefined;
-    /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
-    networkAvailable(bridgeAddress: string): Promise<void>;
-  };
-  /** The addresses (in CIDR notation) that were assigned to the bridge during node setup. */
-  readonly exposedCidrs: readonly string[];
-  readonly env: Pick<Env, 'log'>;
-}
+import type { NodeCheck, RunContext } from './context.js';
+import type { NodeFileManager } from './node-file-manager.js';
 
 export class NodeMaintenance {
-  readonly #deps: NodeMaintenanceDeps;
+  readonly #context: RunContext;
+  readonly #files: NodeFileManager;
+  /** The bridge's addresses in the pods' subnet, in CIDR notation. */
   #exposedCidrs: readonly string[];
   #previouslyMissing = '';
   #previousReason: string | null = null;
   #wasRuntimeFailing = false;
 
-  constructor(deps: NodeMaintenanceDeps) {
-    this.#deps = deps;
-    this.#exposedCidrs = deps.exposedCidrs;
+  constructor(context: RunContext, files: NodeFileManager, exposedCidrs: readonly string[]) {
+    this.#context = context;
+    this.#files = files;
+    this.#exposedCidrs = exposedCidrs;
   }
 
   /** The periodic checks to schedule, keyed by what they do. */
   readonly checks: Readonly<Record<string, NodeCheck>> = {
     'maintain the CNI files': () => this.#checkFiles(),
-    'check the CNI configuration': () => this.#deps.host.conflistProblems(),
+    'check the CNI configuration': () => this.#files.conflistProblems(),
     'check the container runtime': () => this.#checkRuntime(),
     'check the Node object': () => this.#checkNodeObject(),
     'remove old bridge addresses': () => this.#checkAddresses(),
   };
 
   async #checkFiles(): Promise<Problem | null> {
-    const { host, env } = this.#deps;
-    const missing = (await host.missingFiles()).join(', ');
+    const { env } = this.#context;
+    const missing = (await this.#files.missingFiles()).join(', ');
     // Restore files only if they were missing in two consecutive checks. This avoids interfering
     // with a manual uninstall that is in progress.
     if (missing !== '' && missing === this.#previouslyMissing) {
-      await host.restoreFiles();
+      await this.#files.restoreFiles();
       env.log.warn('restored CNI files that other software had deleted', { missing });
     }
     this.#previouslyMissing = missing;
-    return await host.precedenceProblem();
+    return await this.#files.precedenceProblem();
   }
 
   async #checkRuntime(): Promise<Problem | null> {
-    const { cluster, host } = this.#deps;
-    const reason = cluster.node()?.runtimeError ?? null;
+    const reason = this.#context.membership.ownNode()?.runtimeError ?? null;
     // Warn only on the second consecutive failure. The container runtime may have just recovered,
     // and the kubelet takes up to ten seconds to report a recovery.
     const isPersistent = reason !== null && this.#wasRuntimeFailing;
     this.#wasRuntimeFailing = reason !== null;
     if (!isPersistent) return null;
-    const invalid = await host.invalidConfig();
+    const invalid = await this.#files.invalidConfig();
     const text = `pods cannot start because the container runtime has not loaded this node's network configuration (${reason})`;
     const fix =
       invalid === null
@@ -130,23 +85,23 @@ export class NodeMaintenance {
 
   /** Returns the addresses from node setup, or those that have replaced them on the bridge. */
   async #followBridge(): Promise<readonly string[]> {
-    const { router } = this.#deps;
     const [first = ''] = this.#exposedCidrs;
-    if (!(await router.exposures()).includes(first)) this.#exposedCidrs = await router.expose();
+    if (!(await listExposedCidrs(this.#context)).includes(first))
+      this.#exposedCidrs = await exposeBridge(this.#context, null);
     return this.#exposedCidrs;
   }
 
   async #checkNodeObject(): Promise<Problem | null> {
-    const { cluster, router, env } = this.#deps;
-    const node = cluster.node();
+    const { membership, env } = this.#context;
+    const node = membership.ownNode();
     if (node === undefined) return null;
     const [address = ''] = (await this.#followBridge())[0]?.split('/') ?? [];
     const isPublished = node.bridgeAddress === address;
     const reason = node.networkUnavailableReason;
     if (reason === null && isPublished) return null;
-    if (reason !== null && (await router.notReadyReason()) !== null) return null;
+    if (reason !== null && (await findNotReadyReason(this.#context)) !== null) return null;
     try {
-      await cluster.networkAvailable(address);
+      await membership.markNetworkAvailable(address);
     } catch (error) {
       const effect = isPublished
         ? 'no pods are scheduled on it'
@@ -169,21 +124,24 @@ export class NodeMaintenance {
   }
 
   async #checkAddresses(): Promise<null> {
-    const { host, router, env } = this.#deps;
+    const { attachments, env } = this.#context;
     const exposedCidrs = await this.#followBridge();
-    const onBridge = await router.exposures();
-    const stored = await host.bridgeAddresses();
+    const onBridge = await listExposedCidrs(this.#context);
+    const stored = await this.#files.bridgeAddresses();
     const former = stored.filter((cidr) => onBridge.includes(cidr) && !exposedCidrs.includes(cidr));
-    const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
+    const attached = former.length === 0 ? [] : await attachments.list();
+    const inUse = attached.flatMap(({ target, cidrs }) =>
+      target === EXPOSE_PSEUDO_CONTAINER_ID ? [] : cidrs.map(networkText),
+    );
     const stillNeeded = former.filter((cidr) => inUse.includes(networkText(cidr)));
     for (const address of former.filter((cidr) => !stillNeeded.includes(cidr))) {
-      await router.hide(address);
+      await attachments.hide([address]);
       env.log.info('removed an old bridge address because no pods remain in its subnet', {
         address,
       });
     }
     const now = [...exposedCidrs, ...stillNeeded];
-    if (now.join() !== stored.join()) await host.saveBridgeAddresses(now);
+    if (now.join() !== stored.join()) await this.#files.saveBridgeAddresses(now);
     return null;
   }
 }
@@ -193,13 +151,13 @@ export class NodeMaintenance {
  * creates a new one. Kubernetes never checks a pod's network again, so the pod would stay Ready,
  * and Services would keep using an address that may now be another pod's.
  */
-export async function recreateDetachedPods(
-  pods: Pick<PodCniOperations, 'connectedPods' | 'interfaceNames'>,
-  procPath: string,
-  log: Logger,
-): Promise<null> {
+export async function recreateDetachedPods({
+  cni,
+  config: { procPath },
+  env,
+}: RunContext): Promise<null> {
   const cached = await readCachedAttachments(join(procPath, '1/root'));
-  const connected = new Set(pods.connectedPods().map(({ containerId }) => containerId));
+  const connected = new Set(cni.connectedPods().map(({ containerId }) => containerId));
   const suspects = cached.filter(({ containerId }) => !connected.has(containerId));
   const runtime = suspects.length === 0 ? null : findContainerRuntime(procPath);
   if (runtime === null) return null;
@@ -208,11 +166,53 @@ export async function recreateDetachedPods(
     const suspect = suspects.find(({ containerId }) => containerId === id);
     const netns = suspect && (await cri.sandboxNetns(id));
     // Look inside the pod, because `connectedPods` omits the pods that Weave Net 2 attached.
-    if (!netns || pods.interfaceNames(netns).includes(suspect.ifName)) continue;
-    log.warn('restarting a pod that has lost its network interface', { namespace, name });
+    if (!netns || cni.interfaceNames(netns).includes(suspect.ifName)) continue;
+    env.log.warn('restarting a pod that has lost its network interface', { namespace, name });
     await cri.stopSandbox(id);
   }
   return null;
 }
 
 const networkText = (cidr: string): string => formatCidr(networkOf(parseCidr(cidr)));
+
+/** Returns why the router is not ready or does not enforce policies yet, or null otherwise. */
+export async function findNotReadyReason({ reporter }: RunContext): Promise<string | null> {
+  const { ok, text } = await reporter.health.checkReadiness();
+  return ok ? null : text;
+}
+
+export const listExposedCidrs = async ({ attachments }: RunContext): Promise<string[]> =>
+  (await attachments.exposures()).map(({ cidr }) => cidr);
+
+/**
+ * Gives the bridge an address, allocating one if `cidr` is null, and returns its addresses. This is
+ * idempotent.
+ */
+export async function exposeBridge(
+  { attachments, reporter, signal }: RunContext,
+  cidr: string | null,
+): Promise<readonly string[]> {
+  const limit = AbortSignal.any([signal, AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS)]);
+  const options = { masquerade: true, signal: limit };
+  const { addresses } = await attachments
+    .expose(cidr === null ? [] : [cidr], options)
+    .catch(async (error) => {
+      const reason = explainMissingQuorum((await reporter.report()).IPAM ?? null);
+      throw reason === null ? error : new WeaveError('too-few-nodes', reason);
+    });
+  return addresses;
+}
+
+/**
+ * Returns an error message if IP allocation is blocked because too few nodes run Weave Net, or null
+ * otherwise. Before the first allocation, a majority of all nodes must agree on how to divide the
+ * address range. That majority may never be reached if the cluster still has Node objects for
+ * machines that no longer exist.
+ */
+export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
+  const election = ipam?.Paxos ?? null;
+  if (election?.Elector === false)
+    return 'cannot allocate addresses until this node has reached a node that already runs Weave Net; open TCP port 6783 between them. If those nodes no longer exist, delete them with "kubectl delete node", and then delete this pod';
+  if (election === null || election.KnownNodes >= election.Quorum) return null;
+  return `cannot allocate addresses until Weave Net is running on a majority of nodes (${election.KnownNodes} running, ${election.Quorum} required). If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
+}

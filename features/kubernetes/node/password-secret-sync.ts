@@ -9,27 +9,21 @@
  * other nodes apply the snapshot. They are then workers, because they lack the new password, and
  * they read the Secret to become admins again.
  *
- *   The Secret contains    What this node does
- *   the current password   It becomes an admin.
- *   a retired password     It writes the current password to the Secret, if it is an admin.
- *   no password            As above, unless the node's password is configured elsewhere.
- *   (it does not exist)    It reports a fault, because nodes may not create Secrets.
- *   an unknown password    It waits for the snapshot. See `#handleUnknownPassword`.
- *   another network's      It warns, because the pre-shared key cannot change without a restart.
+ * Each read of the Secret decides a `SecretState`, and `#reconcile` then acts on it.
  */
 
-import type { Env } from '../../../lib/core/env.js';
+import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
 import { errorText, RequestError } from '../../../lib/core/errors.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
+import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import type { PasswordSecret } from '../options.js';
 import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.js';
-import {
-  adviseRecreatingSecret,
-  type RotationNote,
-  type StoredPassword,
-} from './load-or-generate-password.js';
-import type { RouterMembershipOperations } from './node-membership.js';
+import type { RotationNote, StoredPassword } from './cluster-api.js';
+import type { RunContext } from './context.js';
+import { adviseRecreatingSecret } from './initial-password.js';
 
 /**
  * The average interval between periodic reads of the password Secret in the whole cluster. Each
@@ -75,93 +69,81 @@ const REPAIR_TIMEOUT_MS = 60_000;
  */
 const REFRESH_INTERVAL = { perNodeMs: 100, minMs: 1_000 } as const;
 
-/**
- * The result of comparing the password in the Secret with the one that this node's network uses.
- */
-type SecretState =
-  | 'current'
-  | 'retired'
-  | 'empty'
-  | 'missing'
-  | 'unknown'
-  | 'other-network'
-  | 'unused';
+/** Connection error codes that suggest that this host or its peer missed a password rotation. */
+const OTHER_CA_KEY_CODES: ReadonlySet<string> = new Set([
+  'other-ca',
+  'new-password',
+  'missed-password',
+  'removed',
+]);
 
-interface SecretReading {
-  readonly state: SecretState;
-  /** The password in the Secret, or an empty string if there is none. */
+/** How the Secret relates to this node's password, according to the last successful read. */
+type SecretState =
+  /** The Secret has not been read since the router started or stopped awaiting a snapshot. */
+  | { readonly kind: 'unread' }
+  /** The Secret has the current password, which makes this node an admin. */
+  | { readonly kind: 'current'; readonly password: string; readonly rotation: RotationNote | null }
+  /** The Secret lacks the current password, and this node restores it. */
+  | { readonly kind: 'restorable'; readonly found: 'retired' | 'empty' }
+  /** Both the Secret and this node lack the current password. Another node may restore it. */
+  | { readonly kind: 'lost'; readonly untilMs: number }
+  | AwaitingSnapshot
+  /** The Secret does not exist, and nodes may not create Secrets. */
+  | { readonly kind: 'missing' }
+  /** The password has another pre-shared key, which cannot change without a restart. */
+  | { readonly kind: 'other-network' }
+  /** The Secret is empty or missing, but this node's password is configured elsewhere. */
+  | { readonly kind: 'unused' };
+
+/** The Secret has an unknown password, whose membership snapshot may arrive until `untilMs`. */
+interface AwaitingSnapshot {
+  readonly kind: 'awaiting-snapshot';
   readonly password: string;
   readonly rotation: RotationNote | null;
+  readonly untilMs: number;
 }
 
-export interface PasswordSyncDeps {
-  readonly members: RouterMembershipOperations;
-  readonly secret: Pick<PasswordSecret, 'namespace' | 'name'>;
+export class PasswordSecretSync {
+  readonly #context: RunContext;
+  readonly #members: NetworkMembership;
+  readonly #secret: PasswordSecret;
   /**
    * Whether the Secret is known to be this node's source of the password. If not, the node leaves
    * an empty or missing Secret alone until it has found its password there.
    */
-  readonly reliesOnSecret: boolean;
-  /** Reads the Secret. Returns null if it does not exist. */
-  readonly readSecret: () => Promise<StoredPassword | null>;
-  /**
-   * Writes the password and the rotation metadata to the Secret. Returns false if the Secret has
-   * been modified since the last `readSecret`.
-   */
-  readonly writeSecret: (password: string, rotation: RotationNote | null) => Promise<boolean>;
-  /** Saves the current password for the next start of the router in this pod. */
-  readonly cachePassword: (password: string) => Promise<void>;
-  readonly nodeCount: () => number;
-  readonly env: Pick<Env, 'clock' | 'log'> & {
-    readonly random: Pick<Env['random'], 'float'>;
-  };
-}
-
-export class PasswordSecretSync {
-  readonly #deps: PasswordSyncDeps;
-  /**
-   * A promise chain that serialises operations on the Secret. They must not overlap, because each
-   * write is conditional on the preceding read.
-   */
-  #queue: Promise<unknown> = Promise.resolve();
-  #caKey: string;
-  #nextReadMs: number;
-  #nextConnectionCheckMs = 0;
-  /** When the next status report may cause a read. It is Infinity during such a read. */
-  #nextRefreshMs = 0;
-  /** The result of the last successful read, or null before the first one. */
-  #state: SecretState | null = null;
+  readonly #reliesOnSecret: boolean;
+  /** Serialises operations on the Secret, because each write is conditional on the last read. */
+  readonly #queue = new SerialQueue();
+  #state: SecretState = { kind: 'unread' };
   /** The error of the last sync, or null if it succeeded. */
   #lastError: string | null = null;
-  #isRefusedByPeers = false;
-  /** The number of consecutive urgent reads of the Secret. It determines the backoff delay. */
-  #urgentReadCount = 0;
-  #isUrgentReadScheduled = false;
   /**
    * The last password that this node read from the Secret and verified as the network's current
    * password, or null if it has not verified one yet.
    */
   #confirmedPassword: string | null = null;
-  /**
-   * A new password found in the Secret, and the deadline for its membership snapshot to arrive. It
-   * is null if this node is not waiting for a snapshot.
-   */
-  #awaitedPassword: { readonly password: string; readonly untilMs: number } | null = null;
-  /**
-   * When this node first noticed that the current password is missing both locally and from the
-   * Secret, or null if the password is available.
-   */
-  #passwordLostSinceMs: number | null = null;
+  /** The next read of the Secret. An urgent read has already been brought forward. */
+  #nextRead: { kind: 'routine' | 'urgent'; atMs: number };
+  /** The number of consecutive urgent reads under one CA key. It determines the backoff delay. */
+  #backoff: { readonly caKey: string; readCount: number };
+  /** Whether a peer appears to use another CA key, and when to check that again. */
+  #peerCheck = { isRefused: false, nextAtMs: 0 };
+  /** When the next status report may cause a read. It is Infinity during such a read. */
+  #nextRefreshMs = 0;
 
-  constructor(deps: PasswordSyncDeps) {
-    this.#deps = deps;
-    this.#caKey = deps.members.caKey;
+  constructor(context: RunContext, members: NetworkMembership, secret: PasswordSecret) {
+    const { processEnv, passwordCache, env } = context;
+    this.#context = context;
+    this.#members = members;
+    this.#secret = secret;
+    this.#reliesOnSecret = !processEnv['WEAVE_PASSWORD'] || passwordCache.read() !== null;
+    this.#backoff = { caKey: this.#members.caKey, readCount: 0 };
     // Read the Secret soon, because the router may have started with an outdated password.
-    this.#nextReadMs = deps.env.clock.nowMs() + this.#urgentDelayMs();
+    this.#nextRead = { kind: 'routine', atMs: env.clock.nowMs() + this.#urgentDelayMs() };
   }
 
   get secretName(): string {
-    const { namespace, name } = this.#deps.secret;
+    const { namespace, name } = this.#secret;
     return `${namespace}/${name}`;
   }
 
@@ -170,8 +152,8 @@ export class PasswordSecretSync {
       const text = `failed to sync the network password with the Secret ${this.secretName}: ${this.#lastError}`;
       return OPERATION_FAILED.create('membership/Secret', text);
     }
-    const isLost = this.#passwordLostSinceMs !== null || this.#state === 'unused';
-    if (this.#deps.members.isAdmin || !isLost) return this.#findUnusableSecret(this.#state);
+    const isLost = this.#state.kind === 'lost' || this.#state.kind === 'unused';
+    if (this.#members.isAdmin || !isLost) return this.#findUnusableSecret();
     return SECRET_OUTDATED.create(
       'membership',
       `neither this node nor the Secret ${this.secretName} has the current network password, so new nodes cannot join`,
@@ -184,8 +166,7 @@ export class PasswordSecretSync {
 
   /** Whether the other nodes have had enough time to store the current password in the Secret. */
   get #isRepairOverdue(): boolean {
-    const lostForMs = this.#deps.env.clock.nowMs() - (this.#passwordLostSinceMs ?? Infinity);
-    return lostForMs >= REPAIR_TIMEOUT_MS;
+    return this.#state.kind === 'lost' && this.#context.env.clock.nowMs() >= this.#state.untilMs;
   }
 
   /**
@@ -193,25 +174,25 @@ export class PasswordSecretSync {
    * second.
    */
   async poll(): Promise<void> {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     this.#scheduleUrgentRead(clock.nowMs());
-    if (clock.nowMs() >= this.#nextReadMs) await this.#sync();
+    if (clock.nowMs() >= this.#nextRead.atMs) await this.#sync();
   }
 
   /** Syncs immediately, so that a status report is up to date. Frequent calls are ignored. */
   async refresh(): Promise<void> {
-    const { nodeCount, env } = this.#deps;
+    const { membership, env } = this.#context;
     if (env.clock.nowMs() < this.#nextRefreshMs) return;
     this.#nextRefreshMs = Infinity;
     await this.#sync();
     const { perNodeMs, minMs } = REFRESH_INTERVAL;
-    this.#nextRefreshMs = env.clock.nowMs() + Math.max(minMs, perNodeMs * nodeCount());
+    this.#nextRefreshMs = env.clock.nowMs() + Math.max(minMs, perNodeMs * membership.nodes.count);
   }
 
   async #sync(): Promise<void> {
-    await this.#runExclusively(async () => {
+    await this.#queue.run('', async () => {
       this.#lastError = await this.#read()
-        .then((reading) => this.#reconcile(reading))
+        .then((state) => this.#reconcile(state))
         .then(() => null, errorText);
       this.#scheduleRoutineRead();
     });
@@ -222,10 +203,9 @@ export class PasswordSecretSync {
    * @throws {RequestError} See `storeNewPassword`.
    */
   async rotate(removedPeers: readonly string[]): Promise<void> {
-    const { members } = this.#deps;
-    const password = members.generatePassword();
+    const password = this.#members.generatePassword();
     await this.storeNewPassword(password, removedPeers, false);
-    members.rotateTo(password, removedPeers);
+    this.#context.rotator?.rotateTo(password, removedPeers);
   }
 
   /**
@@ -241,43 +221,48 @@ export class PasswordSecretSync {
     removedPeers: readonly string[],
     isForced: boolean,
   ): Promise<void> {
-    const { members, env } = this.#deps;
-    return this.#runExclusively(async () => {
-      const reading = await this.#read().catch((error: unknown) => {
+    const { env } = this.#context;
+    return this.#queue.run('', async () => {
+      const state = await this.#read().catch((error: unknown) => {
         throw rotationError(`the Secret ${this.secretName} cannot be read: ${errorText(error)}`);
       });
-      if (reading.state === 'current') await this.#usePassword(reading.password);
-      const obstacle = this.#findRotationObstacle(reading.state, isForced);
+      if (state.kind === 'current') await this.#usePassword(state.password);
+      const obstacle = this.#findRotationObstacle(isForced);
       if (obstacle !== null) throw rotationError(obstacle);
       // Read the Secret again soon, because a write that times out may still take effect.
-      this.#nextReadMs = Math.min(this.#nextReadMs, env.clock.nowMs() + ROUTINE_READ_INTERVAL_MS);
-      const previousCaKey = members.isAdmin ? members.caKey : null;
+      this.#nextRead.atMs = Math.min(
+        this.#nextRead.atMs,
+        env.clock.nowMs() + ROUTINE_READ_INTERVAL_MS,
+      );
+      const previousCaKey = this.#members.isAdmin ? this.#members.caKey : null;
       await this.#writeOrThrow(password, { previousCaKey, removedPeers });
     });
   }
 
   /** Returns the reason why this node must not rotate the password now, or null if it may. */
-  #findRotationObstacle(state: SecretState, isForced: boolean): string | null {
-    if (state === 'unknown') return 'another rotation is in progress; try again in a minute';
-    const unusable = this.#findUnusableSecret(state);
+  #findRotationObstacle(isForced: boolean): string | null {
+    const { kind } = this.#state;
+    if (kind === 'awaiting-snapshot')
+      return 'another rotation is in progress; try again in a minute';
+    const unusable = this.#findUnusableSecret();
     if (unusable !== null) return formatProblem(unusable);
-    if (state === 'unused') {
+    if (kind === 'unused') {
       return `the Secret ${this.secretName} is missing or does not supply this node's password; store the password in it`;
     }
-    if (this.#deps.members.isAdmin || isForced || this.#isRepairOverdue) return null;
+    if (this.#members.isAdmin || isForced || this.#isRepairOverdue) return null;
     return `this node is waiting for another node to store the current password in the Secret ${this.secretName}`;
   }
 
   async #writeOrThrow(password: string, rotation: RotationNote): Promise<void> {
-    const { readSecret, writeSecret } = this.#deps;
+    const { api } = this.#context;
     let problem = 'another node updated the Secret at the same time; try again in a minute';
     try {
-      if (await writeSecret(password, rotation)) return;
+      if (await api.writePassword(this.#secret, password, rotation)) return;
     } catch (error) {
       problem = errorText(error);
     }
     // Read the Secret back, because the write may have succeeded even if its response was lost.
-    const stored = await readSecret().catch(() => {
+    const stored = await api.readPassword(this.#secret).catch(() => {
       const text = `the update of the Secret ${this.secretName} was not confirmed (${problem}); if it was applied, the nodes will complete the rotation automatically, so check 'weave status members' in a minute`;
       throw new RequestError('password-secret', text, 503);
     });
@@ -285,46 +270,81 @@ export class PasswordSecretSync {
     throw rotationError(`the Secret ${this.secretName} could not be updated: ${problem}`);
   }
 
-  async #read(): Promise<SecretReading> {
-    const { members, readSecret, env } = this.#deps;
-    const stored = await readSecret();
-    const state = this.#classify(stored);
-    this.#state = state;
-    const isLost = !members.isAdmin && (state === 'retired' || state === 'empty');
-    this.#passwordLostSinceMs = isLost ? (this.#passwordLostSinceMs ?? env.clock.nowMs()) : null;
-    if (state !== 'unknown') this.#awaitedPassword = null;
-    return { state, password: stored?.password ?? '', rotation: stored?.rotation ?? null };
+  async #read(): Promise<SecretState> {
+    this.#state = this.#decideState(await this.#context.api.readPassword(this.#secret));
+    return this.#state;
   }
 
-  #classify(stored: StoredPassword | null): SecretState {
-    const { members, reliesOnSecret } = this.#deps;
-    const password = stored?.password;
-    if (!password) {
-      if (!reliesOnSecret && this.#confirmedPassword === null) return 'unused';
-      return stored === null ? 'missing' : 'empty';
+  /** Returns the state after a read. A wait keeps its deadline for as long as its cause lasts. */
+  #decideState(stored: StoredPassword | null): SecretState {
+    const { membership, env } = this.#context;
+    const previous = this.#state;
+    const nowMs = env.clock.nowMs();
+    const password = stored?.password ?? '';
+    if (password === '' && !this.#reliesOnSecret && this.#confirmedPassword === null)
+      return { kind: 'unused' };
+    if (stored === null) return { kind: 'missing' };
+    const { rotation } = stored;
+    const found = this.#classify(password);
+    switch (found) {
+      case 'current':
+        return { kind: found, password, rotation };
+      case 'other-network':
+        return { kind: found };
+      case 'retired':
+      case 'empty':
+        if (this.#members.isAdmin) return { kind: 'restorable', found };
+        return previous.kind === 'lost'
+          ? previous
+          : { kind: 'lost', untilMs: nowMs + REPAIR_TIMEOUT_MS };
+      case 'unknown': {
+        if (previous.kind === 'awaiting-snapshot' && previous.password === password)
+          return { ...previous, rotation };
+        const { minMs, perNodeMs } = COMPLETION_DELAY;
+        const waitMs = this.#canComplete(rotation)
+          ? minMs + env.random.float() * perNodeMs * membership.nodes.count
+          : SNAPSHOT_TIMEOUT_MS;
+        return { kind: 'awaiting-snapshot', password, rotation, untilMs: nowMs + waitMs };
+      }
     }
-    // Compare the strings first, to avoid an expensive password hash on every read.
-    if (password === members.password()) return 'current';
-    return members.hasSamePsk(password) ? members.classifyPassword(password) : 'other-network';
   }
 
-  async #reconcile(reading: SecretReading): Promise<void> {
-    const { members, writeSecret, env } = this.#deps;
-    const { state, password, rotation } = reading;
-    const current = members.password();
-    if (state === 'unknown') await this.#handleUnknownPassword(reading);
-    else if (state === 'current') {
+  #classify(password: string) {
+    if (password === '') return 'empty';
+    // Compare the strings first, to avoid an expensive password hash on every read.
+    if (password === this.#members.password()) return 'current';
+    const parsed = parseNetworkPassword(encodeUtf8(password));
+    return equalBytes(parsed.psk, this.#members.psk)
+      ? this.#members.classifyPassword(parsed)
+      : 'other-network';
+  }
+
+  /** Returns whether this node can sign the snapshot of a rotation that another node has begun. */
+  #canComplete(rotation: RotationNote | null): boolean {
+    return this.#members.isAdmin && rotation?.previousCaKey === this.#members.caKey;
+  }
+
+  async #reconcile(state: SecretState): Promise<void> {
+    const { api, env } = this.#context;
+    const current = this.#members.password();
+    if (state.kind === 'awaiting-snapshot') await this.#handleUnknownPassword(state);
+    else if (state.kind === 'current') {
+      const { password, rotation } = state;
       await this.#usePassword(password);
       // The rotation is complete, so delete its metadata from the Secret. Otherwise, another node
       // might try to complete it again, using outdated membership records.
-      if (rotation?.previousCaKey != null && members.hasSnapshot) await writeSecret(password, null);
-    } else if ((state === 'retired' || state === 'empty') && current !== null) {
-      const isStored = await writeSecret(current, null).catch((error: unknown) => {
-        throw new Error(
-          `it lacks the current password, so new nodes cannot join, and updating it failed: ${errorText(error)}`,
-        );
-      });
-      if (isStored) env.log.info('restored the network password in its Secret', { before: state });
+      if (rotation?.previousCaKey != null && this.#members.rotatedBy !== null)
+        await api.writePassword(this.#secret, password, null);
+    } else if (state.kind === 'restorable' && current !== null) {
+      const isStored = await api
+        .writePassword(this.#secret, current, null)
+        .catch((error: unknown) => {
+          throw new Error(
+            `it lacks the current password, so new nodes cannot join, and updating it failed: ${errorText(error)}`,
+          );
+        });
+      if (isStored)
+        env.log.info('restored the network password in its Secret', { before: state.found });
     }
   }
 
@@ -334,25 +354,19 @@ export class PasswordSecretSync {
    * every session, so the node waits for the snapshot first. If none arrives, the node that stored
    * the password has probably crashed, and an admin node publishes the snapshot instead.
    */
-  async #handleUnknownPassword({ password, rotation }: SecretReading): Promise<void> {
-    const { members, nodeCount, env } = this.#deps;
-    const { clock, log, random } = env;
-    const canComplete = members.isAdmin && rotation?.previousCaKey === members.caKey;
-    if (this.#awaitedPassword?.password !== password) {
-      const { minMs, perNodeMs } = COMPLETION_DELAY;
-      const waitMs = canComplete
-        ? minMs + random.float() * perNodeMs * nodeCount()
-        : SNAPSHOT_TIMEOUT_MS;
-      this.#awaitedPassword = { password, untilMs: clock.nowMs() + waitMs };
-    }
+  async #handleUnknownPassword({ password, rotation, untilMs }: AwaitingSnapshot): Promise<void> {
+    const { clock, log } = this.#context.env;
+    const canComplete = rotation !== null && this.#canComplete(rotation);
+    const { connections } = this.#context.runner.status();
     // A usable snapshot can arrive only if the old CA key has signed the new one, and if this node
     // is connected to a peer. Otherwise, there is no reason to wait.
-    const mayArrive = rotation?.previousCaKey !== null && members.connectionSummary().isConnected;
-    if ((canComplete || mayArrive) && clock.nowMs() < this.#awaitedPassword.untilMs) return;
-    this.#awaitedPassword = null;
+    const mayArrive =
+      rotation?.previousCaKey !== null && connections.some(({ state }) => state === 'established');
+    if ((canComplete || mayArrive) && clock.nowMs() < untilMs) return;
+    this.#state = { kind: 'unread' };
     if (canComplete) {
       log.warn('completing an interrupted rotation of the network password');
-      members.rotateTo(password, rotation.removedPeers);
+      this.#context.rotator?.rotateTo(password, rotation.removedPeers);
     } else
       log.warn(
         'switching to the network password in the Secret, although the matching membership records have not arrived',
@@ -361,23 +375,23 @@ export class PasswordSecretSync {
   }
 
   async #usePassword(password: string): Promise<void> {
-    const { members, cachePassword, env } = this.#deps;
-    if (password !== members.password()) {
-      if (!members.setPassword(password)) return;
+    const { passwordCache, env } = this.#context;
+    if (password !== this.#members.password()) {
+      if (!this.#members.setPassword(parseNetworkPassword(encodeUtf8(password)))) return;
       env.log.info('read the new network password from the Secret');
     }
     if (password === this.#confirmedPassword) return;
     this.#confirmedPassword = password;
-    await cachePassword(password);
+    await passwordCache.write(password);
   }
 
   /** Returns a problem if the Secret is in a state that only an operator can repair. */
-  #findUnusableSecret(state: SecretState | null): Problem | null {
-    if (state === 'missing') {
+  #findUnusableSecret(): Problem | null {
+    if (this.#state.kind === 'missing') {
       const text = `the Secret ${this.secretName} does not exist, so new nodes cannot join and deleted nodes keep their access`;
-      return SECRET_MISSING.create('membership', text, adviseRecreatingSecret(this.#deps.secret));
+      return SECRET_MISSING.create('membership', text, adviseRecreatingSecret(this.#secret));
     }
-    if (state !== 'other-network') return null;
+    if (this.#state.kind !== 'other-network') return null;
     return SECRET_OUTDATED.create(
       'membership',
       `the Secret ${this.secretName} contains the password of another network`,
@@ -392,33 +406,35 @@ export class PasswordSecretSync {
    * the Secret's contents, never the peer's claim.
    */
   #scheduleUrgentRead(nowMs: number): void {
-    const { members } = this.#deps;
-    if (members.caKey !== this.#caKey) {
-      this.#caKey = members.caKey;
-      this.#urgentReadCount = 0;
-      this.#isUrgentReadScheduled = false;
-      this.#nextConnectionCheckMs = 0;
-    } else if (nowMs >= this.#nextConnectionCheckMs) {
-      this.#nextConnectionCheckMs = nowMs + CONNECTION_CHECK_INTERVAL_MS;
-      this.#isRefusedByPeers = members.connectionSummary().hasMetOtherCaKey;
+    if (this.#members.caKey !== this.#backoff.caKey) {
+      this.#backoff = { caKey: this.#members.caKey, readCount: 0 };
+      this.#nextRead.kind = 'routine';
+      this.#peerCheck.nextAtMs = 0;
+    } else if (nowMs >= this.#peerCheck.nextAtMs) {
+      const { connections } = this.#context.runner.status();
+      const isRefused = connections.some(
+        ({ state, lastError }) =>
+          state !== 'established' && OTHER_CA_KEY_CODES.has(lastError?.code ?? ''),
+      );
+      this.#peerCheck = { isRefused, nextAtMs: nowMs + CONNECTION_CHECK_INTERVAL_MS };
     }
-    const isInSync = members.isAdmin && members.password() === this.#confirmedPassword;
-    const hasNewPassword = !isInSync && this.#urgentReadCount === 0;
-    const isFailing = this.#state === 'missing' || this.#lastError !== null;
-    if (members.isAdmin && !this.#isRefusedByPeers && !hasNewPassword && !isFailing) {
-      if (isInSync) this.#urgentReadCount = 0;
-    } else if (!this.#isUrgentReadScheduled) {
-      this.#isUrgentReadScheduled = true;
-      this.#nextReadMs = Math.min(this.#nextReadMs, nowMs + this.#urgentDelayMs());
-      this.#urgentReadCount++;
+    const isInSync = this.#members.isAdmin && this.#members.password() === this.#confirmedPassword;
+    const hasNewPassword = !isInSync && this.#backoff.readCount === 0;
+    const isFailing = this.#state.kind === 'missing' || this.#lastError !== null;
+    if (this.#members.isAdmin && !this.#peerCheck.isRefused && !hasNewPassword && !isFailing) {
+      if (isInSync) this.#backoff.readCount = 0;
+    } else if (this.#nextRead.kind === 'routine') {
+      const atMs = Math.min(this.#nextRead.atMs, nowMs + this.#urgentDelayMs());
+      this.#nextRead = { kind: 'urgent', atMs };
+      this.#backoff.readCount++;
     }
   }
 
   #urgentDelayMs(): number {
-    const { nodeCount, env } = this.#deps;
+    const { membership, env } = this.#context;
     const { perNodeMs, minMs } = URGENT_READ_WINDOW;
-    const windowMs = Math.max(minMs, perNodeMs * nodeCount());
-    const factor = Math.min(2 ** this.#urgentReadCount, MAX_BACKOFF_FACTOR);
+    const windowMs = Math.max(minMs, perNodeMs * membership.nodes.count);
+    const factor = Math.min(2 ** this.#backoff.readCount, MAX_BACKOFF_FACTOR);
     return windowMs * (factor - 1 + env.random.float());
   }
 
@@ -428,21 +444,15 @@ export class PasswordSecretSync {
    * number of admins.
    */
   #scheduleRoutineRead(): void {
-    const { members, nodeCount, env } = this.#deps;
-    const readers = Math.max(1, Math.min(nodeCount(), members.adminCount()));
+    const { membership, env } = this.#context;
+    const admins = this.#members.list().filter(({ isAdmin }) => isAdmin);
+    const readers = Math.max(1, Math.min(membership.nodes.count, admins.length));
     const delayMs = ROUTINE_READ_INTERVAL_MS * readers * 2 * env.random.float();
     const nowMs = env.clock.nowMs();
-    const awaitedMs = this.#awaitedPassword?.untilMs ?? Infinity;
+    const awaitedMs = this.#state.kind === 'awaiting-snapshot' ? this.#state.untilMs : Infinity;
     // A snapshot deadline in the past means that the last read of the Secret failed. Retry later.
     const retryMs = awaitedMs > nowMs ? awaitedMs : nowMs + ROUTINE_READ_INTERVAL_MS;
-    this.#nextReadMs = Math.min(nowMs + delayMs, retryMs);
-    this.#isUrgentReadScheduled = false;
-  }
-
-  #runExclusively(operation: () => Promise<void>): Promise<void> {
-    const result = this.#queue.then(operation);
-    this.#queue = result.catch(() => {});
-    return result;
+    this.#nextRead = { kind: 'routine', atMs: Math.min(nowMs + delayMs, retryMs) };
   }
 }
 

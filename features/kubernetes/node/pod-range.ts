@@ -3,10 +3,10 @@
  * `weave-net` ConfigMap. README.md explains the order of the sources. A pod range is written as
  * Kubernetes writes it: an IPv4 CIDR, optionally followed by a comma and an IPv6 CIDR.
  */
+
 import * as z from 'zod';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import type { Env } from '../../../lib/core/env.js';
 import { DurableFile } from '../../../lib/core/io/durable-file.js';
 import { type Cidr, cidrsOverlap, formatCidr, isIpv6, networkOf } from '../../../lib/core/ip.js';
 import { DERIVED_IPV6_PREFIX_BITS, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
@@ -14,15 +14,12 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 import type { IpamConfig } from '../../../workloads/addresses/options.js';
 import { parseCidrs } from '../client/object-fields.js';
-import type { Environment } from '../options.js';
 import { POD_RANGE_DIFFERS } from '../problems.js';
-import type { ClusterApi } from './cluster-api.js';
+import { ClusterApi } from './cluster-api.js';
 import { type Annotations, decodeClusterRecord } from './cluster-record.js';
-import type { ClusterMembershipController } from './membership-controller.js';
-import type { NodeCheck } from './watch-check.js';
+import type { NodeCheck, NodeContext } from './context.js';
 
 const ANNOTATION = 'weave-net/pod-range';
-const NODES_TIMEOUT_MS = 10_000;
 /** How often to check the ConfigMap while the number of nodes stays the same. */
 const RECORD_INTERVAL_MS = 600_000;
 /** The ranges to try if the cluster names no usable one. The last is reserved by RFC 2544. */
@@ -37,24 +34,20 @@ const KUBE_PROXY = ['127.0.0.1', '::1'].map(
   (host) => ({ kind: 'tcp', host, port: 10249, isDefault: true }) as const,
 );
 
-export interface PodRangeDeps {
-  /** An instance of its own, because `writeRecord` replaces the version that it last read. */
-  readonly api: ClusterApi;
-  readonly membership: ClusterMembershipController;
-  /** Returns the IPv4 range in the state of an earlier router, or null if there is none. */
-  readonly readStoredRange: () => Promise<string | null>;
-  readonly processEnv: Environment;
-  readonly env: Pick<Env, 'clock' | 'log'>;
-}
+/** Returns the IPv4 range in the state of an earlier router, or null if there is none. */
+export type ReadStoredRange = () => Promise<string | null>;
 
 export class PodRange {
-  readonly #deps: PodRangeDeps;
+  readonly #context: NodeContext;
+  readonly #readStoredRange: ReadStoredRange;
   readonly #file: DurableFile<string>;
 
-  constructor(dbPrefix: string, deps: PodRangeDeps) {
-    this.#deps = deps;
-    const path = dbPrefix + StateFileName.podRange;
-    this.#file = new DurableFile({ path, schema: z.string() }, deps.env);
+  constructor(context: NodeContext, readStoredRange: ReadStoredRange) {
+    // Use a separate `ClusterApi`, because `writeRecord` replaces the version that it last read.
+    this.#context = { ...context, api: new ClusterApi(context.client) };
+    this.#readStoredRange = readStoredRange;
+    const path = context.config.dbPrefix + StateFileName.podRange;
+    this.#file = new DurableFile({ path, schema: z.string() }, context.env);
   }
 
   /**
@@ -67,10 +60,10 @@ export class PodRange {
   }
 
   async #decide(annotations: Annotations): Promise<string> {
-    const { api, membership, readStoredRange, processEnv } = this.#deps;
-    const stored = await readStoredRange();
+    const { api, membership, processEnv } = this.#context;
+    const stored = await this.#readStoredRange();
     if (stored !== null) return stored;
-    if (!(await membership.waitForNodes(NODES_TIMEOUT_MS)))
+    if (!(await membership.waitForNodes()))
       throw new Error('the API server has not listed the nodes');
     if (membership.hasOtherWeaveNodes() || decodeClusterRecord(annotations).peers.length > 0) {
       if (processEnv['IPALLOC_RANGE']) return '';
@@ -78,7 +71,7 @@ export class PodRange {
         'Weave Net has run in this cluster before, but no node has recorded its pod range yet; if no other node runs this version, set IPALLOC_RANGE',
       );
     }
-    const { nodes, pods } = membership.addressRanges();
+    const { nodes, pods } = membership.nodes.addressRanges();
     const services = [...(await api.serviceRanges()), processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
     return choosePodRange({
       proxy: await readKubeProxyRanges(),
@@ -90,7 +83,7 @@ export class PodRange {
 
   /** Records a range with a conditional update, and decides again if another node wrote first. */
   async #record(decide: (annotations: Annotations) => string | Promise<string>): Promise<string> {
-    const { api } = this.#deps;
+    const { api } = this.#context;
     for (;;) {
       const annotations = (await api.readRecord())?.annotations ?? {};
       const range = await decide(annotations);
@@ -107,7 +100,7 @@ export class PodRange {
     universe,
     ipv6Range,
   }: Pick<IpamConfig, 'universe' | 'ipv6Range'>): Readonly<Record<string, NodeCheck>> {
-    const { membership, env } = this.#deps;
+    const { membership, env } = this.#context;
     const pods = [universe, new Ipv4ToIpv6Mapping(ipv6Range).range ?? []].flat();
     const range = pods.map(formatCidr).join();
     let recordedAt = '';
@@ -119,7 +112,7 @@ export class PodRange {
       'record the pod range': async () => {
         // Check when a node joins, because it waits for the range if the ConfigMap was lost.
         const period = Math.floor(env.clock.nowMs() / RECORD_INTERVAL_MS);
-        const now = `${period} ${membership.nodeCount()}`;
+        const now = `${period} ${membership.nodes.count}`;
         if (now === recordedAt || membership.ownNode() === undefined) return null;
         // The next check tries again. The membership controller reports an unreachable ConfigMap.
         if (await this.#record(() => range).catch(() => null)) recordedAt = now;

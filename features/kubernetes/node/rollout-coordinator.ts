@@ -12,16 +12,22 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { podsPath } from '../client/object-fields.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
+import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.js';
 import { UPDATE_BLOCKED } from '../problems.js';
 import { POD_LABEL } from './cluster-api.js';
+import { type NodeContext, type RunContext, watchCheck } from './context.js';
 import { findShortages } from './node-capacity.js';
-import { parseRolloutPod, type RolloutApi, type RolloutPod, UNSCHEDULED } from './rollout-api.js';
+import { parseRolloutPod, RolloutApi, type RolloutPod, UNSCHEDULED } from './rollout-api.js';
 
+const ROLLOUT_INTERVAL_MS = 1_000;
+/**
+ * How long a terminating pod keeps forwarding traffic while it waits for its replacement. This is
+ * less than the pod's 30 s termination grace period, to leave time for the router to shut down.
+ */
+export const REPLACEMENT_POD_WAIT_MS = 20_000;
 /** How long a terminating pod waits for the control plane to create its successor. */
 const SUCCESSOR_WAIT_MS = 2_000;
 const SUCCESSOR_POLL_MS = 200;
@@ -33,7 +39,15 @@ const REMINDER_MS = 10_000;
 const describeBlock = (reason: string, fix?: string): Problem =>
   UPDATE_BLOCKED.create('router', `the update of this node is blocked: ${reason}`, fix);
 
-export interface RolloutOptions {
+/** Returns the coordinator for this process, or null if the manifest does not name this pod. */
+export function createRolloutCoordinator({ client, kubernetes, processEnv, env }: NodeContext) {
+  const { POD_NAMESPACE: namespace, POD_NAME: podName } = processEnv;
+  if (!namespace || !podName) return null;
+  const options = { nodeName: kubernetes.nodeName, namespace, podName };
+  return new RolloutCoordinator(options, new RolloutApi(client, namespace), env);
+}
+
+interface RolloutOptions {
   readonly nodeName: string;
   readonly namespace: string;
   readonly podName: string;
@@ -54,7 +68,7 @@ export class RolloutCoordinator {
   readonly watchedResource: WatchedResource;
   readonly #options: RolloutOptions;
   readonly #api: RolloutApi;
-  readonly #env: Pick<Env, 'clock' | 'log'>;
+  readonly #env: NodeContext['env'];
   /** The names of the unscheduled Weave Net pods that were created for this node. */
   readonly #pendingPods = new Set<string>();
   /** When `#finishUpdate` must run next. Infinity once this pod is the only one on its node. */
@@ -62,7 +76,7 @@ export class RolloutCoordinator {
   /** Why the last step made no progress and when to repeat it, or null if it was not blocked. */
   #block: { readonly problem: Problem; readonly retryAtMs: number } | null = null;
 
-  constructor(options: RolloutOptions, api: RolloutApi, env: Pick<Env, 'clock' | 'log'>) {
+  constructor(options: RolloutOptions, api: RolloutApi, env: NodeContext['env']) {
     this.#options = options;
     this.#api = api;
     this.#env = env;
@@ -83,6 +97,21 @@ export class RolloutCoordinator {
         remove: (object) => void this.#pendingPods.delete(parseRolloutPod(object).name),
       },
     };
+  }
+
+  /**
+   * Watches for the pod that will replace this one. The watch has its own `ResourceWatcher`, so
+   * that policy enforcement does not wait for it to sync.
+   */
+  start({ client, membership, env, scope }: RunContext): void {
+    const watcher = new ResourceWatcher(client, [this.watchedResource], env);
+    watcher.start();
+    scope.add('rollout watch', () => void watcher.stop());
+    // A machine that has been replaced must leave the pods of its successor alone.
+    const poll = watchCheck(env.health, 'update this node', async () =>
+      membership.ownNode() === undefined ? null : await this.poll(),
+    );
+    env.scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', poll);
   }
 
   /**

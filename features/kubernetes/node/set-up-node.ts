@@ -6,62 +6,30 @@
  * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
  * pods wait.
  */
-import type { IpamStatusReport } from '../../../lib/api/status-report.js';
+
+import { setTimeout as delay } from 'node:timers/promises';
 import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
+import { formatProblem } from '../../../lib/core/problem.js';
+import { PODS_BLOCKED } from '../problems.js';
+import type { SecondNetworkController } from '../second-network/second-network-controller.js';
+import { type RunContext, watchCheck } from './context.js';
+import type { NodeFileManager } from './node-file-manager.js';
+import {
+  exposeBridge,
+  findNotReadyReason,
+  listExposedCidrs,
+  NodeMaintenance,
+  recreateDetachedPods,
+} from './node-maintenance.js';
+import type { PodRange } from './pod-range.js';
 
-export interface NodeSetupOptions {
-  readonly nodeName: string;
-  /** The bridge address in CIDR notation, or null to allocate one. */
-  readonly exposeCidr: string | null;
-}
-
-export interface NodeSetupDeps {
-  readonly router: {
-    /**
-     * Checks whether the router is ready and is enforcing network policies. Returns null if so, or
-     * otherwise a message that explains why not.
-     */
-    notReadyReason(): Promise<string | null>;
-    /**
-     * Gives the bridge an address, allocating one if `cidr` is null, and returns its addresses.
-     * This is idempotent.
-     */
-    expose(cidr: string | null): Promise<readonly string[]>;
-  };
-  readonly host: {
-    /** Installs the CNI plugin. This is idempotent. */
-    installPlugin(): Promise<void>;
-    /**
-     * Creates or updates the CNI configuration, unless it has been edited. Returns whether the file
-     * was written.
-     */
-    writeConflist(): Promise<boolean>;
-    /** Returns a problem if the container runtime will not attach new pods to Weave Net. */
-    precedenceProblem(): Promise<Problem | null>;
-  };
-  readonly cluster: {
-    /**
-     * Checks whether this node has been added to the peer list in the `weave-net` ConfigMap.
-     * Returns null if it has, or otherwise a message that explains why not.
-     */
-    notListedReason(): string | null;
-    /**
-     * Checks whether another node has the same peer name as this node. Returns an error message if
-     * so, or null otherwise.
-     */
-    nameConflict(): string | null;
-    /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
-    networkAvailable(bridgeAddress: string): Promise<void>;
-  };
-  readonly log: Logger;
-  readonly sleep: (ms: number) => Promise<void>;
-  /** Called with a description of what the setup is currently waiting for. */
-  readonly onWait?: (description: string) => void;
-}
-
+const READY_INTERVAL_MS = 5_000;
+const MAINTENANCE_INTERVAL_MS = 30_000;
+const RENUMBERING_POLL_MS = 2_000;
+/** A setup that takes longer than this is reported as a problem. */
+const STUCK_AFTER_MS = 10_000;
 /** Backoff for a failed setup step. It is short, because new pods are waiting. */
 const RETRY_BACKOFF = { firstMs: 250, maxMs: 5_000 };
 const CONDITION_WAIT_MS = 500;
@@ -71,70 +39,174 @@ const CONDITION_WAIT_MS = 500;
  */
 const REGISTRATION_ATTEMPTS = 60;
 
+/** Describes how a step waits. */
+export interface Waiter {
+  readonly log: Logger;
+  readonly sleep: (ms: number) => Promise<void>;
+  /** Called with a description of what the step is currently waiting for. */
+  readonly onWait?: (description: string) => void;
+}
+
+/** Sets up the node during one run of the router, maintains it, and reports the pod's readiness. */
+export class NodeSetup {
+  readonly #context: RunContext;
+  readonly #waiter: Waiter;
+  #isSetUp = false;
+  /** What the setup is waiting for, or null if it is finished or waits only for the router. */
+  #wait: string | null = null;
+
+  constructor(context: RunContext) {
+    const { env, signal } = context;
+    this.#context = context;
+    this.#waiter = {
+      log: env.log,
+      sleep: (ms) => delay(ms, undefined, { signal }),
+      onWait: (description) => {
+        this.#wait = description;
+      },
+    };
+  }
+
+  /** Resolves when the node is set up, or when the router has stopped. */
+  async run(podRange: PodRange, secondNetwork: SecondNetworkController | null): Promise<void> {
+    const { client, env, signal } = this.#context;
+    const { clock, health, scheduler } = env;
+    const stuckAtMs = clock.nowMs() + STUCK_AFTER_MS;
+    health.watch(() => {
+      if (this.#wait === null || clock.nowMs() < stuckAtMs) return null;
+      const text = `node setup has not finished: ${this.#wait}`;
+      return PODS_BLOCKED.create('pods/setup', text, client.tokenAdvice);
+    });
+    scheduler.every(READY_INTERVAL_MS, 'readiness', () => this.#updateReadiness());
+    try {
+      if (secondNetwork === null) await this.#setUpPrimary(podRange);
+      else await this.#setUpSecondary(secondNetwork);
+      this.#wait = null;
+      this.#isSetUp = true;
+      await this.#updateReadiness();
+    } catch (error) {
+      if (!signal.aborted) throw error;
+    }
+  }
+
+  /** Returns what the setup is waiting for, or null if that is unknown. */
+  async delayReason(): Promise<string | null> {
+    return (await findNotReadyReason(this.#context)) ?? this.#wait;
+  }
+
+  async #updateReadiness(): Promise<void> {
+    const { readinessFile, reporter, signal } = this.#context;
+    const { health } = reporter;
+    // Once setup is complete, ignore problems on other nodes when reporting readiness. Otherwise
+    // one broken node could make every Weave Net pod unready, and the DaemonSet controller would
+    // replace them all at the same time.
+    const { ok, text } = this.#isSetUp
+      ? health.checkLocalReadiness()
+      : await health.checkReadiness();
+    if (readinessFile.isStandby || signal.aborted) return;
+    if (ok) readinessFile.write(this.#isSetUp ? null : (this.#wait ?? 'the node is being set up'));
+    else readinessFile.write(text);
+  }
+
+  /** Sets up the node with Weave Net as a second network. */
+  async #setUpSecondary(second: SecondNetworkController): Promise<void> {
+    const context = this.#context;
+    const { health, log, scheduler } = context.env;
+    await waitUntilSafeToAllocate(context, this.#waiter);
+    log.info('the second network is ready for pods');
+    const files = await context.nodeFiles;
+    context.signal.throwIfAborted();
+    const install = watchCheck(health, 'install the CNI plugin', () => files.installForMultus());
+    scheduler.every(MAINTENANCE_INTERVAL_MS, 'CNI plugin for Multus', install, true);
+    second.begin(context);
+  }
+
+  /** Sets up the node with Weave Net as the cluster's primary network. */
+  async #setUpPrimary(podRange: PodRange): Promise<void> {
+    const context = this.#context;
+    const { config, cni, signal } = context;
+    const { health, scheduler } = context.env;
+    this.#wait = 'waiting for the container runtime to name its CNI directories';
+    const files = await context.nodeFiles;
+    this.#wait = null;
+    const exposedCidrs = await setUpNode(context, files, this.#waiter);
+    this.#wait = null;
+    const checks = {
+      ...(config.ipam && podRange.checks(config.ipam)),
+      ...new NodeMaintenance(context, files, exposedCidrs).checks,
+      'check the host ports': () => files.hostPorts.run(),
+      'recreate detached pods': () => recreateDetachedPods(context),
+    };
+    // An outdated address misdirects traffic, so repeat the checks as soon as the bridge's
+    // addresses have changed or the router has removed a pod's interface.
+    const describeAddresses = async () =>
+      `${await listExposedCidrs(context)} ${cni.counters()['collected']}`;
+    let checked = await describeAddresses();
+    const runs: (() => Promise<void>)[] = [];
+    for (const [name, check] of Object.entries(checks)) {
+      signal.throwIfAborted();
+      const run = watchCheck(health, name, check);
+      scheduler.every(MAINTENANCE_INTERVAL_MS, name, run);
+      // Also run each check immediately, so that the bridge's addresses are saved to disk even if
+      // the router restarts before the first scheduled check.
+      await run();
+      runs.push(run);
+    }
+    signal.throwIfAborted();
+    scheduler.every(RENUMBERING_POLL_MS, 'follow renumbering', async () => {
+      const previous = checked;
+      checked = await describeAddresses();
+      if (checked !== previous) await Promise.all(runs.map((run) => run()));
+    });
+  }
+}
+
 /** Runs all setup steps, and returns the bridge's addresses in CIDR notation. */
 export async function setUpNode(
-  options: NodeSetupOptions,
-  deps: NodeSetupDeps,
+  context: RunContext,
+  files: NodeFileManager,
+  waiter: Waiter,
 ): Promise<readonly string[]> {
-  const { router, host, cluster, log } = deps;
-  await waitUntilSafeToAllocate(deps);
-  const exposed = await retryStep('assign an address to the bridge', deps, () =>
-    router.expose(options.exposeCidr),
+  const { kubernetes, membership } = context;
+  const { log } = waiter;
+  await waitUntilSafeToAllocate(context, waiter);
+  const exposed = await retryStep('assign an address to the bridge', waiter, () =>
+    exposeBridge(context, kubernetes.exposeCidr),
   );
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
-  await retryStep('install the CNI plugin', deps, () => host.installPlugin());
-  const isWritten = await retryStep('write the CNI configuration', deps, () =>
-    host.writeConflist(),
+  await retryStep('install the CNI plugin', waiter, () => files.installPlugin());
+  const isWritten = await retryStep('write the CNI configuration', waiter, () =>
+    files.writeConflist(),
   );
   log.info('CNI plugin installed', { configuration: isWritten ? 'written' : 'kept' });
-  await waitForCondition('new pods use Weave Net', deps, () =>
-    host.precedenceProblem().then((problem) => problem && formatProblem(problem)),
+  await waitForCondition('new pods use Weave Net', waiter, () =>
+    files.precedenceProblem().then((problem) => problem && formatProblem(problem)),
   );
-  await retryStep('clear the NetworkUnavailable condition', deps, () =>
-    cluster.networkAvailable(bridgeAddress),
+  await retryStep('clear the NetworkUnavailable condition', waiter, () =>
+    membership.markNetworkAvailable(bridgeAddress),
   );
-  log.info('node network is ready', { node: options.nodeName });
+  log.info('node network is ready', { node: kubernetes.nodeName });
   return exposed;
 }
 
-/**
- * Returns an error message if IP allocation is blocked because too few nodes run Weave Net, or null
- * otherwise. Before the first allocation, a majority of all nodes must agree on how to divide the
- * address range. That majority may never be reached if the cluster still has Node objects for
- * machines that no longer exist.
- */
-export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
-  const election = ipam?.Paxos ?? null;
-  if (election?.Elector === false)
-    return 'cannot allocate addresses until this node has reached a node that already runs Weave Net; open TCP port 6783 between them. If those nodes no longer exist, delete them with "kubectl delete node", and then delete this pod';
-  if (election === null || election.KnownNodes >= election.Quorum) return null;
-  return `cannot allocate addresses until Weave Net is running on a majority of nodes (${election.KnownNodes} running, ${election.Quorum} required). If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
-}
-
 /** Waits until it is safe for the router to allocate addresses to pods. */
-export async function waitUntilSafeToAllocate(
-  deps: Pick<NodeSetupDeps, 'log' | 'sleep' | 'onWait'> & {
-    readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
-    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListedReason' | 'nameConflict'>;
-  },
-): Promise<void> {
-  const { router, cluster, log, sleep } = deps;
+async function waitUntilSafeToAllocate(context: RunContext, waiter: Waiter): Promise<void> {
+  const { membership } = context;
+  const { log, sleep } = waiter;
   // A router that is not ready reports that problem itself.
-  await waitForCondition('the router is ready', { log, sleep }, () => router.notReadyReason());
+  await waitForCondition('the router is ready', { log, sleep }, () => findNotReadyReason(context));
   // Wait until this node is listed in the `weave-net` ConfigMap. Other nodes need that entry in
   // order to reclaim this node's addresses if it is deleted.
   await waitForCondition(
     'this node is listed in the weave-net ConfigMap',
-    deps,
-    async () => cluster.notListedReason(),
-    {
-      attempts: REGISTRATION_ATTEMPTS,
-    },
+    waiter,
+    async () => membership.notListedReason(),
+    REGISTRATION_ATTEMPTS,
   );
   // Two nodes with the same peer name would allocate the same addresses to their pods.
-  await waitForCondition('this node has a unique peer name', deps, async () =>
-    cluster.nameConflict(),
+  await waitForCondition('this node has a unique peer name', waiter, async () =>
+    membership.nameConflict(),
   );
 }
 
@@ -145,9 +217,9 @@ export async function waitUntilSafeToAllocate(
  */
 export async function waitForCondition(
   description: string,
-  { log, sleep, onWait }: Pick<NodeSetupDeps, 'log' | 'sleep' | 'onWait'>,
+  { log, sleep, onWait }: Waiter,
   probe: () => Promise<string | null>,
-  { attempts }: { readonly attempts: number } = { attempts: Number.POSITIVE_INFINITY },
+  attempts = Infinity,
 ): Promise<void> {
   let last: string | null = '';
   for (let attempt = 0; attempt < attempts; attempt++) {
@@ -162,7 +234,7 @@ export async function waitForCondition(
 
 async function retryStep<T>(
   description: string,
-  { log, sleep, onWait }: NodeSetupDeps,
+  { log, sleep, onWait }: Waiter,
   step: () => Promise<T>,
 ): Promise<T> {
   let last = '';

@@ -2,26 +2,20 @@
  * Checks whether the state on disk still belongs to this node in this cluster. If it does not, its
  * address ranges may have new owners, and using them would allocate addresses twice.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { KubernetesApiError } from '../client/client.js';
-import type { ClusterApi } from './cluster-api.js';
+import { hasStatus } from '../client/client.js';
 import { decodeClusterRecord } from './cluster-record.js';
+import type { NodeContext } from './context.js';
 import type { NodeFileManager } from './node-file-manager.js';
 
 const API_RETRY_MS = 1_000;
-const FORBIDDEN = 403;
 
-export interface StaleStateCheckDeps {
-  readonly nodeFiles: Promise<NodeFileManager>;
-  readonly api: ClusterApi;
-  readonly log: Logger;
-}
+type Context = Omit<NodeContext, 'membership'>;
 
 export class StaleStateCheck {
-  readonly #nodeName: string;
-  readonly #deps: StaleStateCheckDeps;
+  readonly #context: Context;
   /**
    * The cluster ID that was read from disk but could not be verified with the API server at
    * startup. Null if there is no unverified ID. The ID is written back unchanged, so that it can be
@@ -29,9 +23,8 @@ export class StaleStateCheck {
    */
   #unverifiedCluster: string | null = null;
 
-  constructor(nodeName: string, deps: StaleStateCheckDeps) {
-    this.#nodeName = nodeName;
-    this.#deps = deps;
+  constructor(context: Context) {
+    this.#context = context;
   }
 
   /**
@@ -39,10 +32,10 @@ export class StaleStateCheck {
    * this cluster. Call this only while no router is running on this host.
    */
   async check(): Promise<void> {
-    const { log } = this.#deps;
-    const host = await this.#deps.nodeFiles;
+    const { log } = this.#context.env;
+    const host = await this.#context.nodeFiles;
     try {
-      if (await this.#hasMoved()) {
+      if (await this.#hasMoved(host)) {
         log.warn(
           'this node previously belonged to another cluster; removing its old network state',
         );
@@ -57,7 +50,7 @@ export class StaleStateCheck {
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
     try {
-      if (!(await this.#isRemoved())) return;
+      if (!(await this.#isRemoved(host))) return;
       // Remove the bridge address too, because another node may have allocated it to a pod.
       host.clearBridge();
       await host.deleteState();
@@ -73,8 +66,8 @@ export class StaleStateCheck {
    * state at the next start. `configMapUid` is the UID of the `weave-net` ConfigMap.
    */
   async saveRegistration(peerName: string, configMapUid: string): Promise<void> {
-    const { api } = this.#deps;
-    const host = await this.#deps.nodeFiles;
+    const { api } = this.#context;
+    const host = await this.#context.nodeFiles;
     // Save the registration immediately, and add the cluster ID in a second write, because fetching
     // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
     // start that it was removed from the cluster.
@@ -86,9 +79,8 @@ export class StaleStateCheck {
   }
 
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
-  async #hasMoved(): Promise<boolean> {
-    const { api } = this.#deps;
-    const host = await this.#deps.nodeFiles;
+  async #hasMoved(host: NodeFileManager): Promise<boolean> {
+    const { api } = this.#context;
     const listed = await host.loadRegistration();
     if (listed !== null) {
       const cluster = listed.clusterId === null ? null : await this.#retry(() => api.clusterId());
@@ -98,16 +90,15 @@ export class StaleStateCheck {
     // assume that the node has moved if this cluster's `weave-net` ConfigMap does not list it.
     if (!host.hasUnusedLegacyDatabase()) return false;
     const { peers } = decodeClusterRecord(await this.#retry(() => api.peekRecord()));
-    return !peers.some(({ node }) => node === this.#nodeName);
+    return !peers.some(({ node }) => node === this.#context.kubernetes.nodeName);
   }
 
   /**
    * Reports whether other nodes have removed this node from the peer list in the `weave-net`
    * ConfigMap. If they have, they have also taken over its IP address ranges.
    */
-  async #isRemoved(): Promise<boolean> {
-    const { api } = this.#deps;
-    const host = await this.#deps.nodeFiles;
+  async #isRemoved(host: NodeFileManager): Promise<boolean> {
+    const { api } = this.#context;
     const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await this.#retry(() => api.readRecord());
@@ -123,15 +114,14 @@ export class StaleStateCheck {
    * router. A 403 response is not retried.
    */
   async #retry<T>(request: () => Promise<T>): Promise<T> {
-    const host = await this.#deps.nodeFiles;
+    const host = await this.#context.nodeFiles;
     for (let hasLogged = false; ; await sleep(API_RETRY_MS)) {
       try {
         return await request();
       } catch (error) {
-        const isForbidden = error instanceof KubernetesApiError && error.status === FORBIDDEN;
-        if (isForbidden || host.hasPods()) throw error;
+        if (hasStatus(error, 403) || host.hasPods()) throw error;
         if (!hasLogged)
-          this.#deps.log.info('waiting for the API server', { error: errorText(error) });
+          this.#context.env.log.info('waiting for the API server', { error: errorText(error) });
         hasLogged = true;
       }
     }

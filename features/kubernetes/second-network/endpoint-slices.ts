@@ -7,8 +7,7 @@
 
 import { createHash } from 'node:crypto';
 import * as z from 'zod';
-import type { JsonClient } from '../client/client.js';
-import { ignoreStatus } from '../client/client.js';
+import { ignoreStatus, type JsonClient } from '../client/client.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
 import { ObjectCache } from './local-pod-cache.js';
 import { MAX_CONCURRENT_API_REQUESTS, runWithConcurrencyLimit } from './pod-api.js';

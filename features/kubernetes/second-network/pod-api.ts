@@ -1,8 +1,7 @@
 /** Writes pod status conditions and events for the second network to the API server. */
 
 import { errorText } from '../../../lib/core/errors.js';
-import type { KubernetesClient } from '../client/client.js';
-import { hasStatus } from '../client/client.js';
+import { hasStatus, type KubernetesClient } from '../client/client.js';
 import { createEvent } from '../client/events.js';
 import { formatNow, podsPath } from '../client/object-fields.js';
 import type { PodCondition } from '../client/second-network-annotation.js';

@@ -14,15 +14,13 @@
 import { join } from 'node:path';
 import { formatPodId } from '../../../lib/api/cni-endpoint.js';
 import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
-import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
 import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
-import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
-import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
+import type { NodeContext, RunContext } from '../node/context.js';
 import { type CriClient, findContainerRuntime, type Sandbox } from '../runtime/cri-client.js';
 import { NriClient, type NriListener } from '../runtime/nri-client.js';
 import {
@@ -48,22 +46,8 @@ const NRI_SOCKET = '1/root/run/nri/nri.sock';
 /** The NRI plugin name that appears in the runtime's log. */
 const PLUGIN_NAME = 'weave-net';
 
-export interface SecondNetworkOptions {
-  readonly nodeName: string;
-  /** The mount point of the host's /proc. */
-  readonly procPath: string;
-}
-
-export interface SecondNetworkDeps {
-  readonly client: KubernetesClient;
-  /** Returns the UID of this node's Node object, or null if there is none. */
-  readonly nodeUid: () => string | null;
-  readonly env: Pick<Env, 'clock' | 'log'>;
-}
-
 export class SecondNetworkController implements NriListener {
-  readonly #options: SecondNetworkOptions;
-  readonly #deps: SecondNetworkDeps;
+  readonly #context: NodeContext;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
@@ -73,8 +57,7 @@ export class SecondNetworkController implements NriListener {
   readonly watchedResources: readonly WatchedResource[];
   readonly #services = new AnnotatedServiceCache(() => this.#scheduleReconcile());
   readonly #sliceWriter: EndpointSliceWriter;
-  #cni: PodCniOperations | null = null;
-  #dnsRegistrar: PodDnsRegistrar | null = null;
+  /** The connector of the running router, or null while no router can attach pods. */
   #connector: PodConnector | null = null;
   /** The UIDs of the local pods that are currently being attached to the second network. */
   readonly #connectingPods = new Set<string>();
@@ -89,19 +72,20 @@ export class SecondNetworkController implements NriListener {
    */
   #startWaiters: (() => void)[] = [];
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
-  #waitingPodCount = 0;
+  /** The number of pods that have requested an interface but don't have one yet. */
+  waitingPodCount = 0;
 
-  constructor(options: SecondNetworkOptions, deps: SecondNetworkDeps) {
-    const { nodeName, procPath } = options;
-    this.#options = options;
-    this.#deps = deps;
-    this.#api = new PodApi(deps.client, nodeName);
+  constructor(context: NodeContext) {
+    const { config, client, env } = context;
+    const { nodeName } = context.kubernetes;
+    this.#context = context;
+    this.#api = new PodApi(client, nodeName);
     this.#nri = new NriClient(
-      { name: PLUGIN_NAME, socketPath: join(procPath, NRI_SOCKET) },
-      deps.env,
+      { name: PLUGIN_NAME, socketPath: join(config.procPath, NRI_SOCKET) },
+      env,
       this,
     );
-    this.#sliceWriter = new EndpointSliceWriter(deps.client, nodeName);
+    this.#sliceWriter = new EndpointSliceWriter(client, nodeName);
     const fieldSelector = `spec.nodeName=${nodeName}`;
     this.watchedResources = [
       { path: '/api/v1/pods', fieldSelector, sink: this.pods },
@@ -118,15 +102,14 @@ export class SecondNetworkController implements NriListener {
     this.#nri.start();
   }
 
-  /**
-   * Starts attaching pods. Call this once the router can allocate addresses.
-   * @param env The services of the current run of the router, which this controller outlives.
-   */
-  begin(cni: PodCniOperations, names: DnsNameOperations | null, env: Env): void {
+  /** Attaches pods until the router stops. Call this once the router can allocate addresses. */
+  begin({ cni, names, env, scope }: RunContext): void {
     const { clock, health, scheduler } = env;
-    this.#cni = cni;
-    this.#dnsRegistrar = names === null ? null : new PodDnsRegistrar(names);
+    const dnsRegistrar = names && new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
+    scope.add('second network', () => {
+      this.#connector = null;
+    });
     for (const resume of this.#startWaiters.splice(0)) resume();
     this.#scheduleReconcile();
     const reconciliation = health.watchOperation((reason) =>
@@ -137,22 +120,16 @@ export class SecondNetworkController implements NriListener {
     );
     scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', async () => {
       if (clock.nowMs() >= this.#reconcileAtMs)
-        await reconciliation.attemptAsync(() => this.#reconcile());
+        await reconciliation.attemptAsync(() => this.#reconcile(cni, dnsRegistrar));
     });
     scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () =>
-      this.#removeLeakedAttachments(),
+      this.#removeLeakedAttachments(cni),
     );
-  }
-
-  /** Stops attaching pods when the router stops. `begin` may be called again later. */
-  end(): void {
-    this.#cni = null;
-    this.#connector = null;
   }
 
   /** Stops attaching pods and disconnects from NRI, so that another process can take over. */
   close(): void {
-    this.end();
+    this.#connector = null;
     this.#nri.stop();
   }
 
@@ -162,11 +139,6 @@ export class SecondNetworkController implements NriListener {
    */
   get runtimeName(): string {
     return this.#nri.runtimeName ?? '';
-  }
-
-  /** The number of pods that have requested an interface but don't have one yet. */
-  get waitingPodCount(): number {
-    return this.#waitingPodCount;
   }
 
   handlePods(): void {
@@ -195,7 +167,7 @@ export class SecondNetworkController implements NriListener {
       // together with the pod's network namespace, and `#removeLeakedAttachments` later releases
       // the address.
       const fields = { pod: `${sandbox.namespace}/${sandbox.name}`, error: errorText(error) };
-      this.#deps.env.log.warn('failed to detach a terminating pod', fields);
+      this.#context.env.log.warn('failed to detach a terminating pod', fields);
     });
   }
 
@@ -203,17 +175,17 @@ export class SecondNetworkController implements NriListener {
     this.#reconcileAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  async #reconcile(): Promise<void> {
-    const nowMs = this.#deps.env.clock.nowMs();
-    if (this.#cni === null || !this.pods.isComplete) return;
-    const ownedInterfaces = await this.#resolveOwners(this.#cni.connectedPods());
+  async #reconcile(cni: PodCniOperations, dnsRegistrar: PodDnsRegistrar | null): Promise<void> {
+    const nowMs = this.#context.env.clock.nowMs();
+    if (this.#connector === null || !this.pods.isComplete) return;
+    const ownedInterfaces = await this.#resolveOwners(cni.connectedPods());
     const tasks = this.#reconciler.plan(this.pods.all, ownedInterfaces, nowMs);
-    this.#waitingPodCount = tasks.waitingPodCount;
+    this.waitingPodCount = tasks.waitingPodCount;
     this.#reconcileAtMs = nowMs + (tasks.waitingPodCount > 0 ? 0 : IDLE_INTERVAL_MS);
     const results = await Promise.allSettled([
       this.#connectAll(tasks.podsToConnect),
       this.#writeConditions(tasks.statusUpdates),
-      this.#dnsRegistrar?.update(tasks.connectedPods),
+      dnsRegistrar?.update(tasks.connectedPods),
       this.#writeEndpointSlices(tasks.connectedPods),
     ]);
     const errors = results.flatMap((result) =>
@@ -242,10 +214,10 @@ export class SecondNetworkController implements NriListener {
   }
 
   async #writeEndpointSlices(pods: PodReconcilePlan['connectedPods']): Promise<void> {
-    const uid = this.#deps.nodeUid();
+    const uid = this.#context.membership.ownNode()?.uid;
     // An empty list of Services would delete the slices that were written before a restart.
-    if (uid === null || !this.#services.isComplete) return;
-    const node = { name: this.#options.nodeName, uid };
+    if (uid === undefined || !this.#services.isComplete) return;
+    const node = { name: this.#context.kubernetes.nodeName, uid };
     await this.#sliceWriter.write(buildEndpointSlices(this.#services.all, pods, node));
   }
 
@@ -273,7 +245,7 @@ export class SecondNetworkController implements NriListener {
     found: Omit<Sandbox, 'netns'>,
     runtime: CriClient,
   ): Promise<void> {
-    const { clock, log } = this.#deps.env;
+    const { clock, log } = this.#context.env;
     const name = `${pod.namespace}/${pod.name}`;
     this.#connectingPods.add(pod.uid);
     try {
@@ -291,7 +263,7 @@ export class SecondNetworkController implements NriListener {
   }
 
   #findRuntime(): CriClient {
-    const runtime = findContainerRuntime(this.#options.procPath);
+    const runtime = findContainerRuntime(this.#context.config.procPath);
     if (runtime === null) throw new Error("this node's container runtime was not found");
     return runtime.cri;
   }
@@ -304,7 +276,7 @@ export class SecondNetworkController implements NriListener {
         await this.#api.setCondition(pod, condition);
         const { status, message } = condition;
         if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
-        this.#reconciler.handleStatusWritten(pod.uid, condition, this.#deps.env.clock.nowMs());
+        this.#reconciler.handleStatusWritten(pod.uid, condition, this.#context.env.clock.nowMs());
       },
     );
   }
@@ -323,7 +295,7 @@ export class SecondNetworkController implements NriListener {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
     this.#eventQueue.run('', add).catch((error: unknown) => {
       const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
-      this.#deps.env.log.warn('failed to record a Kubernetes event', fields);
+      this.#context.env.log.warn('failed to record a Kubernetes event', fields);
     });
   }
 
@@ -331,18 +303,17 @@ export class SecondNetworkController implements NriListener {
    * Releases the addresses of pods that no longer exist. Multus and container runtimes sometimes
    * fail to report that a pod was deleted.
    */
-  async #removeLeakedAttachments(): Promise<void> {
-    const cni = this.#cni;
-    const lost = cni?.lostAttachments() ?? [];
-    if (cni === null || lost.length === 0) return;
+  async #removeLeakedAttachments(cni: PodCniOperations): Promise<void> {
+    const lost = this.#connector === null ? [] : cni.lostAttachments();
+    if (lost.length === 0) return;
     const running = (await this.#findRuntime().sandboxes()).map(({ id }) => id);
     for (const ident of this.#leakTracker.findLeaked(
       lost,
       new Set(running),
-      this.#deps.env.clock.nowMs(),
+      this.#context.env.clock.nowMs(),
     )) {
       await cni.discardAttachment(ident);
-      this.#deps.env.log.info('released the address of a terminated pod', {
+      this.#context.env.log.info('released the address of a terminated pod', {
         attachment: ident,
       });
     }

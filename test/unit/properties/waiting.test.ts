@@ -443,7 +443,6 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
     'features/kubernetes/node/membership-controller.ts waitForNodes',
     'features/kubernetes/node/rollout-coordinator.ts while',
-    'features/kubernetes/node/rollout-feature.ts waitForReplacement',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
     'host/firewall/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/wait-at-most.ts waitAtMost',
@@ -455,8 +454,9 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'fastdp/io/sleeve-transport.ts waitUntilLoaded while',
     'features/docker/engine-client.ts waitUntilUnlocked',
     'features/docker/networks/port-binder.ts waitUntilBound',
+    'features/kubernetes/node/prepare-node.ts waitUntil',
     'features/kubernetes/node/set-up-node.ts waitUntilSafeToAllocate waitForCondition',
-    'features/kubernetes/node/wait-for-password.ts waitForNetworkPassword',
+    'features/kubernetes/node/initial-password.ts waitForNetworkPassword',
     'features/kubernetes/second-network/second-network-controller.ts #startWaiters',
     'lib/api/router-client.ts waitForAllocator',
     'lib/sys/netlink/netlink-event-socket.ts waitReadable',
@@ -466,7 +466,6 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
-    'features/kubernetes/node/password-secret-sync.ts #queue',
     'router/process/config-reloader.ts #lastReload',
   ],
   'the timer is set again for the absolute deadline of a state machine': [

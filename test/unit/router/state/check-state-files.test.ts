@@ -2,6 +2,7 @@
  * Tests that every state file has a schema version, and that files from a newer version are left
  * untouched.
  */
+
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -30,6 +31,7 @@ import {
 import { StateStore } from '../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import { fake } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 
 type FileKind = keyof typeof StateFileName;
@@ -109,7 +111,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
   });
   await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
   await host.saveBridgeAddresses([]);
-  const podRange = new PodRange(dbPrefix, { env: testEnv() } as never);
+  const podRange = new PodRange(fake({ config: { dbPrefix }, env: testEnv() }), async () => null);
   const ipam = { universe: parseCidr('10.32.0.0/12'), ipv6Range: null };
   await podRange.checks(ipam)['save the pod range']?.();
 }

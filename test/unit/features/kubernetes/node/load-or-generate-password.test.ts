@@ -2,13 +2,14 @@
  * Tests the cluster password: it is generated once, shared through a Secret, and never imposed on
  * an unencrypted cluster.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import {
-  loadOrGeneratePassword,
-  type PasswordDeps,
-} from '../../../../../features/kubernetes/node/load-or-generate-password.js';
+import type { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
+import type { NodeContext } from '../../../../../features/kubernetes/node/context.js';
+import { loadOrGeneratePassword } from '../../../../../features/kubernetes/node/initial-password.js';
 import { WeaveError } from '../../../../../lib/core/errors.js';
+import { fake } from '../../../../support/context.js';
 
 class FakeSecret {
   version = 0;
@@ -16,26 +17,34 @@ class FakeSecret {
   /** A password that another node writes between this node's read and write. */
   rival: string | null = null;
 
-  deps(isClusterUnencrypted = false): PasswordDeps {
+  exists = true;
+  keys: string[] = [];
+  isRouterRunning = false;
+
+  load(isClusterUnencrypted = false, hasRunUnencrypted = false) {
     let readVersion = -1;
-    return {
-      secret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
-      hasRunUnencrypted: false,
-      read: async () => {
+    const Peers = isClusterUnencrypted ? [{ PeerName: '02:00:00:00:00:0a', NodeName: 'old' }] : [];
+    const api = fake<ClusterApi>({
+      peekRecord: async () => ({ 'kube-peers.weave.works/peers': JSON.stringify({ Peers }) }),
+      readPassword: async () => {
         readVersion = this.version;
-        return { password: this.password };
+        return this.exists ? { password: this.password, keys: this.keys } : null;
       },
-      write: async (password) => {
+      writePassword: async (_secret, password) => {
         if (this.rival !== null) this.#store(this.rival);
         this.rival = null;
         if (readVersion !== this.version) return false;
         this.#store(password);
         return true;
       },
-      isClusterUnencrypted: async () => isClusterUnencrypted,
-      isPasswordInUse: async () => false,
-      generate: () => 'generated',
-    };
+    });
+    const context = fake<NodeContext>({
+      api,
+      membership: { peers: async () => [] },
+      runningRouter: { isRunning: async () => this.isRouterRunning },
+    });
+    const secret = { namespace: 'kube-system', name: 'weave-password', key: 'password' };
+    return loadOrGeneratePassword(context, secret, hasRunUnencrypted, () => 'generated');
   }
 
   #store(password: string): void {
@@ -46,30 +55,30 @@ class FakeSecret {
 
 test('the first node generates the password and later nodes read it from the Secret', async () => {
   const secret = new FakeSecret();
-  const first = await loadOrGeneratePassword(secret.deps());
+  const first = await secret.load();
   assert.deepEqual(first, { password: 'generated', source: 'generated' });
-  const second = await loadOrGeneratePassword(secret.deps(true));
+  const second = await secret.load(true);
   assert.deepEqual(second, { password: 'generated', source: 'stored' });
 });
 
 test('two nodes that start concurrently agree on one password', async () => {
   const secret = new FakeSecret();
   secret.rival = 'of the other node';
-  const found = await loadOrGeneratePassword(secret.deps());
+  const found = await secret.load();
   assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
 });
 
 test('a node does not generate a password for a cluster that already runs unencrypted', async () => {
   const secret = new FakeSecret();
-  const found = await loadOrGeneratePassword(secret.deps(true));
+  const found = await secret.load(true);
   assert.deepEqual(found, { password: '', source: 'none' });
   assert.equal(secret.password, null);
 });
 
 test('a node fails instead of starting unencrypted when the password Secret is missing', async () => {
-  const deps = { ...new FakeSecret().deps(), read: async () => null };
+  const secret = Object.assign(new FakeSecret(), { exists: false });
   await assert.rejects(
-    loadOrGeneratePassword(deps),
+    secret.load(),
     (error: unknown) => error instanceof WeaveError && error.code === 'password-secret-missing',
   );
 });
@@ -82,7 +91,7 @@ test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8'
     [0x61, 0xe4],
   ]) {
     secret.password = Buffer.from(bytes).toString('utf8');
-    await assert.rejects(loadOrGeneratePassword(secret.deps()), {
+    await assert.rejects(secret.load(), {
       code: 'password-secret-invalid',
     });
   }
@@ -90,18 +99,17 @@ test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8'
 
 test('a node does not generate a new password if the Secret is emptied while encrypted routers are running', async () => {
   const secret = new FakeSecret();
-  const deps = { ...secret.deps(), isPasswordInUse: async () => true };
-  await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
+  secret.isRouterRunning = true;
+  await assert.rejects(secret.load(), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new password would isolate this node');
 });
 
 test('only a node of an unencrypted cluster restarts unencrypted without the Secret', async () => {
   const load = (isClusterUnencrypted: boolean, hasRunUnencrypted: boolean) =>
-    loadOrGeneratePassword({
-      ...new FakeSecret().deps(isClusterUnencrypted),
-      read: async () => null,
+    Object.assign(new FakeSecret(), { exists: false }).load(
+      isClusterUnencrypted,
       hasRunUnencrypted,
-    });
+    );
   assert.deepEqual(await load(true, true), { password: '', source: 'none' });
   await assert.rejects(load(true, false), { code: 'password-secret-missing' });
   await assert.rejects(load(false, true), { code: 'password-secret-missing' });
@@ -109,8 +117,7 @@ test('only a node of an unencrypted cluster restarts unencrypted without the Sec
 
 test('a node that looks under the wrong key neither starts unencrypted nor generates a password', async () => {
   for (const isClusterUnencrypted of [true, false]) {
-    const read = async () => ({ password: null, keys: ['weave-passwd'] });
-    const deps = { ...new FakeSecret().deps(isClusterUnencrypted), read };
-    await assert.rejects(loadOrGeneratePassword(deps), /no key "password", only weave-passwd/);
+    const secret = Object.assign(new FakeSecret(), { keys: ['weave-passwd'] });
+    await assert.rejects(secret.load(isClusterUnencrypted), /no key "password", only weave-passwd/);
   }
 });

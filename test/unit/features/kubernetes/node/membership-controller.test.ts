@@ -1,4 +1,5 @@
 /** Tests that the router's peers and the network's members follow the cluster's nodes. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import {
@@ -7,27 +8,26 @@ import {
   decodeClusterRecord,
   encodeClusterRecord,
 } from '../../../../../features/kubernetes/node/cluster-record.js';
-import {
-  ClusterMembershipController,
-  type ClusterMembershipDeps,
-} from '../../../../../features/kubernetes/node/membership-controller.js';
-import { watchCheck } from '../../../../../features/kubernetes/node/watch-check.js';
+import { watchCheck } from '../../../../../features/kubernetes/node/context.js';
+import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
 import { systemClock } from '../../../../../lib/core/clock.js';
 import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
+import { parseIp } from '../../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
+import { fake } from '../../../../support/context.js';
 
 test('a restarted router is given the nodes that were added since the pod started', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const deps = {
-    api: { readRecord: () => new Promise(() => {}) },
+    api: { readRecord: () => new Promise<never>(() => {}) },
     env: {
       clock: systemClock,
       random: { float: () => 0 },
       log: silentLogger,
     },
-  } as unknown as ClusterMembershipDeps;
-  const options = { nodeName: 'a', connectsToNodes: true, otherPeers: [] };
-  const controller = new ClusterMembershipController(options, deps);
+  };
+  const kubernetes = { nodeName: 'a', connectsToNodes: true };
+  const controller = new ClusterMembershipController(fake({ ...deps, kubernetes, otherPeers: [] }));
   const sink = controller.watchedResources[0]?.sink;
   sink?.replaceAll([{ metadata: { name: 'a' } }]);
   assert.deepEqual(await controller.peers(0), []);
@@ -53,14 +53,14 @@ test("the API server's address is dialled once it can be read, and is then not r
   const apiServerAddresses = async () => {
     const reply = replies.shift() ?? ['203.0.113.99'];
     if (reply instanceof Error) throw reply;
-    return reply;
+    return reply.map((ip) => parseIp(ip));
   };
   const deps = {
-    api: { readRecord: () => new Promise(() => {}), apiServerAddresses },
+    api: { readRecord: () => new Promise<never>(() => {}), apiServerAddresses },
     env: { clock: systemClock, random: { float: () => 0 }, log: silentLogger },
-  } as unknown as ClusterMembershipDeps;
-  const options = { nodeName: 'home', connectsToNodes: true, otherPeers: [] };
-  const controller = new ClusterMembershipController(options, deps);
+  };
+  const kubernetes = { nodeName: 'home', connectsToNodes: true };
+  const controller = new ClusterMembershipController(fake({ ...deps, kubernetes, otherPeers: [] }));
   const labels = { 'node-role.kubernetes.io/control-plane': '' };
   const addresses = [{ type: 'InternalIP', address: '10.0.0.4' }];
   const sink = controller.watchedResources[0]?.sink;
@@ -105,21 +105,21 @@ async function startController(t: TestContext) {
     nodeUid: async (name: string) => call('nodeUid', uids.get(name) ?? null),
   };
   const controller = new ClusterMembershipController(
-    { nodeName: 'a', connectsToNodes: false, otherPeers: [] },
-    {
+    fake({
+      kubernetes: { nodeName: 'a', connectsToNodes: false },
       api,
       onListed: () => {},
-      localAddresses: () => [OWN_ADDRESS],
+      localAddresses: () => [parseIp(OWN_ADDRESS)],
       env: { clock, random: { float: () => 0 }, log: silentLogger },
-    } as unknown as ClusterMembershipDeps,
+    }),
   );
   const sink = controller.watchedResources[0]?.sink;
-  const members = { isMember: () => true };
+  const isMember = () => true;
   const removed: string[] = [];
   health.watch(() => controller.findReplacementProblem());
   const removeDeletedNodes = watchCheck(health, 'remove deleted nodes', () =>
     controller.removeDeletedNodes(
-      members,
+      isMember,
       async (peers) => void removed.push(...call('rotate', peers)),
     ),
   );
@@ -159,7 +159,7 @@ async function startController(t: TestContext) {
   controller.join(
     A,
     { connect: async () => {}, removePeer: async () => ({ addresses: 0 }) },
-    members,
+    isMember,
   );
   t.after(() => controller.leave());
   await rig.run(10);

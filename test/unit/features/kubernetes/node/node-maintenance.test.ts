@@ -5,17 +5,18 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { type RunContext, watchCheck } from '../../../../../features/kubernetes/node/context.js';
+import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
 import type { NodeState } from '../../../../../features/kubernetes/node/node-list.js';
 import {
   NodeMaintenance,
-  type NodeMaintenanceDeps,
   recreateDetachedPods,
 } from '../../../../../features/kubernetes/node/node-maintenance.js';
-import { watchCheck } from '../../../../../features/kubernetes/node/watch-check.js';
 import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
 import type { Problem } from '../../../../../lib/core/problem.js';
+import { fake } from '../../../../support/context.js';
 import { newHealth } from '../../../../support/env.js';
 import { problemLines } from '../../../../support/problems.js';
 
@@ -49,12 +50,12 @@ class FakeNode {
   isTokenStale = false;
   readonly announced: string[] = [];
   readonly board = newHealth();
-  readonly deps: NodeMaintenanceDeps;
+  readonly deps;
   readonly #checks: readonly (() => Promise<void>)[];
 
   constructor() {
     this.deps = {
-      host: {
+      files: fake<NodeFileManager>({
         missingFiles: async () => this.missingFiles,
         restoreFiles: async () => {
           if (this.isReadOnly) throw new Error('EROFS');
@@ -69,26 +70,36 @@ class FakeNode {
           if (this.isReadOnly) throw new Error('EROFS');
           this.noted = addresses;
         },
-      },
-      router: {
-        notReadyReason: async () => (this.isReady ? null : 'no connection'),
-        workloadAddresses: async () => this.workloads,
-        exposures: async () => this.onBridge,
-        expose: async () => this.onBridge,
-        hide: async (cidr) => void this.hidden.push(cidr),
-      },
-      cluster: {
-        node: () => this.object,
-        networkAvailable: async (address) => {
+      }),
+      health: { checkReadiness: async () => ({ ok: this.isReady, text: 'no connection' }) },
+      attachments: fake<RunContext['attachments']>({
+        list: async () => [{ target: 'pod', cidrs: this.workloads }],
+        exposures: async () => this.onBridge.map((cidr) => ({ cidr })),
+        expose: async () => ({ addresses: this.onBridge }),
+        hide: async (cidrs) => {
+          this.hidden.push(...cidrs);
+          return {};
+        },
+      }),
+      membership: {
+        ownNode: () => this.object,
+        markNetworkAvailable: async (address: string) => {
           if (this.isTokenStale) throw new Error('denied');
           this.announced.push(address);
           this.object = HEALTHY;
         },
       },
-      exposedCidrs: [NOW],
-      env: { log: silentLogger },
     };
-    const { checks } = new NodeMaintenance(this.deps);
+    const { files, health, attachments, membership } = this.deps;
+    const { signal } = new AbortController();
+    const context = fake<RunContext>({
+      attachments,
+      membership,
+      reporter: { health },
+      signal,
+      env: { log: silentLogger },
+    });
+    const { checks } = new NodeMaintenance(context, files, [NOW]);
     this.#checks = Object.entries(checks).map(([name, run]) => watchCheck(this.board, name, run));
   }
 
@@ -124,7 +135,7 @@ const CAUSES: readonly Partial<FakeNode>[] = [
 test('each problem ends with its cause, whichever call keeps failing', async () => {
   const repaired = { precedenceProblem: null, conflistProblems: null, object: HEALTHY };
   for (const cause of CAUSES) {
-    for (const part of ['host', 'router', 'cluster'] as const) {
+    for (const part of ['files', 'health', 'attachments', 'membership'] as const) {
       for (const call of Object.keys(new FakeNode().deps[part])) {
         const node = Object.assign(new FakeNode(), cause);
         await node.look();
@@ -132,7 +143,7 @@ test('each problem ends with its cause, whichever call keeps failing', async () 
         const original = { ...node.deps[part] };
         Object.assign(node, repaired);
         Object.assign(node.deps[part], {
-          [call]: call === 'node' ? () => undefined : async () => assert.fail('broken'),
+          [call]: call === 'ownNode' ? () => undefined : async () => assert.fail('broken'),
         });
         assert.doesNotMatch(await node.look(), /cause: |denied/, call);
         Object.assign(node.deps[part], original);
@@ -225,6 +236,12 @@ test('only a running Weave Net pod without its interface is restarted', async (t
   t.mock.method(CriClient.prototype, 'sandboxNetns', async (id: string) => id);
   t.mock.method(CriClient.prototype, 'stopSandbox', async (id: string) => void stopped.push(id));
   const interfaceNames = (netns: string) => (netns === 'migrated' ? ['lo', 'eth0'] : ['lo']);
-  await recreateDetachedPods({ connectedPods: () => [], interfaceNames }, proc, silentLogger);
+  await recreateDetachedPods(
+    fake({
+      cni: { connectedPods: () => [], interfaceNames },
+      config: { procPath: proc },
+      env: { log: silentLogger },
+    }),
+  );
   assert.deepEqual(stopped, ['detached']);
 });

@@ -5,12 +5,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { StoredPassword } from '../../../../../features/kubernetes/node/load-or-generate-password.js';
-import { createNodeMembership } from '../../../../../features/kubernetes/node/node-membership.js';
-import {
-  PasswordSecretSync,
-  type PasswordSyncDeps,
-} from '../../../../../features/kubernetes/node/password-secret-sync.js';
+import type {
+  ClusterApi,
+  StoredPassword,
+} from '../../../../../features/kubernetes/node/cluster-api.js';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
+import { PasswordSecretSync } from '../../../../../features/kubernetes/node/password-secret-sync.js';
 import { encodeUtf8 } from '../../../../../lib/core/bytes.js';
 import { generateNetworkPassword } from '../../../../../lib/core/crypto/network-password.js';
 import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
@@ -18,10 +18,12 @@ import { silentLogger } from '../../../../../lib/core/log.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
 import type { NetworkMembership } from '../../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../../sim/world/seeded-random.js';
+import { fake } from '../../../../support/context.js';
 import { membersOf } from '../../../../support/members.js';
 import { problemLines } from '../../../../support/problems.js';
 
 const FIRST_PASSWORD = generateNetworkPassword(new SeededRandom(1000));
+const SECRET = { namespace: 'kube-system', name: 'weave-password', key: 'password' };
 const DELETED = '00:00:00:00:00:63';
 
 interface TestNode {
@@ -32,6 +34,8 @@ interface TestNode {
   resets: number;
   cached: string | null;
 }
+
+type StartedCluster = TestCluster & { nodes: [TestNode, TestNode, TestNode] };
 
 class TestCluster {
   secret: StoredPassword | null = { password: FIRST_PASSWORD, rotation: null };
@@ -53,13 +57,13 @@ class TestCluster {
   #nowMs = 0;
 
   /** Starts three nodes that also know the outside host and the admin `DELETED`. */
-  static async start(): Promise<TestCluster & { nodes: [TestNode, TestNode, TestNode] }> {
+  static async start(): Promise<StartedCluster> {
     const cluster = new TestCluster();
     const deleted = membersOf(parsePeerName(DELETED), encodeUtf8(FIRST_PASSWORD));
     for (let count = 0; count < 3; count++) cluster.addNode(FIRST_PASSWORD);
     cluster.outside.receive([...(deleted?.store.records.values() ?? [])], 'gossip');
     await cluster.run(5);
-    return cluster as never;
+    return cluster as StartedCluster;
   }
 
   addNode(password: string, reliesOnSecret = false): TestNode {
@@ -68,28 +72,41 @@ class TestCluster {
     const clock = { nowMs: () => this.#nowMs, wallMs: () => this.#nowMs };
     const health = new HealthTracker({ clock, log: silentLogger });
     const lastError = { code: 'other-ca', text: '' };
-    const sync = new PasswordSecretSync({
-      members: createNodeMembership({
-        members,
-        connections: () => [
-          ...(this.#hasPeer(members) ? [{ state: 'established', lastError: null } as const] : []),
-          ...(this.isRefused ? [{ state: 'failed', lastError } as const] : []),
-        ],
+    const countNodes = () => this.claimedSize ?? this.nodes.length;
+    const context = fake<RunContext>({
+      runner: {
+        status: () => ({
+          connections: [
+            ...(this.#hasPeer(members) ? [{ state: 'established', lastError: null } as const] : []),
+            ...(this.isRefused ? [{ state: 'failed', lastError } as const] : []),
+          ],
+        }),
+      },
+      rotator: {
         rotateTo: (next, removed) => {
           const keepsMember = (member: { name: PeerName }) =>
             !removed.includes(formatPeerName(member.name));
           members.prepareRotation({ password: next, keepsMember }).apply();
         },
-      }),
-      secret: { namespace: 'kube-system', name: 'weave-password' },
-      reliesOnSecret,
-      ...this.#createSecretClient(),
-      cachePassword: async (text) => {
-        node.cached = text;
       },
-      nodeCount: () => this.claimedSize ?? this.nodes.length,
+      processEnv: reliesOnSecret ? {} : { WEAVE_PASSWORD: password },
+      api: this.#createSecretClient(),
+      passwordCache: {
+        read: () => null,
+        write: async (text) => {
+          node.cached = text;
+        },
+      },
+      membership: {
+        nodes: {
+          get count() {
+            return countNodes();
+          },
+        },
+      },
       env: { clock, log: silentLogger, random: new SeededRandom(name + 100) },
     });
+    const sync = new PasswordSecretSync(context, members, SECRET);
     health.watch(() => sync.problem);
     const node: TestNode = { members, sync, health, resets: 0, cached: null };
     members.subscribe(({ caKeyChange }) => {
@@ -103,16 +120,16 @@ class TestCluster {
     return this.nodes.some(({ members }) => members !== host && members.caKey === host.caKey);
   }
 
-  #createSecretClient(): Pick<PasswordSyncDeps, 'readSecret' | 'writeSecret'> {
+  #createSecretClient(): Pick<ClusterApi, 'readPassword' | 'writePassword'> {
     let lastRead: StoredPassword | null = null;
     return {
-      readSecret: async () => {
+      readPassword: async () => {
         this.reads++;
         if (this.isApiDown) throw new Error('connection refused');
         lastRead = this.secret;
         return lastRead;
       },
-      writeSecret: async (password, rotation) => {
+      writePassword: async (_secret, password, rotation = null) => {
         if (this.writes === 'forbidden') throw new Error('not allowed to update secrets');
         if (lastRead !== this.secret) return false;
         this.secret = { password, rotation };
@@ -406,28 +423,30 @@ test('the nodes of a large cluster stagger their reads of the Secret after a pas
 test('a 1,000-node cluster polls the password Secret infrequently, but restores a deleted password within five minutes', async () => {
   const count = 1000;
   const admin = membersOf(parsePeerName(DELETED), encodeUtf8(FIRST_PASSWORD)) as NetworkMembership;
-  const members = createNodeMembership({ members: admin, connections: () => [], rotateTo() {} });
+  const admins = Array(count).fill({ isAdmin: true });
+  admin.list = () => admins;
   let nowMs = 0;
   let reads = 0;
   let password: string | null = FIRST_PASSWORD;
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
-  const deps: PasswordSyncDeps = {
-    members: { ...members, adminCount: () => count },
-    secret: { namespace: 'kube-system', name: 'weave-password' },
-    reliesOnSecret: true,
-    readSecret: async () => {
-      reads++;
-      return { password, rotation: null };
+  const context = fake<RunContext>({
+    processEnv: {},
+    runner: { status: () => ({ connections: [] }) },
+    api: {
+      readPassword: async () => {
+        reads++;
+        return { password, rotation: null };
+      },
+      writePassword: async (_secret, text) => {
+        password = text;
+        return true;
+      },
     },
-    writeSecret: async (text) => {
-      password = text;
-      return true;
-    },
-    cachePassword: async () => {},
-    nodeCount: () => count,
+    passwordCache: { write: async () => {} },
+    membership: { nodes: { count } },
     env: { clock, log: silentLogger, random: new SeededRandom(1) },
-  };
-  const nodes = Array.from({ length: count }, () => new PasswordSecretSync(deps));
+  });
+  const nodes = Array.from({ length: count }, () => new PasswordSecretSync(context, admin, SECRET));
   const runUntil = async (endMs: number): Promise<void> => {
     for (; nowMs < endMs; nowMs += 5000) await Promise.all(nodes.map((node) => node.poll()));
   };

@@ -13,7 +13,7 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
 import { parseCidrs } from '../../../../../features/kubernetes/client/object-fields.js';
-import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
+import type { NodeContext } from '../../../../../features/kubernetes/node/context.js';
 import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
 import {
   choosePodRange,
@@ -25,6 +25,7 @@ import {
 import { formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
 import type { Problem } from '../../../../../lib/core/problem.js';
 import type { IpamConfig } from '../../../../../workloads/addresses/options.js';
+import { fake } from '../../../../support/context.js';
 import { DISTRIBUTIONS } from '../../../../support/distributions.js';
 import { testEnv } from '../../../../support/env.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
@@ -77,20 +78,21 @@ class FakeCluster {
   startRouter(nodeName: string, { stored = null as string | null, variables = {} } = {}): PodRange {
     const env = testEnv();
     const processEnv = { KUBE_API: this.api.url, KUBERNETES_SERVICE_HOST: this.service };
-    const api = new ClusterApi(new KubernetesClient(processEnv));
+    const client = new KubernetesClient(processEnv);
+    const kubernetes = { nodeName, connectsToNodes: true };
     const membership = new ClusterMembershipController(
-      { nodeName, connectsToNodes: true, otherPeers: [] },
-      { api, env, localAddresses: () => [], onListed: () => {} },
+      fake({ kubernetes, env, localAddresses: () => [] }),
     );
     this.#members.push(membership);
     membership.watchedResources[0]?.sink.replaceAll(this.#nodes);
-    return new PodRange(join(this.#folder, nodeName), {
-      api,
+    const context = fake<NodeContext>({
+      config: { dbPrefix: join(this.#folder, nodeName) },
+      client,
       membership,
-      readStoredRange: async () => stored,
       processEnv: { ...processEnv, ...variables },
       env,
     });
+    return new PodRange(context, async () => stored);
   }
 }
 

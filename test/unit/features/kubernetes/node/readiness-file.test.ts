@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { ReadinessFile } from '../../../../../features/kubernetes/node/readiness-file.js';
+import { ReadinessFile } from '../../../../../features/kubernetes/node/pod-volume.js';
 import { projectRoot } from '../../../../support/vectors.js';
 
 test('the readiness probe prints the reason why the pod is not ready', (t) => {

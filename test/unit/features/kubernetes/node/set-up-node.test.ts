@@ -1,16 +1,17 @@
 /** Tests the order of the node setup steps and the handling of failed steps. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/service-range-overlap.js';
-import {
-  explainMissingQuorum,
-  type NodeSetupDeps,
-  setUpNode,
-} from '../../../../../features/kubernetes/node/set-up-node.js';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
+import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
+import { explainMissingQuorum } from '../../../../../features/kubernetes/node/node-maintenance.js';
+import { setUpNode } from '../../../../../features/kubernetes/node/set-up-node.js';
+import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/startup-checks.js';
 import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import type { IpamStatusReport } from '../../../../../lib/api/status-report.js';
 import { WeaveError } from '../../../../../lib/core/errors.js';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
+import { fake } from '../../../../support/context.js';
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 
@@ -25,40 +26,46 @@ class FakeNode {
     this.failures = new Map(Object.entries(failures));
   }
 
-  get deps(): NodeSetupDeps {
+  setUp(onWait = (_text: string): void => {}) {
     const note = (text: string, fields = {}) => {
       this.logged.push(`${text} ${JSON.stringify(fields)}`);
     };
-    return {
-      router: {
-        notReadyReason: async () => (this.#fails('ready') ? 'parts are starting' : null),
+    const checkReadiness = async () => ({ ok: !this.#fails('ready'), text: 'parts are starting' });
+    const context = fake<RunContext>({
+      kubernetes: OPTIONS,
+      signal: new AbortController().signal,
+      reporter: { health: { checkReadiness } },
+      attachments: {
         expose: async () => {
           this.#step('expose');
-          return ['10.32.0.1/12'];
+          return { addresses: ['10.32.0.1/12'] };
         },
       },
-      host: {
-        installPlugin: async () => this.#step('plugin'),
-        writeConflist: async () => {
-          this.#step('conflist');
-          return true;
-        },
-        precedenceProblem: async () =>
-          this.#fails('precedenceProblem')
-            ? CNI_NOT_IN_USE.create('pods', 'another plugin comes first')
-            : null,
-      },
-      cluster: {
+      membership: {
         notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),
         nameConflict: () =>
           this.#fails('nameConflict') ? 'another node has this peer name' : null,
-        networkAvailable: async (address) => this.#step(`condition ${address}`),
+        markNetworkAvailable: async (address) => this.#step(`condition ${address}`),
       },
+    });
+    const files = fake<NodeFileManager>({
+      installPlugin: async () => this.#step('plugin'),
+      writeConflist: async () => {
+        this.#step('conflist');
+        return true;
+      },
+      precedenceProblem: async () =>
+        this.#fails('precedenceProblem')
+          ? CNI_NOT_IN_USE.create('pods', 'another plugin comes first')
+          : null,
+    });
+    return setUpNode(context, files, {
+      onWait,
       log: { error: note, warn: note, info: note, debug: note },
       sleep: async (ms) => {
         this.waits.push(ms);
       },
-    };
+    });
   }
 
   #fails(step: string): boolean {
@@ -75,7 +82,7 @@ class FakeNode {
 
 test("node setup runs its steps in order and updates the node's network condition last", async () => {
   const node = new FakeNode();
-  await setUpNode(OPTIONS, node.deps);
+  await node.setUp();
   const order =
     'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
@@ -84,7 +91,7 @@ test("node setup runs its steps in order and updates the node's network conditio
 
 test('node setup installs nothing before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
-  await setUpNode(OPTIONS, node.deps);
+  await node.setUp();
   const failed = ['ready failed', 'ready failed', 'ready failed'];
   const ready = [...failed, 'ready', 'listed', 'nameConflict', 'expose'];
   assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
@@ -94,7 +101,7 @@ test('node setup installs nothing before the router is ready', async () => {
 
 test('node setup retries a failed API server request with exponential backoff', async () => {
   const node = new FakeNode({ 'condition 10.32.0.1': 12 });
-  await setUpNode(OPTIONS, node.deps);
+  await node.setUp();
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
   assert.deepEqual(node.waits.slice(0, 3), [250, 500, 1000]);
   assert.equal(Math.max(...node.waits), 5_000);
@@ -105,7 +112,7 @@ test('node setup retries a failed API server request with exponential backoff', 
 test('node setup names each step that it waits for, except for the router', async () => {
   const node = new FakeNode({ ready: 1, nameConflict: 1, plugin: 1 });
   const waits: string[] = [];
-  await setUpNode(OPTIONS, { ...node.deps, onWait: (text) => waits.push(text) });
+  await node.setUp((text) => void waits.push(text));
   assert.deepEqual(waits.slice(0, 4), [
     'waiting until this node has a unique peer name: another node has this peer name',
     'trying to assign an address to the bridge',
@@ -116,14 +123,14 @@ test('node setup names each step that it waits for, except for the router', asyn
 
 test('node setup pauses while another node has the same peer name', async () => {
   const node = new FakeNode({ nameConflict: 1000 });
-  await setUpNode(OPTIONS, node.deps);
+  await node.setUp();
   assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
   assert.match(node.logged.join('\n'), /another node has this peer name/);
 });
 
 test('node setup continues after about 30 seconds if the peer list cannot be written', async () => {
   const node = new FakeNode({ listed: 1000 });
-  await setUpNode(OPTIONS, node.deps);
+  await node.setUp();
   assert.equal(node.calls.at(-1), 'condition 10.32.0.1');
   const waitedMs = node.waits.reduce((sum, ms) => sum + ms, 0);
   assert.ok(waitedMs > 20_000 && waitedMs < 40_000, `${waitedMs}`);

@@ -1,12 +1,10 @@
 /** Tests what a node saves in order to notice later that it has moved to another cluster. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { SavedNodeRegistration } from '../../../../../features/kubernetes/node/node-file-manager.js';
-import {
-  StaleStateCheck,
-  type StaleStateCheckDeps,
-} from '../../../../../features/kubernetes/node/stale-state-check.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
+import { StaleStateCheck } from '../../../../../features/kubernetes/node/stale-state-check.js';
+import { fake } from '../../../../support/context.js';
 
 test('the saved cluster ID survives a failure to read it from the API server', async () => {
   let saved: SavedNodeRegistration = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };
@@ -17,7 +15,6 @@ test('the saved cluster ID survives a failure to read it from the API server', a
     },
   });
   const api = { clusterId: () => Promise.reject(new Error('timed out')) };
-  const deps = { nodeFiles, api, log: silentLogger } as unknown as StaleStateCheckDeps;
-  await new StaleStateCheck('node-a', deps).saveRegistration('a', 'new');
+  await new StaleStateCheck(fake({ nodeFiles, api })).saveRegistration('a', 'new');
   assert.deepEqual(saved, { peerName: 'a', configMapUid: 'new', clusterId: 'cluster' });
 });

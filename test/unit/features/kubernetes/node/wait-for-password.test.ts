@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
-import { acceptsConnections } from '../../../../../features/kubernetes/node/wait-for-password.js';
+import { acceptsConnections } from '../../../../../features/kubernetes/node/initial-password.js';
 import { requireIpv6 } from '../../../../support/requirements.js';
 
 for (const [family, host, address] of [

@@ -4,7 +4,7 @@ import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { WatchdogResponder } from '../../../../../features/kubernetes/node/watchdog-responder.js';
+import { WatchdogResponder } from '../../../../../features/kubernetes/node/pod-volume.js';
 import { PeriodicTask, TICK_MS } from '../../../../../lib/core/io/periodic-task.js';
 
 test("the router deletes the watchdog's file unless one of its threads has hung", (t) => {
@@ -20,7 +20,7 @@ test("the router deletes the watchdog's file unless one of its threads has hung"
     return !existsSync(path);
   };
   const whileAlive = responds();
-  responder.isAlive = () => false;
+  responder.watch(() => false);
   const whileHung = responds();
   PeriodicTask.stopAll();
   assert.deepEqual([whileAlive, whileHung], [true, false]);

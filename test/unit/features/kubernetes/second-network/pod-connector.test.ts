@@ -5,8 +5,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { assertNoClusterOverlap } from '../../../../../features/kubernetes/node/startup-checks.js';
 import type { Sandbox } from '../../../../../features/kubernetes/runtime/cri-client.js';
-import { assertNoClusterOverlap } from '../../../../../features/kubernetes/second-network/cluster-overlap-check.js';
 import { parseNetworkAnnotation } from '../../../../../features/kubernetes/second-network/parse-annotation.js';
 import {
   type PodCniOperations,

@@ -2,6 +2,7 @@
  * Tests connecting the pods of one node to the secondary network, with a fake runtime and API
  * server.
  */
+
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -15,8 +16,9 @@ import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/se
 import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
 import { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
 import type { CniReply, CniRequest } from '../../../../../lib/api/cni-endpoint.js';
-import type { Scheduler } from '../../../../../lib/core/io/scheduler.js';
+import { Scope } from '../../../../../lib/core/scope.js';
 import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.js';
+import { fake } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { ContainerRuntime } from '../../../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
@@ -61,12 +63,13 @@ async function start(t: TestContext, names: readonly string[]) {
   api.put('nodes', { metadata: { name: NODE } });
   const env = testEnv();
   const network = new SecondNetworkController(
-    { nodeName: NODE, procPath: folder },
-    {
+    fake({
+      kubernetes: { nodeName: NODE },
+      config: { procPath: folder },
       client: new KubernetesClient({ KUBE_API: api.url }),
-      nodeUid: () => 'uid-1',
+      membership: { ownNode: () => ({ uid: 'uid-1' }) },
       env,
-    },
+    }),
   );
   for (const name of names) {
     const uid = name === 'static' ? STATIC_HASH : name;
@@ -90,7 +93,7 @@ async function start(t: TestContext, names: readonly string[]) {
   );
   t.after(() => env.scheduler.stop());
   const cni = new Cni();
-  network.begin(cni, null, env);
+  network.begin(fake({ cni, names: null, env, scope: new Scope(env.log) }));
   return { api, cni, network };
 }
 
@@ -132,25 +135,34 @@ function startWithSlice(procPath = '/proc') {
       requests.push(`${method} ${slice?.metadata.ownerReferences[0]?.uid ?? ''}`.trim());
     return {};
   };
-  const deps = {
-    client: { requestJson } as KubernetesClient,
-    nodeUid: () => node.uid,
-    env: testEnv(),
-  };
-  const network = new SecondNetworkController({ nodeName: NODE, procPath }, deps);
+  const env = testEnv();
+  const network = new SecondNetworkController(
+    fake({
+      kubernetes: { nodeName: NODE },
+      config: { procPath },
+      client: { requestJson },
+      membership: { ownNode: () => node },
+      env,
+    }),
+  );
   const metadata = { name: 'a', namespace: 'x', uid: 'a' };
   network.pods.replaceAll([{ metadata, spec: {} }]);
   const cni = new Cni();
   const given = { interface: 'net1', mac: '02:00:00:00:00:01', ips: ['198.18.0.1'] };
   cni.pods.push({ network: 'weave', containerId: 'a', pod: 'a', ...given });
-  const tasks: (() => Promise<void>)[] = [];
-  const every = (_ms: number, _name: string, task: () => Promise<void>) => tasks.push(task);
-  network.begin(cni, null, { ...deps.env, scheduler: { every } as unknown as Scheduler });
+  const tasks: (() => unknown)[] = [];
+  const every = (_ms: number, _name: string, task: () => unknown) => {
+    tasks.push(task);
+    return () => {};
+  };
+  network.begin(
+    fake({ cni, names: null, env: { ...env, scheduler: { every } }, scope: new Scope(env.log) }),
+  );
   const service = { metadata: { ...metadata, annotations: { 'weave.works/network': 'true' } } };
   return {
     node,
     network,
-    health: deps.env.health,
+    health: env.health,
     listServices: () => network.watchedResources[1]?.sink.replaceAll([service]),
     async reconcile(): Promise<string[]> {
       network.handlePods();

@@ -1,4 +1,32 @@
 /**
+ * The files in this pod's private, memory-backed volume. The volume outlives the container, so the
+ * pod's next process can read them.
+ */
+
+import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { dirname } from 'node:path';
+import { PeriodicTask } from '../../../lib/core/io/periodic-task.js';
+import { replaceFile } from '../../../lib/core/io/replace-file.js';
+import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
+
+/** Why the node is not ready while no router is running. */
+export const ROUTER_STARTING = 'the router is starting';
+
+/** The file that the readiness probe in the manifests reads. */
+const READINESS_PATH = '/run/ready/weave';
+const READY = 'ok';
+const STANDBY = 'standby';
+const WAS_READY = 'was-ready';
+/**
+ * How long the readiness file stays valid after it is written, in seconds. This is several times
+ * the interval between writes.
+ */
+const VALID_S = 20;
+const PASSWORD_PATH = '/run/ready/password';
+const WATCHDOG_PATH = '/run/ready/watchdog';
+const WATCHDOG_INTERVAL_MS = 2_000;
+
+/**
  * Reports this pod's readiness to the kubelet through a file that is private to the pod. An HTTP or
  * TCP readiness probe would not work, because the old and the new pod both use the host's network
  * during an update. A broken new pod could make the old pod look unready, and the DaemonSet
@@ -10,35 +38,14 @@
  * 2. `ok`, or the reason why the pod is not ready.
  * 3. `standby` if another router has taken over.
  * 4. `was-ready` if the pod has ever been ready.
- *
- * The volume outlives the container, so the pod's next process can read the file.
  */
-
-import { mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
-import { dirname } from 'node:path';
-import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
-
-/** Why the node is not ready while no router is running. */
-export const ROUTER_STARTING = 'the router is starting';
-
-/** The file that the readiness probe in the manifests reads. */
-const PATH = '/run/ready/weave';
-const READY = 'ok';
-const STANDBY = 'standby';
-const WAS_READY = 'was-ready';
-/**
- * How long the readiness file stays valid after it is written, in seconds. This is several times
- * the interval between writes.
- */
-const VALID_S = 20;
-
 export class ReadinessFile {
   readonly #path: string;
   #state: string;
   #isStandby: boolean;
   #wasReady: boolean;
 
-  constructor(path = PATH) {
+  constructor(path = READINESS_PATH) {
     this.#path = path;
     const [, state = '', standby, wasReady] = (readTextOrNull(path) ?? '').split('\n');
     this.#state = state;
@@ -109,3 +116,44 @@ export class ReadinessFile {
 }
 
 const uptimeSeconds = (): number => Number.parseFloat(readFileSync('/proc/uptime', 'latin1'));
+
+/**
+ * Shows the watchdog in deploy/kubernetes/home/start-node.sh that this process is alive. The
+ * watchdog creates an empty file every five seconds, and this process deletes it. If the volume is
+ * unwritable, the file never exists, so a healthy router is not killed.
+ */
+export class WatchdogResponder {
+  readonly #conditions = new Set<() => boolean>();
+
+  /** Responds for the rest of the process's life, including startup waits and standby. */
+  constructor(path = WATCHDOG_PATH) {
+    new PeriodicTask(WATCHDOG_INTERVAL_MS, () => {
+      if ([...this.#conditions].every((isAlive) => isAlive())) rmSync(path, { force: true });
+    });
+  }
+
+  /**
+   * Responds only while `isAlive` returns true, until the returned function is called. The
+   * condition must not depend on any other process.
+   */
+  watch(isAlive: () => boolean): () => void {
+    this.#conditions.add(isAlive);
+    return () => this.#conditions.delete(isAlive);
+  }
+}
+
+/**
+ * Keeps the password from the Secret, so that the router can restart while the API server is down.
+ * The cache also takes precedence over the pod's environment, which can hold a retired password, or
+ * a new one whose snapshot has not arrived.
+ */
+export class PasswordCache {
+  read(): string | null {
+    return existsSync(PASSWORD_PATH) ? readFileSync(PASSWORD_PATH, 'utf8') : null;
+  }
+
+  /** Saves the password for the next start. Errors are ignored, because the cache is optional. */
+  async write(password: string): Promise<void> {
+    await replaceFile(PASSWORD_PATH, Buffer.from(password), 0o600).catch(() => {});
+  }
+}

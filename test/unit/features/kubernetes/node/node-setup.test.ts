@@ -3,10 +3,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import type { RunningComponents } from '../../../../../features/kubernetes/node/node-components.js';
-import type { NodeRouterServices } from '../../../../../features/kubernetes/node/router-services.js';
-import { SetupFeature } from '../../../../../features/kubernetes/node/setup-feature.js';
-import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
+import { NodeSetup } from '../../../../../features/kubernetes/node/set-up-node.js';
+import type { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
+import { fake } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { problemLines } from '../../../../support/problems.js';
 import { waitFor } from '../../../../support/wait.js';
@@ -25,23 +25,28 @@ const HOST = {
 async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
   const started: string[] = [];
   let resolveHost = (_host: object): void => {};
-  const scheduler = { every: (_intervalMs: number, name: string) => started.push(name) };
-  const components = {
-    nodeFiles: new Promise((resolve) => {
+  const every = (_intervalMs: number, name: string) => {
+    started.push(name);
+    return () => {};
+  };
+  const aborter = new AbortController();
+  const context = fake<RunContext>({
+    signal: aborter.signal,
+    cni: { counters: () => ({}) },
+    nodeFiles: new Promise<object>((resolve) => {
       resolveHost = resolve;
     }),
-    secondNetwork: isSecondNetwork
-      ? { begin: () => started.push('attach pods'), end: () => {} }
-      : null,
     kubernetes: { nodeName: 'node1', exposeCidr: null },
-    membership: { notListedReason: () => null, nameConflict: () => null, ownNode: () => ({}) },
+    membership: {
+      notListedReason: () => null,
+      nameConflict: () => null,
+      ownNode: () => ({}),
+      markNetworkAvailable: async () => {},
+    },
     config: { ipam: null },
     client: {},
-    api: { markNetworkAvailable: succeed },
-    readinessFile: { write: (reason: string | null) => started.push(reason ?? 'ready') },
-    env: { ...env, scheduler },
-  };
-  const router = {
+    readinessFile: { write: (reason: string | null) => void started.push(reason ?? 'ready') },
+    env: { ...env, scheduler: { every } },
     reporter: {
       health: {
         checkReadiness: async () => ({ ok: true }),
@@ -52,21 +57,19 @@ async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
       exposures: async () => [],
       expose: async () => ({ changed: true, addresses: ['10.32.0.1/12'] }),
     },
-  };
-  const setup = new SetupFeature(
-    components as unknown as RunningComponents,
-    router as unknown as NodeRouterServices,
-  );
-  setup.start({ counters: () => ({}) } as PodCniOperations);
+  });
+  const setup = new NodeSetup(context);
+  const second = fake<SecondNetworkController>({ begin: () => void started.push('attach pods') });
+  void setup.run(fake({}), isSecondNetwork ? second : null);
   await settle();
   started.length = 0;
-  return { setup, started, resolveHost };
+  return { setup, aborter, started, resolveHost };
 }
 
 /** Lists what a setup starts after its wait for the container runtime. */
 async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Promise<string[]> {
-  const { setup, started, resolveHost } = await startSetup(isSecondNetwork);
-  if (isStopped) setup.stop();
+  const { aborter, started, resolveHost } = await startSetup(isSecondNetwork);
+  if (isStopped) aborter.abort();
   resolveHost(HOST);
   await settle();
   return started;
@@ -75,8 +78,8 @@ async function listLateTasks(isSecondNetwork: boolean, isStopped: boolean): Prom
 test('a setup that is stuck is a problem, with the reason that a waiting pod is given', async (t) => {
   let nowMs = 0;
   const env = testEnv({ clock: { nowMs: () => nowMs, wallMs: () => nowMs } });
-  const { setup, started, resolveHost } = await startSetup(false, env);
-  t.after(() => setup.stop());
+  const { setup, aborter, started, resolveHost } = await startSetup(false, env);
+  t.after(() => aborter.abort());
   const problems = (): string => problemLines(env.health).join();
   assert.equal(problems(), '', 'a normal start takes a moment');
   nowMs = 10_000;

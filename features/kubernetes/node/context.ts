@@ -1,0 +1,96 @@
+/** Declares what the parts of a Kubernetes node share, and how they report their checks. */
+
+import type { RouterClient } from '../../../lib/api/router-client.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import type { Env } from '../../../lib/core/env.js';
+import { errorText } from '../../../lib/core/errors.js';
+import type { HealthTracker } from '../../../lib/core/health-tracker.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { OPERATION_FAILED } from '../../../lib/core/problems.js';
+import type { FeatureContext } from '../../../workloads/context.js';
+import type { KubernetesClient } from '../client/client.js';
+import type { Environment, KubernetesConfig, NodeConfig } from '../options.js';
+import type { PodCniOperations } from '../second-network/pod-connector.js';
+import type { ClusterApi } from './cluster-api.js';
+import type { ClusterMembershipController, PeerCommands } from './membership-controller.js';
+import type { NodeFileManager } from './node-file-manager.js';
+import type { PasswordCache, ReadinessFile } from './pod-volume.js';
+/** The services that last for the whole process, which may run several routers in turn. */
+export interface NodeContext {
+  readonly config: NodeConfig;
+  readonly kubernetes: KubernetesConfig;
+  readonly processEnv: Environment;
+  readonly env: Omit<Env, 'scheduler'>;
+  readonly client: KubernetesClient;
+  readonly api: ClusterApi;
+  readonly membership: ClusterMembershipController;
+  /** Resolves once the container runtime has named its CNI directories. The runtime may hang. */
+  readonly nodeFiles: Promise<NodeFileManager>;
+  readonly readinessFile: ReadinessFile;
+  readonly passwordCache: PasswordCache;
+  /** A client for the router of another pod, which serves this node during a rolling update. */
+  readonly runningRouter: RouterClient;
+}
+
+/** The parts of the router that a node uses besides the router's context. */
+export interface RouterServices {
+  readonly cni: PodCniOperations;
+  readonly peerCommands: PeerCommands;
+  /** The service that rotates the network password, or null if there is no password. */
+  readonly rotator: {
+    /** Publishes a snapshot for a new password. On a worker, the snapshot has no link. */
+    rotateTo(password: string, removedPeers: readonly string[]): void;
+  } | null;
+  readonly reporter: {
+    report(): Promise<RouterStatusReport>;
+    /**
+     * The router's health checks. `checkReadiness` returns the same result as `/readyz`.
+     * `checkLocalReadiness` reports only problems on this host, not those that other hosts could
+     * cause. `checkLiveness` returns the same result as `/livez`.
+     */
+    readonly health: {
+      checkReadiness(): Promise<ProbeResult>;
+      checkLocalReadiness(): ProbeResult;
+      checkLiveness(): ProbeResult;
+    };
+  };
+}
+
+interface ProbeResult {
+  readonly ok: boolean;
+  readonly text: string;
+}
+
+/** The context during one run of the router. Its problems and periodic tasks end with that run. */
+export interface RunContext
+  extends Omit<NodeContext, 'env'>,
+    Omit<FeatureContext, 'config'>,
+    RouterServices {
+  /** Aborted when the router stops. A task that was scheduled after that would never be stopped. */
+  readonly signal: AbortSignal;
+}
+
+export type NodeCheck = () => Promise<Problem | null>;
+
+/**
+ * Returns a function that runs a check, and never rejects. Each run replaces the previous run's
+ * problem, even if the check throws.
+ * @param health The tracker of the run of the router that schedules the check.
+ * @param name What the check does, for example `check the CNI files`.
+ */
+export function watchCheck(
+  health: HealthTracker,
+  name: string,
+  check: NodeCheck,
+): () => Promise<void> {
+  let problem: Problem | null = null;
+  health.watch(() => problem);
+  return async () => {
+    const before = problem;
+    problem = await check().catch((error: unknown) =>
+      OPERATION_FAILED.create(`pods/${name}`, `failed to ${name}: ${errorText(error)}`),
+    );
+    // Log the change now, because users of Kubernetes read the pod's log first.
+    if (problem?.code !== before?.code) health.list();
+  };
+}

@@ -1,0 +1,180 @@
+/**
+ * Chooses the network password with which the router starts. The manifest creates an empty
+ * Secret, the first node fills it, and the other nodes read it. The administrator therefore does
+ * not have to choose a password. Nodes also don't need permission to create Secrets, a permission
+ * that would let them impersonate any service account.
+ *
+ * An empty Secret is not filled in these cases:
+ *
+ * - The Secret has other keys, so the name of the password's key is probably wrong.
+ * - The `weave-net` ConfigMap lists nodes and is not marked as encrypted. This means that the
+ *   cluster has been running without a password, which Weave Net 2 allowed. Enabling encryption on
+ *   one node at a time would partition the mesh, so the router only logs a warning.
+ * - The cluster already has a password. This means that the Secret has been reset to the empty one
+ *   in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo CD's
+ *   `Replace=true`. A new password would cut this node off, so the node waits for another node to
+ *   restore the Secret.
+ */
+
+import { existsSync } from 'node:fs';
+import { connect } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { StateFileName } from '../../../lib/api/host-resource-names.js';
+import { hasStoredMembership } from '../../../lib/api/join/io/pending-join.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import { systemRandom } from '../../../lib/sys/random.js';
+import type { PasswordSecret } from '../options.js';
+import { decodeClusterRecord } from './cluster-record.js';
+import type { NodeContext } from './context.js';
+
+const RETRY_MS = 2_000;
+const CONNECT_TIMEOUT_MS = 1_000;
+/** Maximum number of nodes to probe when checking whether any router is running. */
+const MAX_PROBED_NODES = 20;
+
+/**
+ * Returns the network password from the cache, the environment or the Kubernetes Secret, in that
+ * order. Reading the Secret is retried until it succeeds. Returns an empty string if the network is
+ * unencrypted, and undefined if the router is to use the credentials in its saved state.
+ * @param wasReady Whether this pod was ready before its router restarted. If not, the cached
+ *   password may be the cause, and is ignored.
+ */
+export async function waitForNetworkPassword(
+  context: NodeContext,
+  wasReady: boolean,
+): Promise<string | undefined> {
+  const { api, passwordCache, readinessFile } = context;
+  const { dbPrefix } = context.config;
+  const { log } = context.env;
+  const secret = context.kubernetes.passwordSecret;
+  const configured = context.processEnv['WEAVE_PASSWORD'];
+  const cached = wasReady ? passwordCache.read() : null;
+  if (cached || configured) return cached || configured;
+  if (secret === null) {
+    if (configured === undefined) {
+      log.warn(
+        'this node has no password; its traffic is unencrypted and any host can join the network',
+      );
+    }
+    return '';
+  }
+  if (hasStoredMembership(dbPrefix)) {
+    log.info("the Secret supplied no password; using this node's saved credentials");
+    return undefined;
+  }
+  const hasRunUnencrypted = existsSync(dbPrefix + StateFileName.router);
+  if (cached === '' || (configured === '' && hasRunUnencrypted)) return '';
+  for (let last = ''; ; await sleep(RETRY_MS)) {
+    try {
+      // In an encrypted cluster, an empty password means that the Secret has been emptied.
+      if (configured === '' && !decodeClusterRecord(await api.peekRecord()).isEncrypted) return '';
+      const { password, source } = await loadOrGeneratePassword(context, secret, hasRunUnencrypted);
+      if (source === 'none') {
+        log.warn('this cluster has no network password; see docs/guides/migration.md to set one');
+      } else log.info('using the network password from the Secret', { source });
+      await passwordCache.write(password);
+      return password;
+    } catch (error) {
+      const fields = { code: errorCode(error), error: errorText(error) };
+      if (fields.error !== last) log.warn('waiting for the network password', fields);
+      last = fields.error;
+      readinessFile.write(fields.error);
+    }
+  }
+}
+
+/** Returns the advice for a deleted Secret. `uninstall.sh` finds the Secret by its label. */
+export const adviseRecreatingSecret = ({ namespace, name }: PasswordSecret): string =>
+  `run 'kubectl -n ${namespace} create secret generic ${name} && kubectl -n ${namespace} label secret ${name} name=weave-net', and a node will store the password in it`;
+
+/**
+ * Reads the network password from the Secret, generating it if necessary. The password is empty if
+ * the cluster runs unencrypted.
+ * @param hasRunUnencrypted Whether this node's router has run before, without a password.
+ * @throws {WeaveError} `password-secret-missing`, `password-secret-invalid`,
+ *   `password-secret-emptied`, or an API server error. The caller should retry.
+ */
+export async function loadOrGeneratePassword(
+  context: NodeContext,
+  secret: PasswordSecret,
+  hasRunUnencrypted: boolean,
+  generate = generateNetworkPassword,
+): Promise<{ readonly password: string; readonly source: 'stored' | 'generated' | 'none' }> {
+  const { api } = context;
+  const readRecord = async () => decodeClusterRecord(await api.peekRecord());
+  const isClusterUnencrypted = async (): Promise<boolean> => {
+    const { peers, isEncrypted } = await readRecord();
+    return peers.length > 0 && !isEncrypted;
+  };
+  for (;;) {
+    const stored = await api.readPassword(secret);
+    if (stored === null) {
+      if (hasRunUnencrypted && (await isClusterUnencrypted()))
+        return { password: '', source: 'none' };
+      throw new WeaveError(
+        'password-secret-missing',
+        `the network password Secret does not exist; ${adviseRecreatingSecret(secret)}`,
+      );
+    }
+    if (stored.password !== null && stored.password !== '') {
+      checkText(stored.password);
+      return { password: stored.password, source: 'stored' };
+    }
+    if (stored.password === null && stored.keys?.length) {
+      throw new WeaveError(
+        'password-secret-invalid',
+        `the network password Secret has no key "${secret.key}", only ${stored.keys.join(', ')}; correct the key in Helm's passwordSecret.key, or in PASSWORD_SECRET and WEAVE_PASSWORD`,
+      );
+    }
+    if (await isClusterUnencrypted()) return { password: '', source: 'none' };
+    if ((await readRecord()).isEncrypted || (await anyRouterRuns(context))) {
+      throw new WeaveError(
+        'password-secret-emptied',
+        "the network password Secret is empty, but the cluster has a password; waiting for another node to restore it. If none does, run 'weave doctor' on another node. If no other node is left, run 'kubectl -n kube-system delete configmap weave-net' to start a new network",
+      );
+    }
+    const password = generate(systemRandom);
+    if (await api.writePassword(secret, password)) return { password, source: 'generated' };
+  }
+}
+
+/**
+ * Checks that the password is UTF-8 text without NUL bytes. The password is passed to the router in
+ * an environment variable, so a NUL byte would truncate it.
+ * @throws {WeaveError} `password-secret-invalid`
+ */
+function checkText(password: string): void {
+  if (!/[\0\ufffd]/.test(password)) return;
+  throw new WeaveError(
+    'password-secret-invalid',
+    'the network password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
+  );
+}
+
+async function anyRouterRuns({ membership, runningRouter }: NodeContext): Promise<boolean> {
+  if (await runningRouter.isRunning()) return true;
+  const addresses = await membership.peers();
+  if (addresses === null) throw new Error('the API server has not listed the nodes');
+  const probes = addresses.slice(0, MAX_PROBED_NODES).map((node) => acceptsConnections(node));
+  return (await Promise.all(probes)).includes(true);
+}
+
+/**
+ * Returns whether a node accepts TCP connections on the router's port.
+ * @param address An IPv4 address, or an IPv6 address in brackets, as in a list of peers.
+ */
+export function acceptsConnections(address: string, port = DEFAULT_MESH_PORT): Promise<boolean> {
+  const host = address.replace(/^\[(.*)\]$/, '$1');
+  return new Promise((resolve) => {
+    const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });
+    const end = (isUp: boolean): void => {
+      socket.destroy();
+      resolve(isUp);
+    };
+    socket.once('connect', () => end(true));
+    socket.once('timeout', () => end(false));
+    socket.once('error', () => end(false));
+  });
+}
