@@ -6,6 +6,9 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
+import type { IpamRequestOptions } from '../ipam/io/ipam-client.js';
+import type { ExposeOptions } from './addresses/address-assigner.js';
+import type { AttachOptions } from './addresses/address-assigner.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
 import { parseCniAttachmentId } from '../lib/api/cni-endpoint.js';
 import type {
@@ -22,12 +25,6 @@ import { formatProblem } from '../lib/core/problem.js';
 import { parseAddressArguments } from './addresses/address-arguments.js';
 import { AddressAssigner } from './addresses/address-assigner.js';
 import type { AddressContext } from './addresses/address-service.js';
-import type {
-  AttachOperations,
-  AttachOptions,
-  CancellableCallOptions,
-  ExposeOptions,
-} from './attach-operations.js';
 import type { NameService } from './names/name-service.js';
 import { DEFAULT_ROUTES } from './registry/desired-network-config.js';
 import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
@@ -48,7 +45,7 @@ interface AttachContext extends AddressContext {
   readonly names: NameService | null;
 }
 
-export class AttachService implements AttachOperations {
+export class AttachService {
   readonly #context: AttachContext;
   readonly #addressAssigner: AddressAssigner;
   readonly reconciler: WorkloadReconciler;
@@ -64,10 +61,14 @@ export class AttachService implements AttachOperations {
     this.reconciler = new WorkloadReconciler(context);
   }
 
+  /**
+   * Attaches a workload. This may wait until the allocator has free addresses.
+   * @param addresses Address arguments, as in `AttachRequest`.
+   */
   async attach(
     target: string,
     addresses: readonly string[],
-    options: AttachOptions & CancellableCallOptions,
+    options: AttachOptions,
   ): Promise<AddressesReply> {
     const { workloads, workloadStore, names: dns, hostDeps } = this.#context;
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
@@ -122,7 +123,7 @@ export class AttachService implements AttachOperations {
    */
   async configureGateway(
     target: string,
-    { signal }: CancellableCallOptions,
+    { signal }: IpamRequestOptions,
   ): Promise<Omit<AddressesReply, 'addresses'>> {
     const { workloads, host, hostDeps } = this.#context;
     const { id, addresses } = await workloads.identify(target);
@@ -135,10 +136,9 @@ export class AttachService implements AttachOperations {
     try {
       if (this.reconciler.gatewayOf(id) === null && inRange !== undefined) {
         const limit = AbortSignal.timeout(GATEWAY_TIMEOUT_MS);
-        const options = { signal: signal ? AbortSignal.any([signal, limit]) : limit };
         const exposed = await this.expose([`net:${formatCidr(networkOf(inRange))}`], {
           masquerade: true,
-          ...options,
+signal: signal ? AbortSignal.any([signal, limit]) : limit,
         });
         changed ||= exposed.changed;
       }
@@ -161,6 +161,7 @@ export class AttachService implements AttachOperations {
     return { changed, ...(error !== null && { error }) };
   }
 
+  /** Removes addresses from a workload, and returns the ones that were removed. Idempotent. */
   async detach(target: string, addresses: readonly string[]): Promise<AddressesReply> {
     try {
       return await this.#detach(target, addresses);
@@ -245,9 +246,10 @@ export class AttachService implements AttachOperations {
     });
   }
 
+  /** Adds overlay addresses to the host, and returns them in CIDR notation. Idempotent. */
   async expose(
     addresses: readonly string[],
-    options: ExposeOptions & CancellableCallOptions,
+    options: ExposeOptions,
   ): Promise<AddressesReply> {
     const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
     await this.#context.names?.handleExposureChanged([]);
@@ -278,6 +280,7 @@ export class AttachService implements AttachOperations {
     }
   }
 
+  /** Removes overlay addresses from the host, and returns those no longer exposed. Idempotent. */
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
     const { cidrs: hidden, changed } = await this.#addressAssigner.hide(addresses);
     // An address that is still exposed with another prefix length keeps its DNS names.

@@ -4,6 +4,10 @@
  */
 
 import * as z from 'zod';
+import type { FeatureContext } from './context.js';
+import type { AttachService } from './attach-service.js';
+import type { NameService } from './names/name-service.js';
+import type { AddressService } from './addresses/address-service.js';
 import { ApiPath } from '../lib/api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
@@ -23,18 +27,16 @@ import {
 } from '../lib/core/http/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../lib/core/ip.js';
 import type { Problem } from '../lib/core/problem.js';
-import { createIpamApiRoutes } from './addresses/http-routes.js';
-import type { IpamOperations } from './addresses/ipam-operations.js';
-import type { AttachOperations } from './attach-operations.js';
-import type { DnsNameOperations } from './names/dns-name-operations.js';
+import { createIpamApiRoutes, parseCidrParameter } from './addresses/http-routes.js';
+import { EXPECTED_TARGET } from './registry/workload-target.js';
 import { createDnsNameRoutes } from './names/http-routes.js';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';
 const addressText = z.string(EXPECTED).regex(ADDRESS_SPEC_PATTERN, EXPECTED);
 const targetText = z
-  .string('expected the name or path of a network namespace, a process id or a container id')
-  .min(1, 'expected the name or path of a network namespace, a process id or a container id')
+  .string(EXPECTED_TARGET)
+  .min(1, EXPECTED_TARGET)
   .max(MAX_ATTACH_TARGET_LENGTH, `expected at most ${MAX_ATTACH_TARGET_LENGTH} characters`);
 const addressList = z
   .array(addressText, 'expected a list of addresses')
@@ -73,7 +75,7 @@ const attachRequest = z.strictObject({
         .nullable()
         .default(null),
     })
-    .default({ multicastRoute: true, gateway: false, anycast: false, names: [], hosts: null }),
+    .prefault({}),
 });
 
 const detachRequest = z.strictObject({ target: targetText, addresses: addressList });
@@ -95,28 +97,23 @@ export function createWorkloadApiRoutes({
   attachments,
   ipam,
   names,
-}: {
-  readonly attachments: AttachOperations;
-  readonly ipam: IpamOperations | null;
-  readonly names: DnsNameOperations | null;
-}): Route[] {
+}: FeatureContext): Route[] {
   return [
     ...(ipam === null ? [] : createIpamApiRoutes(ipam)),
     ...(names === null ? [] : createDnsNameRoutes(names)),
     ...legacyExposeRoutes(attachments),
-    ...exposeRoutes(attachments),
-    ...attachRoutes(attachments),
-  ];
-}
-
-/** Returns the HTTP endpoint that `weave doctor` calls to check the bridge ports of VMs. */
-export const createVmCheckRoute = (check: () => Promise<readonly Problem[]>): Route =>
-  createPostRoute(WorkloadEndpoints.vmCheck, z.strictObject({}), async () => ({
-    checks: await check(),
-  }));
-
-function attachRoutes(attachments: AttachOperations): Route[] {
-  return [
+    createPostRoute(
+      WorkloadEndpoints.expose,
+      exposeRequest,
+      ({ addresses, ...options }, signal) => attachments.expose(addresses, { ...options, signal }),
+      { mayBlock: true },
+    ),
+    createPostRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) =>
+      attachments.hide(addresses),
+    ),
+    createGetRoute(WorkloadEndpoints.exposures, async () => ({
+      exposures: await attachments.exposures(),
+    })),
     createPostRoute(
       WorkloadEndpoints.attach,
       attachRequest,
@@ -138,35 +135,26 @@ function attachRoutes(attachments: AttachOperations): Route[] {
   ];
 }
 
-function exposeRoutes(attachments: AttachOperations): Route[] {
-  return [
-    createPostRoute(
-      WorkloadEndpoints.expose,
-      exposeRequest,
-      ({ addresses, ...options }, signal) => attachments.expose(addresses, { ...options, signal }),
-      { mayBlock: true },
-    ),
-    createPostRoute(WorkloadEndpoints.hide, hideRequest, ({ addresses }) =>
-      attachments.hide(addresses),
-    ),
-    createGetRoute(WorkloadEndpoints.exposures, async () => ({
-      exposures: await attachments.exposures(),
-    })),
-  ];
-}
+/** Returns the HTTP endpoint that `weave doctor` calls to check the bridge ports of VMs. */
+export const createVmCheckRoute = (check: () => Promise<readonly Problem[]>): Route =>
+  createPostRoute(WorkloadEndpoints.vmCheck, z.strictObject({}), async () => ({
+    checks: await check(),
+  }));
+
+
 
 /**
  * Returns the `/expose` HTTP routes that are compatible with Weave Net 2, including its status
  * codes and error messages.
  */
-function legacyExposeRoutes(attachments: AttachOperations): Route[] {
+function legacyExposeRoutes(attachments: AttachService): Route[] {
   return [
     {
       method: 'POST',
       path: ApiPath.exposeCidr,
       parameters: ['skipNAT'],
       handle: async (request, reply) => {
-        const cidr = cidrParameter(request);
+        const cidr = formatCidr(parseCidrParameter(request));
         const masquerade = !parseBooleanParameter(request, 'skipNAT');
         try {
           await attachments.expose([cidr], { masquerade, open: true });
@@ -181,7 +169,7 @@ function legacyExposeRoutes(attachments: AttachOperations): Route[] {
       method: 'DELETE',
       path: ApiPath.exposeCidr,
       handle: async (request, reply) => {
-        await attachments.hide([cidrParameter(request)]);
+        await attachments.hide([formatCidr(parseCidrParameter(request))]);
         return sendText(reply, 204, '');
       },
     },
@@ -196,11 +184,3 @@ function hostName(text: string): string {
   }
 }
 
-function cidrParameter(request: HttpRequest): string {
-  const { ip, length } = request.params as { ip: string; length: string };
-  try {
-    return formatCidr(parseCidr(`${ip}/${length}`));
-  } catch (error) {
-    throw new RequestError('cidr-invalid', errorText(error));
-  }
-}

@@ -12,15 +12,48 @@
  */
 
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
 import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';
 import { cidrToHostRange, rangeContains } from '../../ipam/space/address-range.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
 import { toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
-import type { AttachOptions, ExposeOptions } from '../attach-operations.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
 import type { AddressContext, AddressService } from './address-service.js';
+
+export interface AttachOptions extends IpamRequestOptions {
+  readonly multicastRoute: boolean;
+  /**
+   * Whether to allow other workloads to use the same addresses. If true, an address that is already
+   * in use is not treated as a conflict.
+   */
+  readonly anycast?: boolean;
+  /**
+   * The fully qualified DNS names to register for the workload. Names outside the overlay's DNS
+   * domain are ignored. If this is null, the workload gets no DNS name at all, not even its
+   * container name.
+   */
+  readonly names?: readonly string[] | null;
+  /** The /etc/hosts entries to restore when the container restarts. See `AttachRequest`. */
+  readonly hosts?: EtcHostsSpec | null;
+}
+
+export interface ExposeOptions extends IpamRequestOptions {
+  readonly masquerade: boolean;
+  /**
+   * Whether to allow other hosts or workloads to use the same addresses. If true, an address that
+   * is already in use is not treated as a conflict.
+   */
+  readonly anycast?: boolean;
+  /** Whether the address is being assigned automatically rather than by the user. */
+  readonly automatic?: boolean;
+  /**
+   * Whether machines on the underlay may connect to the addresses' subnets through this host. Set
+   * this only at the operator's request. If it is omitted, new addresses are closed.
+   */
+  readonly open?: boolean;
+}
 
 interface AddressOwner {
   readonly ident: string;
@@ -148,7 +181,7 @@ export class AddressAssigner {
    */
   async expose(
     args: readonly string[],
-    options: ExposeOptions & IpamRequestOptions,
+    options: ExposeOptions,
   ): Promise<AddressChange> {
     const { host } = this.#context;
     const wanted = this.#parse(args);

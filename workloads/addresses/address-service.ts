@@ -34,7 +34,6 @@ import {
 } from './addresses-in-use.js';
 import type { ArpAddressProber } from './arp-address-prober.js';
 import { createIpamMembershipView } from './ipam-membership-view.js';
-import type { IpamOperations } from './ipam-operations.js';
 import type { IpamReportInput } from './ipam-report.js';
 import { IpamFileStore } from './ipam-store.js';
 import type { IpamConfig } from './options.js';
@@ -63,7 +62,7 @@ export interface Renumberer {
   ): Promise<void>;
 }
 
-export class AddressService implements IpamOperations {
+export class AddressService {
   readonly defaultSubnet;
   /** The whole allocation range. */
   readonly universe;
@@ -199,6 +198,7 @@ export class AddressService implements IpamOperations {
    * Verifies that the workload is running, and starts tracking it. If the registry lists the
    * workload as exited, this queries the container engine, because the engine's start event may not
    * have arrived yet.
+   * @throws {RequestError} `ipam-cancelled` if the workload is not running.
    */
   async expectRunning(ident: string): Promise<void> {
     const { workloads, hostDeps } = this.#context;

@@ -6,6 +6,7 @@
  */
 
 import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
+import type { AddressService } from './address-service.js';
 import { parseCniAttachmentId } from '../../lib/api/cni-endpoint.js';
 import { ApiPath } from '../../lib/api/http-paths.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
@@ -23,16 +24,31 @@ import {
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
 import { parseNetwork } from './address-arguments.js';
-import type { IpamOperations } from './ipam-operations.js';
 
 /** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;
 
-export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
+export function createIpamApiRoutes(ipam: AddressService): Route[] {
   return [
     ...allocationRoutes(ipam).map((route) => ({ ...route, mayBlock: true })),
     ...lookupRoutes(ipam),
-    ...releaseRoutes(ipam),
+    {
+      method: 'DELETE',
+      path: ApiPath.addressOf,
+      handle: async (request, reply) => {
+        const address = addressOf(request);
+        await prefixed('Unable to free: ', () => ipam.client.free(identOf(request), address));
+        return sendText(reply, 204, '');
+      },
+    },
+    {
+      method: 'DELETE',
+      path: ApiPath.addressesOf,
+      handle: async (request, reply) => {
+        await ipam.client.freeAll(identOf(request));
+        return sendText(reply, 204, '');
+      },
+    },
     {
       method: 'GET',
       path: ApiPath.ring,
@@ -59,27 +75,20 @@ export function createIpamApiRoutes(ipam: IpamOperations): Route[] {
   ];
 }
 
-function allocationRoutes(ipam: IpamOperations): Route[] {
+function allocationRoutes(ipam: AddressService): Route[] {
   const parseOwner = (request: HttpRequest) => {
     return { ident: identOf(request), watched: isParameterTrue(request, 'check-alive') };
   };
-  /**
-   * Calls `ask` to perform an allocation or a claim. If the client set the `check-alive` parameter,
-   * this first verifies that the workload is running.
-   */
-  const run = async <T>(
-    { ident, watched }: ReturnType<typeof parseOwner>,
-    ask: () => Promise<T>,
-  ) => {
+  /** Verifies that the workload is running, if the client set the `check-alive` parameter. */
+  const checkAlive = async ({ ident, watched }: ReturnType<typeof parseOwner>) => {
     if (watched && ident !== ANONYMOUS_OWNER_ID) await ipam.expectRunning(ident);
-    return await ask();
   };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const owner = parseOwner(request);
     const signal = createClientDisconnectSignal(reply);
     return await respondOrCancel(reply, async () => {
-      const allocation = { ...owner, subnet };
-      const { cidr } = await run(owner, () => ipam.client.allocate(allocation, { signal }));
+      await checkAlive(owner);
+const { cidr } = await ipam.client.allocate({ ...owner, subnet }, { signal });
       return sendText(reply, 200, formatCidr(cidr));
     });
   };
@@ -104,7 +113,8 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
         const allocation = { ...owner, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {
-            await run(owner, () => ipam.client.claim(allocation, { signal }));
+            await checkAlive(owner);
+await ipam.client.claim(allocation, { signal });
           });
           return sendText(reply, 204, '');
         });
@@ -113,7 +123,7 @@ function allocationRoutes(ipam: IpamOperations): Route[] {
   ];
 }
 
-function lookupRoutes(ipam: IpamOperations): Route[] {
+function lookupRoutes(ipam: AddressService): Route[] {
   const lookup = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
     const id = identOf(request);
     // CNI allocates addresses for each interface of a container, under the ID of that attachment.
@@ -149,27 +159,6 @@ function lookupRoutes(ipam: IpamOperations): Route[] {
   ];
 }
 
-function releaseRoutes(ipam: IpamOperations): Route[] {
-  return [
-    {
-      method: 'DELETE',
-      path: ApiPath.addressOf,
-      handle: async (request, reply) => {
-        const address = addressOf(request);
-        await prefixed('Unable to free: ', () => ipam.client.free(identOf(request), address));
-        return sendText(reply, 204, '');
-      },
-    },
-    {
-      method: 'DELETE',
-      path: ApiPath.addressesOf,
-      handle: async (request, reply) => {
-        await ipam.client.freeAll(identOf(request));
-        return sendText(reply, 204, '');
-      },
-    },
-  ];
-}
 
 function identOf(request: HttpRequest): string {
   const { id } = request.params as { id: string };
@@ -192,8 +181,13 @@ function cidrOf(request: HttpRequest): Cidr {
   if (/^[0-9a-f.]*:/i.test(text)) {
     throw new RequestError('cidr-invalid', `invalid Non-IPv4 address not supported: ${text}`);
   }
+  return parseCidrParameter(request);
+}
+
+/** Parses the path parameters `ip` and `length`. */
+export function parseCidrParameter(request: HttpRequest): Cidr {
   try {
-    return parseCidr(text);
+    return parseCidr(cidrText(request));
   } catch (error) {
     throw new RequestError('cidr-invalid', errorText(error));
   }

@@ -47,11 +47,6 @@ const changeSchema = z.object({
   updated: z.array(allocationSchema).optional(),
   deleted: z.array(z.string()).optional(),
 });
-interface JournalEntry {
-  snapshotHeader?: IpamSnapshotHeader;
-  updated?: readonly ParsedAllocation[];
-  deleted?: readonly string[];
-}
 
 export interface JournalReplayResult {
   /** The snapshot with all complete changes applied. */
@@ -83,7 +78,7 @@ export function replayIpamJournal(
   const lines = text.split('\n');
   const rest = lines.pop() as string;
   const owned = new Map(snapshot.owned.map((allocation) => [allocation.ident, allocation]));
-  let head: IpamSnapshotHeader = snapshotHead(snapshot);
+  let head: IpamSnapshotHeader = snapshot;
   let sum = '';
   let changeCount = 0;
   const result = (
@@ -167,10 +162,11 @@ export class IpamJournal {
       if (allocation === null) deleted.push(ident);
       else updated.push(allocation);
     }
-    const change: JournalEntry = {};
-    if (stateWithoutAllocations !== null) change.snapshotHeader = stateWithoutAllocations;
-    if (updated.length > 0) change.updated = updated;
-    if (deleted.length > 0) change.deleted = deleted;
+    const change = {
+      ...(stateWithoutAllocations !== null && { snapshotHeader: stateWithoutAllocations }),
+      ...(updated.length > 0 && { updated }),
+      ...(deleted.length > 0 && { deleted }),
+    };
     if (Object.keys(change).length > 0) await this.#append(change);
   }
 
@@ -189,9 +185,6 @@ export class IpamJournal {
   }
 }
 
-function snapshotHead({ owned: _, ...head }: IpamSnapshot): IpamSnapshotHeader {
-  return head;
-}
 
 const chainedChecksum = (before: string, json: string): string =>
   createHash('sha256').update(before).update(json).digest('hex').slice(0, SUM_LENGTH);

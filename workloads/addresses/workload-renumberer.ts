@@ -21,6 +21,7 @@ import { errorCode, errorText } from '../../lib/core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { FeatureContext } from '../context.js';
+import { subnetArgument } from '../registry/workload-registry.js';
 import { RENUMBERED } from '../problems.js';
 import type { Renumberer } from './address-service.js';
 
@@ -143,12 +144,10 @@ export class WorkloadRenumberer implements Renumberer {
     conflict: AddressInPeerRangeStatus,
     { cidr, ...options }: ExposedAddressRecord,
   ) {
-    const { attachments, names } = this.#context;
-    await this.#release(conflict);
-    const after = await this.#obtain(cidr, (signal) =>
+    const { attachments } = this.#context;
+    const after = await this.#obtain(conflict, cidr, (signal) =>
       attachments.expose([subnetArgument(cidr)], { ...options, signal }),
     );
-    if (after !== null) names?.copyNames(cidr, after);
     await attachments.hide([cidr]);
     return after;
   }
@@ -158,7 +157,7 @@ export class WorkloadRenumberer implements Renumberer {
     attachment: AttachedWorkload,
     cidr: string,
   ) {
-    const { attachments, hostDeps, workloads, names } = this.#context;
+    const { attachments, hostDeps, workloads } = this.#context;
     // The name by which a container was attached may since have passed to another container.
     const id = workloads.registry.ports().get(attachment.portName) ?? attachment.ident;
     const isContainer = id === conflict.ident && (await hostDeps.engines.listNames()).has(id);
@@ -168,32 +167,33 @@ export class WorkloadRenumberer implements Renumberer {
       multicastRoute: spec?.multicastRoute ?? false,
       names: spec?.cidrsWithoutDns.includes(cidr) === true ? null : [],
     };
-    await this.#release(conflict);
-    const after = await this.#obtain(cidr, (signal) =>
+    const after = await this.#obtain(conflict, cidr, (signal) =>
       attachments.attach(target, [subnetArgument(cidr)], { ...options, signal }),
     );
-    if (after !== null) names?.copyNames(cidr, after);
     await attachments.detach(target, [cidr]);
     return after;
   }
 
-  /** Requests a new address, and returns null if the request fails or times out. */
+  /**
+   * Releases a conflicting address, requests a new one and gives it the same DNS names. Returns
+   * null if the request fails or times out.
+   */
   async #obtain(
+    { ident, cidr }: AddressInPeerRangeStatus,
     before: string,
     ask: (signal: AbortSignal) => Promise<{ readonly addresses: readonly string[] }>,
   ): Promise<string | null> {
+    const { env, ipam, names } = this.#context;
+    await ipam?.client.freeIfOwnedBy(ident, formatIpv4(cidr.address));
     const signal = AbortSignal.timeout(this.#timeoutMs);
-    try {
-      return (await ask(signal)).addresses[0] ?? null;
-    } catch (error) {
+    const reply = await ask(signal).catch((error: unknown) => {
       if (signal.aborted) this.#timeoutMs = NEXT_LIMIT_MS;
       const fields = { before, code: errorCode(error), error: errorText(error) };
-      this.#context.env.log.error(
-        'failed to allocate a replacement for a conflicting workload address',
-        fields,
-      );
-      return null;
-    }
+      env.log.error('failed to allocate a replacement for a conflicting workload address', fields);
+    });
+    const after = reply?.addresses[0] ?? null;
+    if (after !== null) names?.copyNames(before, after);
+    return after;
   }
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
@@ -201,10 +201,6 @@ export class WorkloadRenumberer implements Renumberer {
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 
-  /** Releases an address if it is still allocated to the workload that had the conflict. */
-  async #release({ ident, cidr }: AddressInPeerRangeStatus): Promise<void> {
-    await this.#context.ipam?.client.freeIfOwnedBy(ident, formatIpv4(cidr.address));
-  }
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {
     return (await this.#context.hostDeps.engines.listNames()).get(ident) ?? target;
@@ -222,6 +218,3 @@ export class WorkloadRenumberer implements Renumberer {
     log.warn('renumbered a workload whose address conflicted with another host', fields);
   }
 }
-
-/** Returns the `net:` argument that requests an address in the same subnet. */
-const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;

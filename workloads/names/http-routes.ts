@@ -8,6 +8,7 @@ import {
   type DnsNameEntry,
   MAX_CONTAINER_ID_CHARS,
 } from '../../dns/name-entry.js';
+import type { NameService } from './name-service.js';
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import {
   type DnsRecordData,
@@ -27,14 +28,13 @@ import {
   sendText,
 } from '../../lib/core/http/io/route-helpers.js';
 import { getAddressBitLength, parseIp } from '../../lib/core/ip.js';
-import type { DnsNameOperations } from './dns-name-operations.js';
 
 interface NamePathParams {
   readonly container?: string;
   readonly ip?: string;
 }
 
-export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
+export function createDnsNameRoutes(names: NameService): Route[] {
   const text = (path: string, value: () => string): Route => ({
     method: 'GET',
     path,
@@ -45,8 +45,8 @@ export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
     sendChangeText(reply, 204, '', await names.remove(filterOf(request)));
   return [
     text(ApiPath.domain, () => names.domain),
-    text(ApiPath.dnsAddress, () => names.address()),
-    text(ApiPath.dnsAddressAndPort, () => names.addressAndPort()),
+    text(ApiPath.dnsAddress, () => names.server.address()),
+    text(ApiPath.dnsAddressAndPort, () => names.server.addressAndPort()),
     ...[ApiPath.nameOf, ApiPath.namesOf].map(
       (path): Route => ({
         method: 'PUT',
@@ -73,7 +73,7 @@ export function createDnsNameRoutes(names: DnsNameOperations): Route[] {
   ];
 }
 
-async function addName(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {
+async function addName(names: NameService, request: HttpRequest, reply: HttpResponse) {
   const { container = '' } = request.params as NamePathParams;
   const record = recordOf(request);
   if (record === undefined) {
@@ -97,7 +97,7 @@ async function addName(names: DnsNameOperations, request: HttpRequest, reply: Ht
   return sendChangeText(reply, 204, '', changed);
 }
 
-async function listNames(names: DnsNameOperations, request: HttpRequest, reply: HttpResponse) {
+async function listNames(names: NameService, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept !== 'application/json') return sendText(reply, 405, '');
   const entries = [...names.list()].sort(compareNameEntriesForDisplay).map(viewOf);
   return sendText(reply, 200, `${entries.length === 0 ? 'null' : JSON.stringify(entries)}\n`);

@@ -37,7 +37,6 @@ import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
 import type { StoredDnsName } from '../registry/workload-store.js';
-import type { AddDnsNameOptions, DnsNameOperations } from './dns-name-operations.js';
 import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
 import { explainDnsProblems } from './explain-dns-problems.js';
 import { HostDnsConfigurator } from './host-dns-configurator.js';
@@ -81,7 +80,7 @@ export function createNameRegistry(
   return names;
 }
 
-export class NameService implements DnsNameOperations {
+export class NameService {
   /**
    * Called after a workload's DNS names have been registered. The attach operation does not finish
    * until the returned promise resolves.
@@ -232,13 +231,7 @@ export class NameService implements DnsNameOperations {
     });
   }
 
-  address(): string {
-    return this.server.address();
-  }
 
-  addressAndPort(): string {
-    return this.server.addressAndPort();
-  }
 
   /** Returns the name, without the domain, of the service or container that has a record. */
   mainNameOf({ origin, containerId }: DnsNameEntry): string | null {
@@ -248,6 +241,7 @@ export class NameService implements DnsNameOperations {
     return (replica ? `${replica.service}.${replica.project}` : name).toLowerCase();
   }
 
+  /** Returns the entries of all peers, including tombstones. */
   list() {
     return [...this.#names.table.allVisible()];
   }
@@ -265,11 +259,17 @@ export class NameService implements DnsNameOperations {
     throw new RequestError('name-reserved', text, 409);
   }
 
+  /**
+   * Registers a DNS record, and returns whether it is new.
+   * @param name A fully qualified name within the domain, or null to derive it from the container.
+   * @param options.checkAlive Whether the ID refers to a container. If so, the ID is expanded to
+   *   the full container ID, and the name is only added if the container is running.
+   */
   async add(
     containerId: string,
     record: DnsRecordData,
     name: string | null,
-    { checkAlive }: AddDnsNameOptions,
+    { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<boolean> {
     const { workloads, workloadStore } = this.#context;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
@@ -291,12 +291,12 @@ export class NameService implements DnsNameOperations {
       .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
     const records =
       id === EXPOSED_HOST_OWNER_ID && exposed !== undefined
-        ? this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength).map(parseAddressRecord)
+        ? this.#addressesOf([exposed.cidr]).map(parseAddressRecord)
         : [record];
     const changed = this.#names.detectChange(() => {
       for (const data of records) this.#names.register(hostname, id, data);
     });
-    if (checkAlive && (await this.#isDead(containerId))) {
+    if (checkAlive && (await this.#inspect(containerId))?.isRunning === false) {
       this.#names.remove({ containerId: id });
       throw new RequestError(
         'container-ended',
@@ -311,6 +311,7 @@ export class NameService implements DnsNameOperations {
     throw new RequestError('names-unsaved', text, 503);
   }
 
+  /** Removes the matching local records, and returns whether there were any. */
   async remove(filter: DnsEntryFilter): Promise<boolean> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
@@ -320,10 +321,15 @@ export class NameService implements DnsNameOperations {
     const changed = isReleased || removed.length > 0;
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
     // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
-    const [, derived] = this.#withDerivedIpv6([`${filter.record.data}/32`]).map(stripPrefixLength);
+    const [, derived] = this.#addressesOf([`${filter.record.data}/32`]);
     if (derived === undefined) return changed;
     return (await this.remove({ ...filter, record: parseAddressRecord(derived) })) || changed;
   }
+
+  /** Returns the addresses and their derived IPv6 addresses, without prefix lengths. */
+  #addressesOf(cidrs: readonly string[]): string[] {
+return this.#withDerivedIpv6(cidrs).map(stripPrefixLength);
+}
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
     return this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
@@ -360,8 +366,8 @@ export class NameService implements DnsNameOperations {
    * This is used when a workload is given a new address.
    */
   copyNames(before: string, after: string): void {
-    const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
-    const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
+    const former = this.#addressesOf([before]);
+    const next = this.#addressesOf([after]);
     for (const { hostname, containerId, data, isAutomatic } of this.#names.listLocalEntries()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
@@ -375,18 +381,14 @@ export class NameService implements DnsNameOperations {
    * @param hidden The addresses that were removed.
    */
   async handleExposureChanged(hidden: readonly string[]): Promise<void> {
-    for (const cidr of this.#withDerivedIpv6(hidden)) {
-      const record = parseAddressRecord(stripPrefixLength(cidr));
+    for (const record of this.#addressesOf(hidden).map(parseAddressRecord)) {
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
     await this.server.handleExposureChanged();
   }
 
-  async #isDead(target: string): Promise<boolean> {
-    const container = await inspectContainer(this.#context.config.engineSockets, target).catch(
-      () => null,
-    );
-    return container !== null && !container.isRunning;
+  #inspect(target: string) {
+return inspectContainer(this.#context.config.engineSockets, target).catch(() => null);
   }
 
   /**
@@ -396,9 +398,7 @@ export class NameService implements DnsNameOperations {
   async #identify(target: string): Promise<string> {
     const { workloads } = this.#context;
     const known = await workloads.identify(target).catch(() => null);
-    if (known !== null) return known.id;
-    const { engineSockets } = this.#context.config;
-    return (await inspectContainer(engineSockets, target).catch(() => null))?.id ?? target;
+return (known ?? (await this.#inspect(target)))?.id ?? target;
   }
 
   #storedNames(): StoredDnsName[] {
@@ -433,9 +433,7 @@ export class NameService implements DnsNameOperations {
   #restore(): void {
     const { host, workloads, workloadStore } = this.#context;
     const { log } = this.#context.env;
-    const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(
-      stripPrefixLength,
-    );
+    const exposed = this.#addressesOf(host.exposures().map(({ cidr }) => cidr));
     for (const stored of workloadStore.loaded.names) {
       const { hostname, containerId, attached, isDerivedIpv6, isAutomatic, ...record } = stored;
       if (containerId === HOST_DNS_PSEUDO_CONTAINER_ID) this.#hostRegistrar?.restore(hostname);

@@ -26,11 +26,11 @@ const isGivenName = (entry: DnsNameEntry, hostname: string): boolean =>
 
 export class VmDnsNameRegistrar {
   readonly #names: DnsNameRegistry;
-  readonly #pinnedLabelOf: (id: string) => string | null;
+  /** Returns the name under which allow rules protect a VM, or null if they do not. */
+  readonly pinnedLabelOf: (id: string) => string | null;
 
-  /** @param pinnedLabelOf Returns the name that a VM must keep, or null if it is free to choose. */
   constructor(names: DnsNameRegistry, pinnedLabelOf: (id: string) => string | null = () => null) {
-    this.#pinnedLabelOf = pinnedLabelOf;
+    this.pinnedLabelOf = pinnedLabelOf;
     this.#names = names;
   }
 
@@ -49,14 +49,10 @@ export class VmDnsNameRegistrar {
     return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
   }
 
-  /** Returns the name under which allow rules protect the VM, or null if they do not. */
-  pinnedLabelOf(id: string): string | null {
-    return this.#pinnedLabelOf(id);
-  }
 
   /** Returns whether allow rules protect the VM, so that it must keep its name. */
   isPinned(id: string): boolean {
-    return this.#pinnedLabelOf(id) !== null;
+    return this.pinnedLabelOf(id) !== null;
   }
 
   /**
@@ -78,7 +74,7 @@ export class VmDnsNameRegistrar {
   ): string | null {
     const names = this.#names;
     const present = [...names.table.entriesOfContainer(id)];
-    const pinned = requested === null ? null : this.#pinnedLabelOf(id);
+    const pinned = requested === null ? null : this.pinnedLabelOf(id);
     const hasMoved = ({ hostname }: DnsNameEntry): boolean =>
       [...names.table.lookUp(hostname)].some(
         ({ containerId, origin }) => containerId === id && origin !== names.localPeer,

@@ -11,6 +11,7 @@
  * Source: docs/weave-net-2/ipam.md 13.
  */
 
+import * as z from 'zod';
 import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
 import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
 import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
@@ -18,39 +19,50 @@ import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { ContainerEvent } from './container-engine-api.js';
 
+const strings = z.array(z.string()).readonly();
+
+/** A route inside a workload that uses this host as its gateway. */
+const routeSchema = z.object({
+  destination: z.string(),
+  /** This host's address in the workload's subnet, or null if the host has no address there. */
+  gateway: z.string().nullable(),
+});
+export type GatewayRoute = Readonly<z.infer<typeof routeSchema>>;
+
 /**
  * The addresses and options with which a workload was attached. They are stored so that a container
  * can be reattached in the same way when it restarts.
  */
-export interface AttachSpec {
+const attachSpecSchema = z.object({
   /**
    * The workload's addresses in CIDR notation. An address that has not been allocated yet is given
    * as `net:CIDR` or `net:default`.
    */
-  readonly cidrs: readonly string[];
+  cidrs: strings,
   /**
    * Whether the user specified the exact addresses. If so, the workload must not be given different
    * addresses when it restarts.
    */
-  readonly hasStaticAddresses: boolean;
-  readonly multicastRoute: boolean;
+  hasStaticAddresses: z.boolean(),
+  multicastRoute: z.boolean(),
   /** The addresses in `cidrs` that are intentionally shared with other workloads. */
-  readonly anycastCidrs: readonly string[];
+  anycastCidrs: strings.default([]),
   /** The DNS names given with `--name`. */
-  readonly names: readonly string[];
+  names: strings,
   /**
    * The addresses in `cidrs` that were attached with DNS registration disabled. No DNS name
    * resolves to them.
    */
-  readonly cidrsWithoutDns: readonly string[];
+  cidrsWithoutDns: strings,
   /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
-  readonly hosts: EtcHostsSpec | null;
+  hosts: z.object({ own: z.boolean(), others: strings }).nullable(),
   /**
    * A pod's routes that do not follow this host's address, in the order of installation. An on-link
    * route has no gateway.
    */
-  readonly staticRoutes?: readonly { destination: string; gateway: string | null }[] | undefined;
-}
+  staticRoutes: z.array(routeSchema).readonly().optional(),
+});
+export type AttachSpec = Readonly<z.infer<typeof attachSpecSchema>>;
 
 export const EMPTY_ATTACH_SPEC: AttachSpec = {
   cidrs: [],
@@ -62,30 +74,25 @@ export const EMPTY_ATTACH_SPEC: AttachSpec = {
   hosts: null,
 };
 
-/** A route inside a workload that uses this host as its gateway. */
-export interface GatewayRoute {
-  readonly destination: string;
-  /** This host's address in the workload's subnet, or null if the host has no address there. */
-  readonly gateway: string | null;
-}
 
 /** The stored form of a registry entry. */
-export interface StoredWorkload {
+export const storedWorkloadSchema = z.object({
   /**
    * The ID under which the workload's addresses are allocated, such as a full container ID or a
    * namespace name.
    */
-  readonly id: string;
+  id: z.string(),
   /** The name of the host end of the workload's veth pair, or null if unknown. */
-  readonly port: string | null;
+  port: z.string().nullable(),
   /**
    * The socket path of the engine that runs the container, or null if it is unknown. The container
    * only counts as removed if this engine no longer lists it.
    */
-  readonly engine: string | null;
-  readonly spec: AttachSpec | null;
-  readonly routes: readonly GatewayRoute[];
-}
+  engine: z.string().nullable(),
+  spec: attachSpecSchema.nullable(),
+  routes: z.array(routeSchema).readonly(),
+});
+export type StoredWorkload = Readonly<z.infer<typeof storedWorkloadSchema>>;
 
 export type WorkloadRegistryAction =
   /**
@@ -120,12 +127,7 @@ export interface WorkloadRegistryHostState {
   namespaceExists(target: string): boolean;
 }
 
-interface WorkloadEntry {
-  readonly id: string;
-  port: string | null;
-  engine: string | null;
-  spec: AttachSpec | null;
-  routes: readonly GatewayRoute[];
+interface WorkloadEntry extends z.infer<typeof storedWorkloadSchema> {
   state: 'running' | 'resting' | 'stopped';
   /** The time at which the workload exited. */
   endedAtMs: number;
@@ -185,9 +187,7 @@ export class WorkloadRegistry {
 
   constructor(stored: readonly StoredWorkload[], view: WorkloadRegistryHostState) {
     this.#hostState = view;
-    for (const { id, port, engine, spec, routes } of stored) {
-      Object.assign(this.#getOrCreate(id), { port, engine, spec, routes });
-    }
+    for (const workload of stored) Object.assign(this.#getOrCreate(workload.id), workload);
   }
 
   /** Returns the entries that must be persisted across router restarts. */
@@ -600,13 +600,16 @@ export class WorkloadRegistry {
   }
 }
 
+/** Returns the `net:` argument that requests an address in the same subnet. */
+export const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
+
 /** Returns the arguments that request new addresses in the same subnets, except for `kept`. */
 const networksOf = (cidrs: readonly string[], kept: readonly string[]): string[] => [
   ...new Set(
     cidrs.map((cidr) =>
       cidr.startsWith('net:') || kept.includes(cidr)
         ? cidr
-        : `net:${formatCidr(networkOf(parseCidr(cidr)))}`,
+        : subnetArgument(cidr),
     ),
   ),
 ];

@@ -13,43 +13,9 @@ import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { storedVmSchema } from '../vms/vm-registry.js';
+import { storedWorkloadSchema } from './workload-registry.js';
 
-const texts = z.array(z.string()).readonly();
-const routes = z
-  .array(z.object({ destination: z.string(), gateway: z.string().nullable() }))
-  .readonly();
-/** The schema of `StoredWorkload`. */
-const workload = z.object({
-  id: z.string(),
-  port: z.string().nullable(),
-  engine: z.string().nullable(),
-  spec: z
-    .object({
-      cidrs: texts,
-      names: texts,
-      cidrsWithoutDns: texts,
-      hasStaticAddresses: z.boolean(),
-      multicastRoute: z.boolean(),
-      anycastCidrs: texts.default([]),
-      hosts: z.object({ own: z.boolean(), others: texts }).nullable(),
-      staticRoutes: routes.optional(),
-    })
-    .nullable(),
-  routes,
-});
-/** The schema of `StoredVm`. */
-const vm = z.object({
-  id: z.string(),
-  label: z.string().nullable(),
-  dnsLabel: z.string().nullable().default(null),
-  lastSeenMs: z.number(),
-  portKey: z.string().nullable().default(null),
-  usesDhcp: z.boolean().default(false),
-  lease: z
-    .object({ gateway: z.string().nullable(), nameServer: z.string().nullable() })
-    .nullable()
-    .default(null),
-});
 const name = z.object({
   hostname: z.string(),
   containerId: z.string(),
@@ -79,8 +45,8 @@ const container = z.object({
 const content = z.object({
   /** The peer name under which the DNS names were registered. */
   peerName: z.number(),
-  workloads: z.array(workload),
-  vms: z.array(vm),
+  workloads: z.array(storedWorkloadSchema),
+  vms: z.array(storedVmSchema),
   names: z.array(name),
   containers: z.array(container).default([]),
 });

@@ -10,6 +10,7 @@ import type { ContainerEngines } from '../../lib/core/container-types.js';
 import { isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
 
+export const EXPECTED_TARGET = 'expected the name or path of a network namespace, a process id or a container id';
 const MAX_TARGET_LENGTH = 4096;
 /** The number of digits in the largest PID (PID_MAX_LIMIT is 2^22). */
 const MAX_PID_DIGITS = 7;
@@ -49,32 +50,16 @@ export async function identifyTargetWorkload(
 ): Promise<{ readonly netns: NetnsHandle; readonly ident: string }> {
   const found = await find(target, deps);
   const netns = openFound(target, found, deps);
-  const { path, container } = found;
-  const ident = container ?? identOfNetns({ path, inode: netns.inode }, deps.netns) ?? target;
+  const pid = /\/(\d+)\/ns\/net$/.exec(found.path)?.[1];
+  const container = found.container ?? (pid === undefined ? null : deps.netns.containerOf(Number(pid)));
+  const ident = container ?? deps.netns.nameOf(netns.inode) ?? target;
   return { netns, ident };
 }
 
-/**
- * Returns the workload ID for a network namespace. The ID is that of the container that owns the
- * namespace, or otherwise the namespace's name. Returns null if neither exists.
- */
-function identOfNetns(
-  { path, inode }: { readonly path: string; readonly inode: number },
-  netns: NetnsManager,
-): string | null {
-  const pid = /\/(\d+)\/ns\/net$/.exec(path)?.[1];
-  const container = pid === undefined ? null : netns.containerOf(Number(pid));
-  return container ?? netns.nameOf(inode);
-}
 
 /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
 export function targetNetnsExists(target: string, netns: NetnsManager): boolean {
-  if (!target.startsWith('/')) {
-    const isPid = /^\d+$/.test(target) && target.length <= MAX_PID_DIGITS;
-    return (
-      netns.findNamed(target) !== null || (isPid && netns.findProcess(Number(target)) !== null)
-    );
-  }
+  if (!target.startsWith('/')) return findByNameOrPid(target, netns) !== null;
   try {
     netns.open(target).close();
     return true;
@@ -83,6 +68,11 @@ export function targetNetnsExists(target: string, netns: NetnsManager): boolean 
     // Otherwise a running workload could lose its addresses.
     return isResourceExhaustion(error);
   }
+}
+
+function findByNameOrPid(target: string, netns: NetnsManager): string | null {
+  const isPid = /^\d+$/.test(target) && target.length <= MAX_PID_DIGITS;
+  return netns.findNamed(target) ?? (isPid ? netns.findProcess(Number(target)) : null);
 }
 
 function openFound(target: string, found: ResolvedTarget, deps: WorkloadTargetDeps): NetnsHandle {
@@ -106,7 +96,7 @@ async function find(
   if (target === '' || target.length > MAX_TARGET_LENGTH || target.includes('\0')) {
     throw new RequestError(
       'target-invalid',
-      'expected the name or path of a network namespace, a process id or a container id',
+      EXPECTED_TARGET,
     );
   }
   if (target.startsWith('/')) return plain(target);
@@ -116,12 +106,8 @@ async function find(
       `"${target}": a path must start with "/"; to attach a pod, use the weave.works/network annotation or the cluster network`,
     );
   }
-  const named = netns.findNamed(target);
+  const named = findByNameOrPid(target, netns);
   if (named !== null) return plain(named);
-  if (/^\d+$/.test(target) && target.length <= MAX_PID_DIGITS) {
-    const ofProcess = netns.findProcess(Number(target));
-    if (ofProcess !== null) return plain(ofProcess);
-  }
   const running = await engines.findRunning(target);
   if (running === null) {
     throw new RequestError(

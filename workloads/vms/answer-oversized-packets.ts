@@ -1,3 +1,4 @@
+/** X */
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
 import type { HostContext } from '../../host/context.js';

@@ -39,7 +39,7 @@ import { type DhcpAction, DhcpServer } from './dhcp-server.js';
 import { PortFrameReader } from './port-frame-reader.js';
 import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
-import type { VmContext, VmService } from './vm-service.js';
+import { includesAddress, type VmContext, type VmService } from './vm-service.js';
 
 interface DhcpContext extends VmContext {
   readonly vms: VmService;
@@ -345,7 +345,7 @@ export class DhcpService {
     const { clientMac, type } = message;
     const ident = vmIdForMac(clientMac);
     if (!vms.isRunning(clientMac)) return 'no reply';
-    for (const { address } of this.#allocatedAddresses(ident)) {
+    for (const { address } of vms.allocatedAddresses(ident)) {
       // The VM may have started to use an address from its previous host during the delay.
       if (address === wanted && !this.#isAddressLost(address)) return address;
       await ipam.client.free(ident, address);
@@ -396,7 +396,7 @@ export class DhcpService {
     const { attachments, vms } = this.#context;
     const hostAddress = this.#serverAddress();
     const { universe } = this.#context.ipam;
-    const held = this.#allocatedAddresses(vmIdForMac(message.clientMac)).find(
+    const held = vms.allocatedAddresses(vmIdForMac(message.clientMac)).find(
       (cidr) => cidr.address === address,
     );
     // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
@@ -424,7 +424,7 @@ export class DhcpService {
   #findOutdatedLeases(): Problem[] {
     const { attachments, vms } = this.#context;
     return vms.listRunning().flatMap(({ id, label, lease }) => {
-      const [cidr] = this.#allocatedAddresses(id);
+      const [cidr] = vms.allocatedAddresses(id);
       if (lease === null || cidr === undefined) return [];
       const { gateway, nameServer } = serversOf(attachments.reconciler.leaseSettingsFor(cidr));
       const lacks = (setting: string): Problem =>
@@ -440,16 +440,11 @@ export class DhcpService {
     });
   }
 
-  #allocatedAddresses(ident: string): readonly Cidr[] {
-    return this.#context.ipam.client.lookup(ident, this.#context.ipam.universe);
-  }
 
   /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isAddressLost(address: Ip): boolean {
     const { stranded, duplicates } = this.#context.ipam.client.localConflicts();
-    const isIt = ({ cidr }: { readonly cidr: { readonly address: number } }): boolean =>
-      formatIpv4(cidr.address as Ipv4) === address;
-    return stranded.some(isIt) && duplicates.some(isIt);
+return includesAddress(stranded, address) && includesAddress(duplicates, address);
   }
 
   #serverAddress(): Ip | null {

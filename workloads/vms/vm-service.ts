@@ -11,7 +11,7 @@ import { RequestError } from '../../lib/core/errors.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { AddressContext, AddressService } from '../addresses/address-service.js';
 import type { NameService } from '../names/name-service.js';
@@ -97,7 +97,7 @@ export class VmService {
       ipam.client.list().map(({ ident }) => ident),
       {
         findOwner: (address) => ipam.client.findOwner(address),
-        countOf: (id) => this.#allocatedAddresses(id).length,
+        countOf: (id) => this.allocatedAddresses(id).length,
       },
       clock.wallMs(),
     );
@@ -136,7 +136,7 @@ export class VmService {
   #describe(id: string, label: string | null): WorkloadAttachmentInfo {
     const mac = formatMac(macFromVmId(id));
     const isOff = !this.#registry.isRunning(id);
-    const cidrs = this.#allocatedAddresses(id).map(formatCidr);
+    const cidrs = this.allocatedAddresses(id).map(formatCidr);
     return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
   }
 
@@ -256,7 +256,7 @@ export class VmService {
 
   /** Returns the IPv4 addresses that are allocated to a VM. */
   addressesOf(nicMac: Mac): readonly Ip[] {
-    return this.#allocatedAddresses(vmIdForMac(nicMac)).map(({ address }) => address);
+    return this.allocatedAddresses(vmIdForMac(nicMac)).map(({ address }) => address);
   }
 
   /** Whether this host has any known VMs, or any bridge ports that Weave Net did not create. */
@@ -339,7 +339,7 @@ export class VmService {
     const { names, env } = this.#context;
     if (names === null) return;
     const isThere = this.#registry.isRunning(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
-    const addresses = isThere ? this.#allocatedAddresses(id).map(({ address }) => address) : [];
+    const addresses = isThere ? this.allocatedAddresses(id).map(({ address }) => address) : [];
     const registered = names.vms.set(id, label, addresses, dnsLabel, mayDropSuffix);
     this.#registry.updateEntry(id, { dnsLabel: registered });
   }
@@ -418,11 +418,11 @@ export class VmService {
     const gone = this.#registry.list().filter(isWanted);
     this.#isFirstPoll = false;
     const releaseIfMigrated = async ({ id }: StoredVm): Promise<void> => {
-      const [first] = this.#allocatedAddresses(id);
+      const [first] = this.allocatedAddresses(id);
       const users = first === undefined ? [] : await arpProber.findAllOwners(first.address);
       const isElsewhere =
         users.includes(macFromVmId(id)) && !this.#localVmPorts().has(macFromVmId(id));
-      const isLeft = first === undefined || (isElsewhere && isShared(ipam, first.address));
+      const isLeft = first === undefined || (isElsewhere && includesAddress(ipam.client.localConflicts().moved, first.address));
       // The VM may have started again while the probe was in progress.
       if (isLeft && !this.#registry.isRunning(id)) this.#perform(this.#registry.release(id));
     };
@@ -454,10 +454,10 @@ export class VmService {
     }
   }
 
-  #allocatedAddresses(id: string): readonly Cidr[] {
+  allocatedAddresses(id: string): readonly Cidr[] {
     return this.#context.ipam.client.lookup(id, this.#context.ipam.universe);
   }
 }
 
-const isShared = (ipam: AddressService, address: Ip): boolean =>
-  ipam.client.localConflicts().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);
+/** Returns whether one of the allocator's conflicts is about the address. */
+export const includesAddress = (conflicts: readonly { cidr: { address: Ipv4 } }[], address: Ip): boolean => conflicts.some(({ cidr }) => formatIpv4(cidr.address) === address);

@@ -4,9 +4,9 @@
  */
 
 import { parseAddressRecord } from '../../../dns/record-data.js';
+import type { NameService } from '../../../workloads/names/name-service.js';
 import { parseHostName } from '../../../lib/core/domain-name.js';
 import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
-import type { DnsNameOperations } from '../../../workloads/names/dns-name-operations.js';
 import { runWithConcurrencyLimit } from './pod-api.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 
@@ -17,7 +17,7 @@ import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 const PREFIX = 'pod:';
 
 export class PodDnsRegistrar {
-  readonly #names: Pick<DnsNameOperations, 'domain' | 'add' | 'remove' | 'list'>;
+  readonly #names: Pick<NameService, 'domain' | 'add' | 'remove' | 'list'>;
   /** The IP addresses that are registered in DNS for each local pod, keyed by the pod's UID. */
   readonly #registeredPods = new Map<string, string>();
 
@@ -25,7 +25,7 @@ export class PodDnsRegistrar {
    * Creates the registrar. It takes over any pod DNS records that were registered before the router
    * restarted, so that `update` can remove the obsolete ones.
    */
-  constructor(names: Pick<DnsNameOperations, 'domain' | 'add' | 'remove' | 'list'>) {
+  constructor(names: Pick<NameService, 'domain' | 'add' | 'remove' | 'list'>) {
     this.#names = names;
     for (const { containerId } of names.list()) {
       if (containerId.startsWith(PREFIX))

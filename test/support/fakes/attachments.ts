@@ -6,13 +6,9 @@ import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
 } from '../../../lib/api/workload-endpoints.js';
+import type { AttachOptions } from '../../../workloads/addresses/address-assigner.js';
 import { formatCidr } from '../../../lib/core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
-import type {
-  AttachOperations,
-  AttachOptions,
-  CancellableCallOptions,
-} from '../../../workloads/attach-operations.js';
 
 /**
  * Parses address arguments as the router does, using `chosen` wherever the router would allocate.
@@ -25,7 +21,7 @@ function addressesOf(words: readonly string[], chosen: string): readonly string[
 
 const CONTAINER_ID = /^[0-9a-f]{64}$/;
 
-export class FakeAttachments implements AttachOperations {
+export class FakeAttachments {
   readonly exposed = new Map<string, ExposedAddressInfo>();
   attached: WorkloadAttachmentInfo[] = [];
   /** `attach` waits for this promise before it returns. */
@@ -45,7 +41,7 @@ export class FakeAttachments implements AttachOperations {
   async attach(
     target: string,
     addresses: readonly string[],
-    options: AttachOptions & CancellableCallOptions,
+    options: AttachOptions,
   ) {
     this.#fail();
     const cidrs = addressesOf(addresses, '10.32.0.1/12');

@@ -13,9 +13,8 @@ import { RequestError } from '../../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import type { IpamOperations } from '../../../workloads/addresses/ipam-operations.js';
 
-export class FakeIpam implements IpamOperations {
+export class FakeIpam {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');
   readonly keepsSources = false;
   readonly client = this;

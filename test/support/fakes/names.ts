@@ -6,15 +6,11 @@ import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry
 import type { DnsRecordData } from '../../../dns/record-data.js';
 import type { DnsStatusReport } from '../../../lib/api/status-report.js';
 import { parsePeerName } from '../../../lib/core/peer-name.js';
-import type {
-  AddDnsNameOptions,
-  DnsNameOperations,
-} from '../../../workloads/names/dns-name-operations.js';
 import { buildDnsReport } from '../../../workloads/names/dns-report.js';
 
 const NOW_S = 1_795_380_805;
 
-export class FakeNames implements DnsNameOperations {
+export class FakeNames {
   readonly names = new DnsNameRegistry(
     { localPeer: parsePeerName('82:00:00:00:00:01'), domain: 'weave.local.' },
     {
@@ -23,6 +19,7 @@ export class FakeNames implements DnsNameOperations {
       warn: () => {},
     },
   );
+  readonly server = this;
   readonly domain = 'weave.local.';
   /** IDs of the containers that were registered with `check-alive`. */
   readonly checked: string[] = [];
@@ -39,7 +36,7 @@ export class FakeNames implements DnsNameOperations {
     containerId: string,
     record: DnsRecordData,
     name: string | null,
-    { checkAlive }: AddDnsNameOptions,
+    { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<boolean> {
     if (checkAlive) this.checked.push(containerId);
     const hostname = name ?? (checkAlive ? `${containerId}.${this.domain}` : null);
