@@ -4,31 +4,43 @@
  *
  *    address and interface (addresses/address-assigner.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
-
 import { isDeepStrictEqual } from 'node:util';
-import type { IpamRequestOptions } from '../ipam/io/ipam-client.js';
-import type { ExposeOptions } from './addresses/address-assigner.js';
-import type { AttachOptions } from './addresses/address-assigner.js';
 import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
+import type { IpamRequestOptions } from '../ipam/io/ipam-client.js';
 import { parseCniAttachmentId } from '../lib/api/cni-endpoint.js';
+import type { BaseContext } from '../lib/api/router-context.js';
 import type {
   AddressesReply,
+  EtcHostsSpec,
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
 } from '../lib/api/workload-endpoints.js';
 import { isContainerId } from '../lib/core/container-types.js';
-import { errorCode, RequestError } from '../lib/core/errors.js';
+import { errorCode, errorText, RequestError } from '../lib/core/errors.js';
+import { addHostsFileEntries } from '../lib/core/etc-hosts/container-entries.js';
+import { findContainerHostsFile } from '../lib/core/etc-hosts/io/container-hosts-file.js';
 import { singleFlight } from '../lib/core/io/single-flight.js';
-import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  networkOf,
+  parseCidr,
+  stripPrefixLength,
+} from '../lib/core/ip.js';
 import { formatMac } from '../lib/core/mac.js';
 import { formatProblem } from '../lib/core/problem.js';
-import { parseAddressArguments } from './addresses/address-arguments.js';
-import { AddressAssigner } from './addresses/address-assigner.js';
+import {
+  AddressAssigner,
+  type AttachOptions,
+  type ExposeOptions,
+  parseAddressArguments,
+} from './addresses/address-assigner.js';
 import type { AddressContext } from './addresses/address-service.js';
 import type { NameService } from './names/name-service.js';
+import { sendContainerEngineRequest } from './registry/container-engine-api.js';
 import { DEFAULT_ROUTES } from './registry/desired-network-config.js';
 import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
-import { restoreContainerEtcHosts } from './registry/restore-etc-hosts.js';
 import type { AttachSpec } from './registry/workload-registry.js';
 import type { VmService } from './vms/vm-service.js';
 
@@ -138,7 +150,7 @@ export class AttachService {
         const limit = AbortSignal.timeout(GATEWAY_TIMEOUT_MS);
         const exposed = await this.expose([`net:${formatCidr(networkOf(inRange))}`], {
           masquerade: true,
-signal: signal ? AbortSignal.any([signal, limit]) : limit,
+          signal: signal ? AbortSignal.any([signal, limit]) : limit,
         });
         changed ||= exposed.changed;
       }
@@ -247,10 +259,7 @@ signal: signal ? AbortSignal.any([signal, limit]) : limit,
   }
 
   /** Adds overlay addresses to the host, and returns them in CIDR notation. Idempotent. */
-  async expose(
-    addresses: readonly string[],
-    options: ExposeOptions,
-  ): Promise<AddressesReply> {
+  async expose(addresses: readonly string[], options: ExposeOptions): Promise<AddressesReply> {
     const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
     await this.#context.names?.handleExposureChanged([]);
     await this.reconciler.check();
@@ -309,3 +318,30 @@ const listExactCidrs = (args: readonly string[]): string[] =>
   parseAddressArguments(args).flatMap((argument) =>
     argument.kind === 'exact' ? formatCidr(argument.cidr) : [],
   );
+
+/**
+ * Adds the stored entries back to a container's /etc/hosts, which the engine regenerates on every
+ * start. Errors are only logged, because the container is already attached.
+ */
+async function restoreContainerEtcHosts(
+  container: string,
+  cidrs: readonly string[],
+  { own, others }: EtcHostsSpec,
+  { config, env }: BaseContext,
+): Promise<void> {
+  try {
+    const hosts = await findContainerHostsFile(container, config.engineSockets, (socket, path) =>
+      sendContainerEngineRequest(socket, { path }),
+    );
+    const addresses = own ? cidrs.map(stripPrefixLength) : [];
+    hosts?.editContent((text) =>
+      addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses, extraLines: others }),
+    );
+  } catch (error) {
+    env.log.warn('failed to restore /etc/hosts entries in a restarted container', {
+      container: container.slice(0, 12),
+      code: errorCode(error),
+      error: errorText(error),
+    });
+  }
+}

@@ -4,10 +4,6 @@
  */
 
 import * as z from 'zod';
-import type { FeatureContext } from './context.js';
-import type { AttachService } from './attach-service.js';
-import type { NameService } from './names/name-service.js';
-import type { AddressService } from './addresses/address-service.js';
 import { ApiPath } from '../lib/api/http-paths.js';
 import {
   MAX_ADDRESSES_PER_REQUEST,
@@ -17,7 +13,6 @@ import {
 import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
 import { parseHostName } from '../lib/core/domain-name.js';
 import { errorText, RequestError } from '../lib/core/errors.js';
-import type { HttpRequest } from '../lib/core/http/io/http-routes.js';
 import {
   createGetRoute,
   createPostRoute,
@@ -25,11 +20,13 @@ import {
   type Route,
   sendText,
 } from '../lib/core/http/io/route-helpers.js';
-import { formatCidr, parseCidr } from '../lib/core/ip.js';
+import { formatCidr } from '../lib/core/ip.js';
 import type { Problem } from '../lib/core/problem.js';
 import { createIpamApiRoutes, parseCidrParameter } from './addresses/http-routes.js';
-import { EXPECTED_TARGET } from './registry/workload-target.js';
+import type { AttachService } from './attach-service.js';
+import type { FeatureContext } from './context.js';
 import { createDnsNameRoutes } from './names/http-routes.js';
+import { EXPECTED_TARGET } from './registry/workload-interface-manager.js';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';
@@ -93,11 +90,7 @@ const hideRequest = z.strictObject({ addresses: addressList });
  * Returns the HTTP routes for workloads, IPAM and DNS. The IPAM and DNS routes are omitted if the
  * corresponding service is null.
  */
-export function createWorkloadApiRoutes({
-  attachments,
-  ipam,
-  names,
-}: FeatureContext): Route[] {
+export function createWorkloadApiRoutes({ attachments, ipam, names }: FeatureContext): Route[] {
   return [
     ...(ipam === null ? [] : createIpamApiRoutes(ipam)),
     ...(names === null ? [] : createDnsNameRoutes(names)),
@@ -141,8 +134,6 @@ export const createVmCheckRoute = (check: () => Promise<readonly Problem[]>): Ro
     checks: await check(),
   }));
 
-
-
 /**
  * Returns the `/expose` HTTP routes that are compatible with Weave Net 2, including its status
  * codes and error messages.
@@ -183,4 +174,3 @@ function hostName(text: string): string {
     throw new RequestError('name-invalid', errorText(error));
   }
 }
-

@@ -18,18 +18,20 @@ import { WorkloadConnector } from './registry/workload-connector.js';
 import { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
 import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
 import type { WorkloadsState } from './state.js';
-import { answerOversizedPackets } from './vms/answer-oversized-packets.js';
-import { type BridgeLoopListener, watchForBridgeLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
+import {
+  answerOversizedPackets,
+  type BridgeLoopListener,
+  watchForBridgeLoops,
+} from './vms/external-ports.js';
 import { checkVmPorts, findVmPortProblems } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
 import { buildWorkloadsReport, describeHostAddress } from './workloads-report.js';
 
+export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocation-range.js';
 export { IpamFileStore } from './addresses/ipam-store.js';
-export { checkRangeOverlap } from './addresses/range-overlap-check.js';
-export { resolveAllocationRange } from './addresses/stored-range.js';
 export { startRenumbering } from './addresses/workload-renumberer.js';
-export { createContainerEngines } from './registry/container-engines.js';
+export { createContainerEngines } from './registry/container-inspector.js';
 export type { AddressService, ArpAddressProber };
 
 interface OtherFeatures {

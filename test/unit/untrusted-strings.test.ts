@@ -44,7 +44,7 @@ import { decodeCompactTopology } from '../../mesh/topology/compact-topology-code
 import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
-import { decodeContainerSummaries } from '../../workloads/containers/container-summary.js';
+import { decodeContainerSummaries } from '../../workloads/containers/container-directory.js';
 import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
 import { fc } from '../support/fast-check.js';
 import { encodeCompactTopology } from '../support/topology.js';
@@ -153,7 +153,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   containers: [
-    'workloads/containers/container-summary.ts',
+    'workloads/containers/container-directory.ts',
     (s) =>
       decodeContainerSummaries(
         // The empty string stands for an empty list of addresses.

@@ -10,17 +10,18 @@
  * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
  * Source: docs/weave-net-2/cli.md 3, 4.
  */
-
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
 import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';
-import { cidrToHostRange, rangeContains } from '../../ipam/space/address-range.js';
+import { cidrToHostRange, parseSubnet, rangeContains } from '../../ipam/space/address-range.js';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
+import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
-import { toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
-import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
 import type { AddressContext, AddressService } from './address-service.js';
+
+const IPV6_NETWORK = /^[0-9a-f.]*:[0-9a-f:.]*\/\d{1,3}$/i;
 
 export interface AttachOptions extends IpamRequestOptions {
   readonly multicastRoute: boolean;
@@ -64,7 +65,7 @@ interface AddressOwner {
   readAddresses(): Promise<readonly Cidr[]>;
 }
 
-export interface AddressChange {
+interface AddressChange {
   /** The affected addresses, in CIDR notation. */
   readonly cidrs: readonly string[];
   /** False if the interface and the allocator were already in the requested state. */
@@ -72,7 +73,7 @@ export interface AddressChange {
 }
 
 /** A workload and the addresses that were added to or removed from it. */
-export interface WorkloadAddressChange extends AddressChange {
+interface WorkloadAddressChange extends AddressChange {
   /** The workload's ID in the registry. */
   readonly id: string;
 }
@@ -179,10 +180,7 @@ export class AddressAssigner {
    * Obtains the requested addresses, adds them to the bridge and returns them.
    * @throws {RequestError} If an address is invalid or unavailable.
    */
-  async expose(
-    args: readonly string[],
-    options: ExposeOptions,
-  ): Promise<AddressChange> {
+  async expose(args: readonly string[], options: ExposeOptions): Promise<AddressChange> {
     const { host } = this.#context;
     const wanted = this.#parse(args);
     const owner = {
@@ -435,5 +433,47 @@ export class AddressAssigner {
       const isKept = left.some((cidr) => this.#isSameAllocation(cidr.address, address));
       if (!isKept) await client?.freeIfOwnedBy(ident, address);
     }
+  }
+}
+
+type AddressArgument =
+  | { readonly kind: 'exact'; readonly cidr: Cidr }
+  /** Any free address in `subnet`, or in the default subnet if that is null. */
+  | { readonly kind: 'any'; readonly subnet: Cidr | null };
+
+/**
+ * Parses arguments of the form `net:default`, `net:CIDR`, `ip:CIDR` or `CIDR`, in IPv4 or IPv6. An
+ * empty list means `net:default`.
+ * @throws {RequestError} If an argument is invalid.
+ */
+export function parseAddressArguments(args: readonly string[]): AddressArgument[] {
+  if (args.length === 0) return [{ kind: 'any', subnet: null }];
+  return args.map((arg): AddressArgument => {
+    if (arg === 'net:default') return { kind: 'any', subnet: null };
+    if (arg.startsWith('net:')) {
+      const text = arg.slice('net:'.length);
+      return {
+        kind: 'any',
+        subnet: IPV6_NETWORK.test(text) ? parseCidr(text) : parseNetwork(text),
+      };
+    }
+    return { kind: 'exact', cidr: parseInterfaceCidr(arg.replace(/^ip:/, '')) };
+  });
+}
+
+/**
+ * Parses an IPv4 subnet.
+ * @throws {RequestError} `cidr-invalid` or `ipam-subnet-invalid`, with the same message as Weave
+ *   Net 2.
+ */
+export function parseNetwork(text: string): Cidr {
+  if (IPV6_NETWORK.test(text)) {
+    throw new RequestError('cidr-invalid', `invalid Non-IPv4 address not supported: ${text}`);
+  }
+  try {
+    return fromNumericIpv4Cidr(parseSubnet(text));
+  } catch (error) {
+    if (error instanceof RequestError) throw error;
+    throw new RequestError('cidr-invalid', (error as Error).message);
   }
 }

@@ -5,18 +5,27 @@
  * because allocation may have to wait for other hosts.
  */
 
+import { isIPv4 } from 'node:net';
+import { parseNameServers } from '../../dns/resolv-conf.js';
 import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
 import type { IpamStatus } from '../../ipam/allocator-types.js';
 import { cidrSize } from '../../ipam/space/address-range.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import type { Cidr } from '../../lib/core/ip.js';
-import { cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
+import {
+  readSocketsOrNone,
+  type SocketEntry,
+  SocketState,
+} from '../../lib/core/io/socket-table.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../../lib/core/ip.js';
 import { formatProblem, type Problem } from '../../lib/core/problem.js';
 import type { FeatureContext } from '../context.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
 import type { WorkloadsState } from '../state.js';
-import { listActiveRemoteAddresses } from './active-remote-addresses.js';
 import type { AddressService } from './address-service.js';
+
+/** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */
+const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];
 
 /**
  * The maximum fraction of the allocation range that is automatically assigned to hosts. The rest is
@@ -41,7 +50,7 @@ export interface MeshPeerCounts {
   readonly hasLegacyPeers: boolean;
 }
 
-export type HostAddressAssignmentStep =
+type HostAddressAssignmentStep =
   /** Assign no address. There is a `reason` if the user may have expected one. */
   | { readonly kind: 'rest'; readonly reason?: string }
   /**
@@ -161,4 +170,20 @@ export class HostAddressAssigner {
     this.#context.store.update({ exposures: [] });
     this.#step = { kind: 'rest' };
   }
+}
+
+/**
+ * Returns the IPv4 addresses of the host's DNS servers and of the remote ends of its established
+ * TCP connections.
+ */
+export function listActiveRemoteAddresses(
+  sockets: readonly SocketEntry[] = readSocketsOrNone('tcp'),
+  resolvers: readonly string[] = RESOLVERS.map((path) => readTextOrNull(path) ?? ''),
+): readonly Ip[] {
+  const servers = resolvers.flatMap(parseNameServers).filter((server) => isIPv4(server));
+  const peers = sockets
+    .filter(({ state }) => state === SocketState.established)
+    .map((socket) => socket.remoteIp())
+    .filter((ip) => isIPv4(ip));
+  return [...new Set([...servers.map(parseIp), ...peers])];
 }

@@ -6,7 +6,6 @@
  */
 
 import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { AddressService } from './address-service.js';
 import { parseCniAttachmentId } from '../../lib/api/cni-endpoint.js';
 import { ApiPath } from '../../lib/api/http-paths.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
@@ -23,7 +22,8 @@ import {
 } from '../../lib/core/http/io/route-helpers.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
 import { formatIpv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { parseNetwork } from './address-arguments.js';
+import { parseNetwork } from './address-assigner.js';
+import type { AddressService } from './address-service.js';
 
 /** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;
@@ -88,7 +88,7 @@ function allocationRoutes(ipam: AddressService): Route[] {
     const signal = createClientDisconnectSignal(reply);
     return await respondOrCancel(reply, async () => {
       await checkAlive(owner);
-const { cidr } = await ipam.client.allocate({ ...owner, subnet }, { signal });
+      const { cidr } = await ipam.client.allocate({ ...owner, subnet }, { signal });
       return sendText(reply, 200, formatCidr(cidr));
     });
   };
@@ -114,7 +114,7 @@ const { cidr } = await ipam.client.allocate({ ...owner, subnet }, { signal });
         return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {
             await checkAlive(owner);
-await ipam.client.claim(allocation, { signal });
+            await ipam.client.claim(allocation, { signal });
           });
           return sendText(reply, 204, '');
         });
@@ -158,7 +158,6 @@ function lookupRoutes(ipam: AddressService): Route[] {
     },
   ];
 }
-
 
 function identOf(request: HttpRequest): string {
   const { id } = request.params as { id: string };

@@ -1,26 +1,53 @@
 /**
  * Persists the allocator's state, which consists of range ownership and allocated addresses. The
- * state is stored as a snapshot (durable-file.ts) plus a journal of later changes
- * (ipam-journal.ts), so most changes need only one short write.
+ * state is stored as a snapshot (durable-file.ts) plus a journal of later changes, so
+ * most changes need only one short write.
  *
  *    PREFIXipam.json     the snapshot and its ID
  *    PREFIXipam.journal  that ID, followed by one line per change
  *
  * A new snapshot is written on the first change after startup, when the journal outgrows the
  * snapshot, and after a failed write.
+ *
+ * The journal has the changes to the state since the last snapshot. Each of its lines holds a
+ * checksum and a JSON object, and is appended with one synchronous write. Each checksum also covers
+ * the previous checksum, so that damaged, missing and reordered lines are detected.
+ *
+ * The first line names the snapshot. Each later line is one change, and omits the keys that did not
+ * change:
+ *
+ *    CHECKSUM {"schema":2,"snapshotId":SNAPSHOT_ID,"previousSnapshotId":PREVIOUS_SNAPSHOT_ID}
+ *    CHECKSUM {"snapshotHeader":{ring, …},"updated":[allocations],"deleted":[owner IDs]}
  */
-
-import { randomUUID } from 'node:crypto';
-import { existsSync, linkSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
+import { createHash, randomUUID } from 'node:crypto';
+import {
+  constants,
+  existsSync,
+  linkSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+} from 'node:fs';
+import { type FileHandle, open } from 'node:fs/promises';
+import { dirname } from 'node:path';
+import * as z from 'zod';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
 import type { IpamStore } from '../../ipam/io/ipam-runner.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
+import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
+import { syncDirectory } from '../../lib/core/io/replace-file.js';
 import type { Logger } from '../../lib/core/log.js';
-import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
-import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
+
+const SUM_LENGTH = 16;
+const FLAGS =
+  constants.O_WRONLY |
+  constants.O_CREAT |
+  constants.O_TRUNC |
+  constants.O_APPEND |
+  constants.O_DSYNC;
 
 /** The minimum journal size that triggers a new snapshot. */
 const MIN_LIMIT_BYTES = 256 * 1024;
@@ -237,3 +264,210 @@ function readText(path: string): string | null {
     throw new WeaveError('state-unreadable', `${path}: ${errorText(error)}`);
   }
 }
+
+// Schemas of the allocator's stored state. Source: `IpamSnapshot` in ipam/allocator-types.ts.
+
+const u32 = z.number().int().min(0).max(0xffff_ffff);
+const peerName = z
+  .number()
+  .int()
+  .min(0)
+  .max(2 ** 48 - 1);
+const cidr = z.tuple([u32, z.number().int().min(0).max(32)]);
+
+type ParsedAllocation = IpamSnapshot['owned'][number];
+/** The part of a snapshot that excludes the allocated addresses. */
+type IpamSnapshotHeader = Omit<IpamSnapshot, 'owned'>;
+
+const allocationSchema = z.object({
+  ident: z.string(),
+  watched: z.boolean(),
+  cidrs: z.array(cidr),
+  stranded: z.array(u32),
+  anycast: z.array(u32).optional(),
+});
+
+const ipamSnapshotHeaderSchema = z.object({
+  localPeer: peerName,
+  universe: z.object({
+    start: u32,
+    end: z
+      .number()
+      .int()
+      .min(1)
+      .max(2 ** 32),
+  }),
+  ring: z.object({
+    seeds: z.array(peerName),
+    entries: z.array(z.tuple([u32, peerName, u32, u32])),
+  }),
+  vote: z.string().nullable(),
+  uid: z.string().regex(/^\d{1,20}$/),
+  reclaimAfterMs: z.number().nullable(),
+  releaseVotes: z.array(z.tuple([peerName, peerName])).optional(),
+});
+
+interface StoredSnapshot extends IpamSnapshot {
+  /** A unique ID that links the journal to this snapshot. */
+  readonly id: string;
+}
+
+const snapshotSchema: z.ZodType<StoredSnapshot> = ipamSnapshotHeaderSchema.extend({
+  owned: z.array(allocationSchema),
+  id: z.string(),
+});
+
+const headerSchema = z.object({
+  schema: z.number(),
+  snapshotId: z.string(),
+  /**
+   * The ID of the snapshot that preceded `snapshotId`, or null if there was none. If the current
+   * snapshot is corrupt, this ID allows the journal to be applied to the older snapshot.
+   */
+  previousSnapshotId: z.string().nullable(),
+});
+const changeSchema = z.object({
+  snapshotHeader: ipamSnapshotHeaderSchema.optional(),
+  updated: z.array(allocationSchema).optional(),
+  deleted: z.array(z.string()).optional(),
+});
+
+interface JournalReplayResult {
+  /** The snapshot with all complete changes applied. */
+  readonly snapshot: IpamSnapshot;
+  readonly changeCount: number;
+  /**
+   * The reason why the journal could not be read to its end, or null if there was no error. `torn`
+   * means that the last write was interrupted, and `damaged` means any other corruption.
+   */
+  readonly error: 'torn' | 'damaged' | null;
+  readonly errorDetail: string;
+}
+
+/**
+ * Applies the changes in a journal to a snapshot. A journal that belongs to a different snapshot is
+ * ignored.
+ * @param text The contents of the journal.
+ * @param snapshotId The ID of `snapshot`.
+ * @param link The field of the journal's header that must contain that ID. Normally this is
+ *   `snapshotId`. Pass `previousSnapshotId` to apply the journal to the preceding snapshot, when
+ *   the snapshot that the journal was written for has been lost.
+ */
+function replayIpamJournal(
+  text: string,
+  snapshotId: string,
+  snapshot: IpamSnapshot,
+  link: 'snapshotId' | 'previousSnapshotId' = 'snapshotId',
+): JournalReplayResult {
+  const lines = text.split('\n');
+  const rest = lines.pop() as string;
+  const owned = new Map(snapshot.owned.map((allocation) => [allocation.ident, allocation]));
+  let head: IpamSnapshotHeader = snapshot;
+  let sum = '';
+  let changeCount = 0;
+  const result = (
+    fault: JournalReplayResult['error'],
+    errorDetail: string,
+  ): JournalReplayResult => ({
+    snapshot: { ...head, owned: [...owned.values()] },
+    changeCount,
+    error: fault,
+    errorDetail,
+  });
+  for (const [index, line] of lines.entries()) {
+    const json = line.slice(SUM_LENGTH + 1);
+    const isLast = index === lines.length - 1 && rest === '';
+    const expected = chainedChecksum(sum, json);
+    if (line.slice(0, SUM_LENGTH + 1) !== `${expected} `) {
+      return result(isLast ? 'torn' : 'damaged', `line ${index + 1}: checksum mismatch`);
+    }
+    sum = expected;
+    try {
+      if (index === 0) {
+        if (headerSchema.parse(JSON.parse(json))[link] !== snapshotId) return result(null, '');
+        continue;
+      }
+      const change = changeSchema.parse(JSON.parse(json));
+      head = change.snapshotHeader ?? head;
+      for (const allocation of change.updated ?? []) owned.set(allocation.ident, allocation);
+      for (const ident of change.deleted ?? []) owned.delete(ident);
+      changeCount += 1;
+    } catch (error) {
+      return result('damaged', `line ${index + 1}: ${errorText(error).replaceAll('\n', ' ')}`);
+    }
+  }
+  return result(rest === '' ? null : 'torn', 'the last line is incomplete');
+}
+
+/**
+ * Appends changes to a journal file. After a write error, the instance must be discarded. Changes
+ * that were written before the error remain intact.
+ */
+export class IpamJournal {
+  readonly #file: FileHandle;
+  #lastChecksum = '';
+  #sizeBytes = 0;
+
+  private constructor(file: FileHandle) {
+    this.#file = file;
+  }
+
+  /**
+   * Creates an empty journal, replacing any existing file.
+   * @param snapshotId The ID of the snapshot that the changes apply to.
+   * @param previousSnapshotId The ID of the previous snapshot.
+   */
+  static async create(
+    path: string,
+    snapshotId: string,
+    previousSnapshotId: string | null,
+  ): Promise<IpamJournal> {
+    const journal = new IpamJournal(await open(path, FLAGS, 0o600));
+    try {
+      await journal.#append({ schema: STATE_VERSION, snapshotId, previousSnapshotId });
+      // Sync the directory too, so that a newly created journal file survives a crash.
+      await syncDirectory(dirname(path));
+      return journal;
+    } catch (error) {
+      await journal.close();
+      throw error;
+    }
+  }
+
+  get sizeBytes(): number {
+    return this.#sizeBytes;
+  }
+
+  /** Appends a change, and resolves once it is on disk. */
+  async append({ stateWithoutAllocations, changedAllocations }: IpamStateDelta): Promise<void> {
+    const updated: ParsedAllocation[] = [];
+    const deleted: string[] = [];
+    for (const [ident, allocation] of changedAllocations) {
+      if (allocation === null) deleted.push(ident);
+      else updated.push(allocation);
+    }
+    const change = {
+      ...(stateWithoutAllocations !== null && { snapshotHeader: stateWithoutAllocations }),
+      ...(updated.length > 0 && { updated }),
+      ...(deleted.length > 0 && { deleted }),
+    };
+    if (Object.keys(change).length > 0) await this.#append(change);
+  }
+
+  async close(): Promise<void> {
+    await this.#file.close();
+  }
+
+  async #append(value: object): Promise<void> {
+    const json = JSON.stringify(value);
+    const sum = chainedChecksum(this.#lastChecksum, json);
+    const line = Buffer.from(`${sum} ${json}\n`);
+    const { bytesWritten } = await this.#file.write(line);
+    if (bytesWritten !== line.length) throw new Error('incomplete write to the IPAM journal');
+    this.#lastChecksum = sum;
+    this.#sizeBytes += line.length;
+  }
+}
+
+const chainedChecksum = (before: string, json: string): string =>
+  createHash('sha256').update(before).update(json).digest('hex').slice(0, SUM_LENGTH);

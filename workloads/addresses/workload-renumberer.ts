@@ -18,11 +18,11 @@ import {
 } from '../../ipam/allocator-types.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { formatCidr, type Ip, networkOf, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
+import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { FeatureContext } from '../context.js';
-import { subnetArgument } from '../registry/workload-registry.js';
 import { RENUMBERED } from '../problems.js';
+import { subnetArgument } from '../registry/workload-registry.js';
 import type { Renumberer } from './address-service.js';
 
 /**
@@ -200,7 +200,6 @@ export class WorkloadRenumberer implements Renumberer {
     await this.#owners.cni.discardAttachment(ident);
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
-
 
   async #nameOf({ ident, target }: AttachedWorkload): Promise<string> {
     return (await this.#context.hostDeps.engines.listNames()).get(ident) ?? target;

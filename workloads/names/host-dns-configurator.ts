@@ -90,16 +90,17 @@ export class HostDnsConfigurator {
   }
 }
 
-// Writes the names of the overlay's hosts to this host's /etc/hosts. Using /etc/hosts works with
-// any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
-// names are not affected.
-
 /** Returns a string that changes whenever the file is modified. */
 function versionOf(path: string): string {
   const stat = statSync(path, { throwIfNoEntry: false });
   return `${stat?.ino} ${stat?.size} ${stat?.ctimeMs}`;
 }
 
+/**
+ * Writes the names of the overlay's hosts to this host's /etc/hosts. Using /etc/hosts works with
+ * any tool that manages the resolver, such as systemd-resolved or NetworkManager. Lookups of other
+ * names are not affected.
+ */
 class HostsFile {
   readonly #root: string;
   readonly #writing: WatchedOperation;

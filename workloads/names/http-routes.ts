@@ -8,7 +8,6 @@ import {
   type DnsNameEntry,
   MAX_CONTAINER_ID_CHARS,
 } from '../../dns/name-entry.js';
-import type { NameService } from './name-service.js';
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import {
   type DnsRecordData,
@@ -28,6 +27,7 @@ import {
   sendText,
 } from '../../lib/core/http/io/route-helpers.js';
 import { getAddressBitLength, parseIp } from '../../lib/core/ip.js';
+import type { NameService } from './name-service.js';
 
 interface NamePathParams {
   readonly container?: string;

@@ -11,9 +11,12 @@ import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
 import { type Cidr, formatCidr, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
-import type { ContainerDirectory } from '../containers/container-directory.js';
+import {
+  type ContainerDirectory,
+  preferring,
+  selectReplicas,
+} from '../containers/container-directory.js';
 import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
-import { preferring, selectReplicas } from '../containers/select-replicas.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
 import { createQueryDurationHistogram } from './dns-metrics.js';
 import type { DnsReportInput } from './dns-report.js';

@@ -38,12 +38,11 @@ import { inspectContainer } from '../registry/container-inspector.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
 import type { StoredDnsName } from '../registry/workload-store.js';
 import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
-import { explainDnsProblems } from './explain-dns-problems.js';
 import { HostDnsConfigurator } from './host-dns-configurator.js';
 import { HostDnsNameRegistrar } from './host-name-registrar.js';
-import type { NameContext } from './name-server.js';
-import { NameServer } from './name-server.js';
+import { type NameContext, NameServer } from './name-server.js';
 import type { DnsConfig } from './options.js';
+import { explainDnsProblems } from './problems.js';
 import { VmDnsNameRegistrar } from './vm-name-registrar.js';
 import {
   type PreviousContainerNames,
@@ -231,8 +230,6 @@ export class NameService {
     });
   }
 
-
-
   /** Returns the name, without the domain, of the service or container that has a record. */
   mainNameOf({ origin, containerId }: DnsNameEntry): string | null {
     const container = this.#context.containers.find(origin, containerId);
@@ -328,8 +325,8 @@ export class NameService {
 
   /** Returns the addresses and their derived IPv6 addresses, without prefix lengths. */
   #addressesOf(cidrs: readonly string[]): string[] {
-return this.#withDerivedIpv6(cidrs).map(stripPrefixLength);
-}
+    return this.#withDerivedIpv6(cidrs).map(stripPrefixLength);
+  }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
     return this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
@@ -388,7 +385,7 @@ return this.#withDerivedIpv6(cidrs).map(stripPrefixLength);
   }
 
   #inspect(target: string) {
-return inspectContainer(this.#context.config.engineSockets, target).catch(() => null);
+    return inspectContainer(this.#context.config.engineSockets, target).catch(() => null);
   }
 
   /**
@@ -398,7 +395,7 @@ return inspectContainer(this.#context.config.engineSockets, target).catch(() => 
   async #identify(target: string): Promise<string> {
     const { workloads } = this.#context;
     const known = await workloads.identify(target).catch(() => null);
-return (known ?? (await this.#inspect(target)))?.id ?? target;
+    return (known ?? (await this.#inspect(target)))?.id ?? target;
   }
 
   #storedNames(): StoredDnsName[] {

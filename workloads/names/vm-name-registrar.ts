@@ -49,7 +49,6 @@ export class VmDnsNameRegistrar {
     return toDnsLabel(suffix === undefined ? label : label.slice(0, -suffix.length));
   }
 
-
   /** Returns whether allow rules protect the VM, so that it must keep its name. */
   isPinned(id: string): boolean {
     return this.pinnedLabelOf(id) !== null;

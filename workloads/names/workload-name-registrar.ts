@@ -15,9 +15,13 @@ import { stripPrefixLength } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
-import { deriveContainerFqdn, usesQualifiedHostname } from './container-fqdn.js';
+import {
+  deriveContainerFqdn,
+  deriveGlobalFqdns,
+  qualifyInProject,
+  usesQualifiedHostname,
+} from './container-fqdn.js';
 import type { ContainerNamingRules } from './options.js';
-import { deriveGlobalFqdns, qualifyInProject } from './project-names.js';
 
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {

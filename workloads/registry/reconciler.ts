@@ -16,8 +16,11 @@ import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { isContainerId } from '../../lib/core/container-types.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { findWritableHostRoot, writeNetnsResolvConf } from '../../lib/core/io/netns-resolv-conf.js';
+import {
+  findWritableHostRoot,
+  type ResolvConfSettings,
+  writeNetnsResolvConf,
+} from '../../lib/core/io/netns-resolv-conf.js';
 import {
   type Cidr,
   cidrContains,
@@ -39,8 +42,8 @@ import {
 } from './desired-network-config.js';
 import type { RegistryContext } from './registry-runner.js';
 import { MULTICAST_ROUTE } from './workload-connector.js';
+import { openTargetNetns } from './workload-interface-manager.js';
 import type { StoredWorkload } from './workload-registry.js';
-import { openTargetNetns } from './workload-target.js';
 
 type ReconcilerContext = RegistryContext & { readonly names: NameService | null };
 

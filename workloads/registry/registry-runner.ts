@@ -11,8 +11,7 @@ import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { MeshContext } from '../../host/context.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import type { ContainerState } from '../../lib/core/container-types.js';
-import { isContainerId } from '../../lib/core/container-types.js';
+import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import type { Scope } from '../../lib/core/scope.js';
 import type { WorkloadsConfig } from '../options.js';
@@ -21,7 +20,11 @@ import { listBridgePortNames } from './bridge-port-names.js';
 import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';
 import type { WorkloadConnector } from './workload-connector.js';
-import type { WorkloadIdentity, WorkloadInterfaceManager } from './workload-interface-manager.js';
+import {
+  targetNetnsExists,
+  type WorkloadIdentity,
+  type WorkloadInterfaceManager,
+} from './workload-interface-manager.js';
 import {
   type AttachSpec,
   type GatewayRoute,
@@ -29,7 +32,6 @@ import {
   type WorkloadRegistryAction,
 } from './workload-registry.js';
 import type { WorkloadStore } from './workload-store.js';
-import { targetNetnsExists } from './workload-target.js';
 
 /**
  * The interval between checks of whether each workload is still running. Polling is needed because

@@ -74,7 +74,6 @@ export const EMPTY_ATTACH_SPEC: AttachSpec = {
   hosts: null,
 };
 
-
 /** The stored form of a registry entry. */
 export const storedWorkloadSchema = z.object({
   /**
@@ -601,15 +600,14 @@ export class WorkloadRegistry {
 }
 
 /** Returns the `net:` argument that requests an address in the same subnet. */
-export const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
+export const subnetArgument = (cidr: string): string =>
+  `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
 
 /** Returns the arguments that request new addresses in the same subnets, except for `kept`. */
 const networksOf = (cidrs: readonly string[], kept: readonly string[]): string[] => [
   ...new Set(
     cidrs.map((cidr) =>
-      cidr.startsWith('net:') || kept.includes(cidr)
-        ? cidr
-        : subnetArgument(cidr),
+      cidr.startsWith('net:') || kept.includes(cidr) ? cidr : subnetArgument(cidr),
     ),
   ),
 ];

@@ -15,10 +15,9 @@ import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { errorText } from '../../lib/core/errors.js';
 import { FairQueue } from '../../lib/core/io/fair-queue.js';
-import { type Cidr, cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
+import { cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { BROADCAST_MAC, type Mac, parseMac } from '../../lib/core/mac.js';
-import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import { fixByRunning, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { randomIntBelow } from '../../lib/core/random.js';
 import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
@@ -36,7 +35,7 @@ import {
   readFrameMacs,
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
-import { PortFrameReader } from './port-frame-reader.js';
+import { PortFrameReader } from './external-ports.js';
 import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
 import { includesAddress, type VmContext, type VmService } from './vm-service.js';
@@ -396,9 +395,9 @@ export class DhcpService {
     const { attachments, vms } = this.#context;
     const hostAddress = this.#serverAddress();
     const { universe } = this.#context.ipam;
-    const held = vms.allocatedAddresses(vmIdForMac(message.clientMac)).find(
-      (cidr) => cidr.address === address,
-    );
+    const held = vms
+      .allocatedAddresses(vmIdForMac(message.clientMac))
+      .find((cidr) => cidr.address === address);
     // A client that sends DHCPINFORM has a static address, which may not have been reserved yet.
     const isStatic =
       message.type === DhcpMessageType.inform &&
@@ -440,11 +439,10 @@ export class DhcpService {
     });
   }
 
-
   /** Returns whether the address is in another host's range and that host has allocated it too. */
   #isAddressLost(address: Ip): boolean {
     const { stranded, duplicates } = this.#context.ipam.client.localConflicts();
-return includesAddress(stranded, address) && includesAddress(duplicates, address);
+    return includesAddress(stranded, address) && includesAddress(duplicates, address);
   }
 
   #serverAddress(): Ip | null {

@@ -38,7 +38,10 @@ export const storedVmSchema = z.object({
   /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
   usesDhcp: z.boolean().default(false),
   /** The settings in the last lease that this host gave the VM since it started, or null. */
-  lease: z.object({ gateway: z.string().nullable(), nameServer: z.string().nullable() }).nullable().default(null),
+  lease: z
+    .object({ gateway: z.string().nullable(), nameServer: z.string().nullable() })
+    .nullable()
+    .default(null),
 });
 export type StoredVm = Readonly<z.infer<typeof storedVmSchema>>;
 

@@ -422,7 +422,9 @@ export class VmService {
       const users = first === undefined ? [] : await arpProber.findAllOwners(first.address);
       const isElsewhere =
         users.includes(macFromVmId(id)) && !this.#localVmPorts().has(macFromVmId(id));
-      const isLeft = first === undefined || (isElsewhere && includesAddress(ipam.client.localConflicts().moved, first.address));
+      const isLeft =
+        first === undefined ||
+        (isElsewhere && includesAddress(ipam.client.localConflicts().moved, first.address));
       // The VM may have started again while the probe was in progress.
       if (isLeft && !this.#registry.isRunning(id)) this.#perform(this.#registry.release(id));
     };
@@ -460,4 +462,7 @@ export class VmService {
 }
 
 /** Returns whether one of the allocator's conflicts is about the address. */
-export const includesAddress = (conflicts: readonly { cidr: { address: Ipv4 } }[], address: Ip): boolean => conflicts.some(({ cidr }) => formatIpv4(cidr.address) === address);
+export const includesAddress = (
+  conflicts: readonly { cidr: { address: Ipv4 } }[],
+  address: Ip,
+): boolean => conflicts.some(({ cidr }) => formatIpv4(cidr.address) === address);

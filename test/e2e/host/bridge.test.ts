@@ -15,7 +15,7 @@ import { parseMac } from '../../../lib/core/mac.js';
 import { Tap } from '../../../lib/sys/ethernet/tap.js';
 import { NativeMemory } from '../../../lib/sys/native-memory.js';
 import { withNetns } from '../../../lib/sys/netns.js';
-import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 import { testEnv } from '../../support/env.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';

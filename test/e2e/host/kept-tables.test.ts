@@ -11,7 +11,7 @@ import {
 } from '../../../host/firewall/nft-table-manager.js';
 import { createHostDeps } from '../../../host/linux/host-deps.js';
 import { systemClock } from '../../../lib/core/clock.js';
-import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';

@@ -12,7 +12,7 @@ import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js'
 import type { Cidr } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { PodNetwork } from '../../../workloads/cni/pod-network.js';
-import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 import { WorkloadConnector } from '../../../workloads/registry/workload-connector.js';
 import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-interface-manager.js';
 import { fake } from '../../support/context.js';

@@ -11,7 +11,7 @@ import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/all
 import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
-import { createIpamMembershipView } from '../../../workloads/addresses/ipam-membership-view.js';
+import { createIpamMembershipView } from '../../../workloads/addresses/address-service.js';
 import { testEnv } from '../../support/env.js';
 import type { Driver } from './driver.js';
 import type { MemberNode } from './members-world.js';

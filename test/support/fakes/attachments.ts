@@ -6,9 +6,11 @@ import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
 } from '../../../lib/api/workload-endpoints.js';
-import type { AttachOptions } from '../../../workloads/addresses/address-assigner.js';
 import { formatCidr } from '../../../lib/core/ip.js';
-import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
+import {
+  type AttachOptions,
+  parseAddressArguments,
+} from '../../../workloads/addresses/address-assigner.js';
 
 /**
  * Parses address arguments as the router does, using `chosen` wherever the router would allocate.
@@ -38,11 +40,7 @@ export class FakeAttachments {
     this.#calls = calls;
   }
 
-  async attach(
-    target: string,
-    addresses: readonly string[],
-    options: AttachOptions,
-  ) {
+  async attach(target: string, addresses: readonly string[], options: AttachOptions) {
     this.#fail();
     const cidrs = addressesOf(addresses, '10.32.0.1/12');
     const { multicastRoute, names = [] } = options;

@@ -19,18 +19,10 @@ export class FakeNames {
       warn: () => {},
     },
   );
-  readonly server = this;
+  readonly server = { address: () => '127.0.0.1', addressAndPort: () => '127.0.0.1:5353' };
   readonly domain = 'weave.local.';
   /** IDs of the containers that were registered with `check-alive`. */
   readonly checked: string[] = [];
-
-  address(): string {
-    return '127.0.0.1';
-  }
-
-  addressAndPort(): string {
-    return '127.0.0.1:5353';
-  }
 
   async add(
     containerId: string,
@@ -62,7 +54,7 @@ export class FakeNames {
     return buildDnsReport({
       domain: this.domain,
       ttlSeconds: 1,
-      address: this.addressAndPort(),
+      address: this.server.addressAndPort(),
       entries: this.list(),
       tombstones: 0,
       counters: {},

@@ -1,7 +1,7 @@
 /** Host dependencies whose nftables calls a test supplies. They do not touch the kernel. */
 import { createHostDeps, type HostDeps, type NftTool } from '../../../host/linux/host-deps.js';
 import type { Env } from '../../../lib/core/env.js';
-import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 
 /** Returns a host without links or sysctls, on which each nftables call succeeds by default. */
 export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {

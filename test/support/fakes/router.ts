@@ -4,8 +4,6 @@ import {
   createDashboardRoutes,
   type DashboardHistorySource,
 } from '../../../features/dashboard/http-routes.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import type { NameService } from '../../../workloads/names/name-service.js';
 import { createGatewayRoutes } from '../../../features/gateway/http-routes.js';
 import { parseRoutedNetwork } from '../../../features/gateway/route-record.js';
 import { createPolicyRoutes } from '../../../features/kubernetes/network-policy/index.js';
@@ -26,11 +24,12 @@ import {
   createReportRoutes,
 } from '../../../router/report/http-routes.js';
 import { createCniApiRoutes } from '../../../workloads/cni/cni-service.js';
+import type { FeatureContext } from '../../../workloads/context.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import { fake } from '../context.js';
 import { FakeAttachments } from './attachments.js';
-import type { FakeNames } from './names.js';
 import type { FakeIpam } from './ipam.js';
+import type { FakeNames } from './names.js';
 import { FakeMembers, FakePeers } from './peers.js';
 import { FakeReporter } from './reporter.js';
 
@@ -58,7 +57,7 @@ export class FakeRouter {
   readonly resetProblems: string[] = [];
   /** A service that is null is disabled. Set these before calling `routes`. */
   ipam: FakeIpam | null = null;
-  names: FakeNames | null = null;
+  names: Omit<FakeNames, 'report'> | null = null;
   policies:
     | (Pick<PolicyService, 'statusText' | 'metrics' | 'explain'> & {
         podAddresses(pod: string): readonly string[];
@@ -88,7 +87,9 @@ export class FakeRouter {
       createEndpointLookupRoute(findEndpoint),
       ...createPeerApiRoutes(this.peers),
       ...createMemberApiRoutes(this.members, () => ({ changed: true, formerNameInRules: null })),
-      ...createWorkloadApiRoutes(fake<FeatureContext>({ attachments: this.attachments, ipam: this.ipam, names: this.names })),
+      ...createWorkloadApiRoutes(
+        fake<FeatureContext>({ attachments: this.attachments, ipam: this.ipam, names: this.names }),
+      ),
       ...createDashboardRoutes(sources, this.recorder),
       ...(policies === null
         ? []

@@ -7,7 +7,7 @@ import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js'
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
 import { WeaveError } from '../../../lib/core/errors.js';
 import { parseCidr } from '../../../lib/core/ip.js';
-import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.js';
 import { problemLines } from '../../support/problems.js';

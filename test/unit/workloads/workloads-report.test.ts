@@ -12,10 +12,7 @@ import { buildReport } from '../../../router/report/build-report.js';
 import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
 import { registerDnsMetrics } from '../../../workloads/names/dns-metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/dns-report.js';
-import {
-  type DnsProblemInput,
-  explainDnsProblems,
-} from '../../../workloads/names/explain-dns-problems.js';
+import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/names/problems.js';
 import {
   buildWorkloadsReport,
   describeHostAddress,

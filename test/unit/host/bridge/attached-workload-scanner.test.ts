@@ -9,7 +9,7 @@ import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-worklo
 import type { HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
 import type { DiscoveredNetns } from '../../../../host/linux/netns-manager.js';
 import { RequestError, SysError } from '../../../../lib/core/errors.js';
-import { targetNetnsExists } from '../../../../workloads/registry/workload-target.js';
+import { targetNetnsExists } from '../../../../workloads/registry/workload-interface-manager.js';
 import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';

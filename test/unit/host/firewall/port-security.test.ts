@@ -14,7 +14,7 @@ import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.j
 import { SysError, WeaveError } from '../../../../lib/core/errors.js';
 import { parseIp } from '../../../../lib/core/ip.js';
 import { parseMac } from '../../../../lib/core/mac.js';
-import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../../workloads/registry/container-inspector.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { hostNetworkContext } from '../../../support/fakes/host-store.js';
 import { Lab } from '../../../support/lab/lab.js';

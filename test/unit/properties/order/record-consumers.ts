@@ -46,9 +46,11 @@ import { HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
 import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.js';
 import { LinkCostTable } from '../../../../mesh/topology/link-costs.js';
 import { RouterInfoExchange } from '../../../../router/peers/router-info-exchange.js';
-import { ContainerDirectory } from '../../../../workloads/containers/container-directory.js';
-import { encodeContainerSummaries } from '../../../../workloads/containers/container-summary.js';
-import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
+import {
+  ContainerDirectory,
+  encodeContainerSummaries,
+  selectReplicas,
+} from '../../../../workloads/containers/container-directory.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
 import { testContext } from '../../../support/context.js';
 import { fc } from '../../../support/fast-check.js';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../lib/core/ip.js';
-import { checkRangeOverlap } from '../../../../workloads/addresses/range-overlap-check.js';
+import { checkRangeOverlap } from '../../../../workloads/addresses/allocation-range.js';
 
 test('a Kubernetes node is not advised to disable allocation or to allow the overlap', async () => {
   const config = { universe: parseCidr('10.32.0.0/12'), allowOverlap: false };

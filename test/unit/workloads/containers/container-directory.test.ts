@@ -12,14 +12,14 @@ import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
 import { RecordStore } from '../../../../mesh/records/record-store.js';
 import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
-import { ContainerDirectory } from '../../../../workloads/containers/container-directory.js';
 import {
+  ContainerDirectory,
   type ContainerSummary,
   decodeContainerSummaries,
   encodeContainerSummaries,
-} from '../../../../workloads/containers/container-summary.js';
+  selectReplicas,
+} from '../../../../workloads/containers/container-directory.js';
 import { LocalContainerTracker } from '../../../../workloads/containers/local-container-tracker.js';
-import { selectReplicas } from '../../../../workloads/containers/select-replicas.js';
 import type { InspectedContainer } from '../../../../workloads/registry/container-inspector.js';
 import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { createContainerEngines } from '../../../../workloads/registry/container-engines.js';
+import { createContainerEngines } from '../../../../workloads/registry/container-inspector.js';
 import { FakeEngine } from '../../../support/fakes/engine.js';
 
 const A = 'a'.repeat(64);

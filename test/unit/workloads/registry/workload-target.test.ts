@@ -6,7 +6,7 @@ import {
   identifyTargetWorkload,
   openTargetNetns,
   type WorkloadTargetDeps,
-} from '../../../../workloads/registry/workload-target.js';
+} from '../../../../workloads/registry/workload-interface-manager.js';
 
 const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);

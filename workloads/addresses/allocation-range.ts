@@ -1,11 +1,11 @@
 /**
- * Prevents the allocation range from changing while workloads use it. A change would split the
- * network, for two reasons: all hosts must use the same range, and existing pods and Docker
- * networks cannot be moved to a new range.
+ * Chooses and checks the allocation range at startup. It must not change while workloads use it,
+ * because all hosts need the same range, and existing pods and Docker networks cannot be moved.
  */
-
 import { isDeepStrictEqual } from 'node:util';
+import type { HostNetwork } from '../../host/host-network.js';
 import type { BaseContext } from '../../lib/api/router-context.js';
+import { RequestError } from '../../lib/core/errors.js';
 import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -68,4 +68,25 @@ export function resolveEffectiveIpamConfig(
   );
   const defaultSubnet = parseCidr(stored.defaultSubnet);
   return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };
+}
+
+/**
+ * Prevents the router from starting if the allocation range overlaps a host route.
+ * @throws {RequestError} `ipalloc-overlap`, naming the range and the route.
+ */
+export async function checkRangeOverlap(
+  config: Pick<IpamConfig, 'allowOverlap' | 'universe'>,
+  host: { readonly routes: Pick<HostNetwork['routes'], 'describeOverlaps'> },
+  isKubernetes: boolean,
+): Promise<void> {
+  if (config.allowOverlap) return;
+  const [route] = host.routes.describeOverlaps(config.universe);
+  if (route === undefined) return;
+  const overlap = `${formatCidr(config.universe)} overlaps this host's route to ${route}`;
+  throw new RequestError(
+    'ipalloc-overlap',
+    isKubernetes
+      ? `the pod range ${overlap}. If another network plugin left that route, reboot the node. Otherwise, move that network out of the pod range, or set another IPALLOC_RANGE and restart all pods`
+      : `--ipalloc-range ${overlap}. Choose another range (the same on all peers), disable allocation with --ipalloc-range=, or allow the overlap with --ipalloc-allow-overlap`,
+  );
 }
