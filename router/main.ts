@@ -6,7 +6,7 @@ import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
 import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.js';
-import { hasStoredMembership, readPendingJoin } from '../lib/api/join/io/pending-join.js';
+import { hasStoredMembership, readPendingJoin } from '../lib/api/join/io/join-files.js';
 import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
 import { systemClock } from '../lib/core/clock.js';
 import { errorCode, WeaveError } from '../lib/core/errors.js';

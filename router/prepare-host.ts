@@ -10,12 +10,13 @@ import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
 import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
 import type { RouterContext } from './context.js';
-import { adoptJoinedPeerName } from './peers/change-identity.js';
-import { shouldReuseStoredPeers } from './peers/choose-initial-peers.js';
+import { adoptJoinedPeerName, assertNoPeerNameConflict } from './peers/change-identity.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { chooseMinProtocolVersion } from './peers/min-protocol-version.js';
-import { buildHandshakeFeatures } from './peers/peer-connection-service.js';
-import { assertNoPeerNameConflict } from './peers/peer-name-conflict.js';
+import {
+  buildHandshakeFeatures,
+  chooseMinProtocolVersion,
+  shouldReuseStoredPeers,
+} from './peers/mesh-settings.js';
 import { readSystemIds } from './peers/system-ids.js';
 import {
   findDamagedStateFiles,

@@ -32,7 +32,6 @@ import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
 import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.js';
-import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
 import { CniService, cniStoreSection } from '../workloads/cni/cni-service.js';
 import {
   preloadWorkloadModules,
@@ -44,7 +43,7 @@ import type { RouterContext } from './context.js';
 import { loadDataPlane } from './data-plane/index.js';
 import { createRouterHttpApi } from './http/index.js';
 import type { IdentityChange } from './peers/change-identity.js';
-import { createPeerApi, createPeerManagementFeature } from './peers/index.js';
+import { createMeshContext, startPeerCommands } from './peers/index.js';
 import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-host.js';
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
@@ -89,8 +88,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const hostContext = await inspectHost({ ...base, config });
   const { localPeer, host, hostDeps } = hostContext;
 
-  const onIdentityChange = (change: IdentityChange) =>
-    lifecycle.changeIdentity(change, hostContext);
+  const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
   const enforcement = add('rule enforcement', createRuleEnforcement(config, hostContext));
@@ -121,33 +119,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 3. Start everything that exchanges state with peers, so that it misses no message.
   setEd25519Backend(await loadEd25519Backend());
-  const peering = add(
-    'peers',
-    createPeerManagementFeature(hostContext, { ...hostContext, dataPlane, onIdentityChange }),
-  );
-  const { connectionService: peers, members } = peering;
-  const { mesh, runner } = peers;
-  const authority: PolicyAuthority | null = members && {
-    members,
-    assertAdmin: () => membership?.service.assertAdmin(),
-    flush: () => base.membershipStore.flush(),
-    isSynced: () => mesh.isMembershipSynced(),
-    nicknameOf: (peer) =>
-      members.hostNames.nameOf(peer) ||
-      mesh.topology.peers.get(peer)?.nickname ||
-      store.state.memberNicknames[formatPeerName(peer)] ||
-      formatPeerName(peer),
-  };
-  const meshContext = {
-    ...hostContext,
-    mesh,
-    runner,
-    peers,
-    members,
-    authority,
-    isSynced: () => peers.isInitialSyncDone(),
-    watchHost: peering.liveness.watch.bind(peering.liveness),
-  };
+  const meshContext = createMeshContext(hostContext, { dataPlane, changeIdentity });
+  const { peers } = meshContext;
 
   const multicast = add(
     'multicast groups',
@@ -195,16 +168,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   );
   context.register({ routes: createGatewayRoutes(gateway, rules) });
 
-  if (peering.hostNaming !== null) peering.hostNaming.dns = context.names;
-  const membership = add(
-    'membership',
-    startMembership(context, peering, {
-      ipam: context.ipam,
-      kubernetesNodeOf: (peer) => kubernetes?.nodeOf(peer) ?? null,
-      describeEndingNames: rules.describeRemoval,
-      ...(kubernetes && { storeInSecret: kubernetes.storeNewPassword.bind(kubernetes) }),
-    }),
-  );
+  const membership = startMembership(context, { rules });
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
   if (oldRouter !== null) {
@@ -234,7 +198,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   const reporting = add(
     'reporting',
-    await startReporting(context, { ...base, dataPlane, peers: peering, workloads, policies, api }),
+    await startReporting(context, { ...base, dataPlane, peers, workloads, policies, api }),
   );
   if (policies !== null)
     context.register({ routes: createPolicyRoutes(policies, reporting.findEndpoint) });
@@ -250,35 +214,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     }),
   );
 
-  const peerApi = add(
-    'peer commands',
-    createPeerApi(context, peering, {
-      sleeve: dataPlane.sleeve,
-      arpProber: context.arpProber,
-      ipam: context.ipam,
-      localMacs: async () => (await context.attachments.list()).map(({ mac }) => mac),
-      assertAdmin: () => membership?.service.assertAdmin(),
-    }),
-  );
-  add(
-    'rejoining',
-    startRejoining(
-      {
-        ...config,
-        isNameConfigured: config.name !== null,
-        isKubernetesNode: config.kubernetes !== null,
-      },
-      {
-        env,
-        store: base.membershipStore,
-        connect: async (peer) => {
-          await peerApi.commands.connect([peer], false);
-          runner.handleNetworkChange(new Set());
-        },
-        restart: ({ isRenamed }) => onIdentityChange({ type: 'joined', isRenamed }),
-      },
-    ),
-  );
+  const peerCommands = startPeerCommands(context, { dataPlane });
+  startRejoining(context, { peerCommands, changeIdentity });
 
   await cni.start();
 
@@ -328,7 +265,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // 7. Start the background work, such as DHCP and assigning the host's overlay address.
   dashboard.start();
 
-  await workloads.serve(previousRange, peering.routerInfo);
+  await workloads.serve(previousRange, context.routerInfo);
   await docker?.servePlugin();
   startRenumbering(context, { docker, cni });
 
@@ -347,8 +284,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   kubernetes?.start(context, {
     cni,
     reporter: reporting.reporter,
-    peerCommands: peerApi.commands,
-    rotator: membership?.service ?? null,
+    peerCommands,
+    rotator: membership,
   });
 
   return { context, dataPlane, systemd };

@@ -16,11 +16,11 @@ import { CHACHA, type Cipher } from '../mesh/peer/negotiate-cipher.js';
 import type { RouterContext } from './context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
+  createPeerNameConflictError,
   discardHostKey,
   type IdentityChange,
   replacePeerIdentity,
 } from './peers/change-identity.js';
-import { createPeerNameConflictError } from './peers/peer-name-conflict.js';
 import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.js';
 import { formatResetCommand } from './state/check-state-files.js';
 import { StateStore } from './state/state-store.js';

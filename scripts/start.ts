@@ -24,7 +24,7 @@ import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router
 import { installFromSource } from '../deploy/package/source-installation.js';
 import { DEFAULT_PASSWORD_PATH } from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
-import { hasStoredMembership } from '../lib/api/join/io/pending-join.js';
+import { hasStoredMembership } from '../lib/api/join/io/join-files.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { formatProblem } from '../lib/core/problem.js';

@@ -15,8 +15,8 @@ import {
 import {
   compareTokenWithMembership,
   isForUnencryptedNetwork,
-} from '../../lib/api/join/repeated-join.js';
-import { parseJoinToken } from '../../lib/api/join/token.js';
+  parseJoinToken,
+} from '../../lib/api/join/token.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { ApiResponseError } from '../../lib/api/transport.js';
 import { toHex } from '../../lib/core/bytes.js';

@@ -4,18 +4,22 @@
  * that line on the new host. The token is passed on stdin because command-line arguments are
  * visible to all local users. The protocol is in lib/api/join/exchange.ts.
  */
-
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import {
+  LIST_JOIN_TOKENS_ENDPOINT,
   MAX_ISSUER_ADDRESSES,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
+  REVOKE_JOIN_TOKEN_ENDPOINT,
 } from '../../lib/api/join/join-endpoints.js';
+import { parseJoinToken, TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { toHex } from '../../lib/core/bytes.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import {
@@ -23,8 +27,12 @@ import {
   type CommandContext,
   CommandUsageError,
   defineChangeCommand,
+  defineCommand,
   EXIT_CODES,
+  joinLines,
+  printResult,
 } from '../command-interface.js';
+import { formatTokenTable } from '../format-membership.js';
 import {
   isPairOfAdmins,
   type JoinInvitation,
@@ -37,12 +45,61 @@ import {
   withTwoDashes,
 } from '../router-arguments.js';
 import { type JoinPlan, joinNetwork } from './join-network.js';
-import { listJoinTokens, revokeJoinToken } from './manage-join-tokens.js';
 import { findHost } from './members.js';
 
+/** Maximum number of hosts to name in one sentence. */
+const MAX_NAMES = 20;
+/** How much of an invalid argument to quote. The secret of a mistyped token starts after this. */
+const MAX_QUOTED_LENGTH = 16;
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
 const DEFAULT_REMOVE_AFTER = '30m';
+
+const listJoinTokens = defineCommand({
+  command: 'list',
+  describe: 'list the tokens that this host has issued, without their secrets',
+  async handler({ context }) {
+    const tokens = await context.router.call(LIST_JOIN_TOKENS_ENDPOINT, {});
+    printResult(context, joinLines(formatTokenTable(tokens)), { tokens });
+    if (context.isJsonOutput) return;
+    context.printNote('Only the tokens that this host issued are listed. Each admin has its own.');
+    if (tokens.some(({ state }) => state === 'rejoin-only')) {
+      context.printNote(
+        "A rejoin-only token admits no new hosts, but its ephemeral hosts can return with it until you run 'weave join-token revoke ID'.",
+      );
+    }
+  },
+});
+
+const revokeJoinToken = defineChangeCommand({
+  command: 'revoke <ID>',
+  describe: "revoke one of this host's tokens, or any token with which a host has joined",
+  builder: (yargs) =>
+    yargs.positional('ID', required("the ID from 'weave join-token list', or the token itself")),
+  resultFields: ['id', 'members', 'unreachableIssuer'],
+  async handler({ context, ID: given }) {
+    const token = parseJoinToken(given);
+    const id = token === null ? given : toHex(token.id);
+    if (!TOKEN_ID_PATTERN.test(id)) {
+      const shown =
+        given.length > MAX_QUOTED_LENGTH ? `${given.slice(0, MAX_QUOTED_LENGTH)}…` : given;
+      throw new CommandUsageError(
+        `expected a token, or an ID from 'weave join-token list', got "${shown}"`,
+      );
+    }
+    const reply = await context.router.call(REVOKE_JOIN_TOKEN_ENDPOINT, { id });
+    const { changed, members, unreachableIssuer } = reply;
+    const lines = [
+      changed ? `Revoked the join token ${id}.` : `The join token ${id} was already revoked.`,
+    ];
+    if (members.length > 0) {
+      lines.push(`The hosts that joined with it stay members: ${joinLabels(members, MAX_NAMES)}.`);
+    }
+    const warning = `Warning: ${unreachableIssuer} issued the token and is unreachable. It may accept the token until it reconnects.`;
+    const notes = unreachableIssuer === null ? [] : [warning];
+    return { changed, text: joinLines(lines), fields: reply, notes };
+  },
+});
 
 export const joinToken = defineChangeCommand({
   command: 'join-token',

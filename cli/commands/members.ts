@@ -32,7 +32,7 @@ import {
   formatChangeResult,
   isNothingToDo,
   listLabels,
-} from '../format-membership-change.js';
+} from '../format-membership.js';
 
 /** Declares the options that `remove` and `password rotate` share. */
 const declareChangeOptions = (yargs: Argv<HandlerArgs>) =>

@@ -36,9 +36,8 @@ export async function askToJoin(
   if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
   // Load the crypto modules lazily, because no other command needs them.
   const { redeemJoinToken } = await import('../../lib/api/join/io/redeem-join-token.js');
-  const { saveJoinHistory } = await import('../../lib/api/join/io/join-history.js');
-  const { getRoleAfterJoin, removePendingJoin, savePendingJoin } = await import(
-    '../../lib/api/join/io/pending-join.js'
+  const { getRoleAfterJoin, removePendingJoin, saveJoinHistory, savePendingJoin } = await import(
+    '../../lib/api/join/io/join-files.js'
   );
   const { dbPrefix } = local;
   const applicant = {

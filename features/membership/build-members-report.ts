@@ -2,15 +2,12 @@
 import type { MembershipReport } from '../../lib/api/status-report.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
-import {
-  fingerprintOf,
-  type MemberDirectoryDeps,
-  readMemberDirectory,
-} from './member-directory.js';
+import type { MemberContext } from './context.js';
+import { fingerprintOf, readMemberDirectory } from './member-directory.js';
 
-export function buildMembersReport(deps: MemberDirectoryDeps): MembershipReport {
-  const { members, mesh, store } = deps;
-  const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(deps);
+export function buildMembersReport(context: MemberContext): MembershipReport {
+  const { members, mesh, store } = context;
+  const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(context);
   const identify = (name: PeerName) => ({
     peer: formatPeerName(name),
     nickname: escapeUnprintable(nicknameOf(name)),

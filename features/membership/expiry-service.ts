@@ -1,53 +1,45 @@
 /**
  * Removes the ephemeral hosts that have left or stayed absent, and discards their records later.
- * This is the runner of `ExpiryTracker`. It does nothing on a worker.
+ * This is the runner of `ExpiryTracker`. It does nothing on a worker. The file also checks this
+ * host's own link, without which it cannot tell whether other hosts are absent.
  */
 
-import type { Env } from '../../lib/core/env.js';
+import { networkInterfaces } from 'node:os';
+import { parseIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import type { MemberContext } from './context.js';
 import { ExpiryTracker, type ObservedMember } from './expiry-tracker.js';
 import { FLEET_ABSENT, HOST_ISOLATED } from './problems.js';
 
 const MAX_NAMED = 3;
 
-export interface ExpiryServiceDeps {
-  readonly env: Pick<Env, 'clock' | 'health' | 'log'>;
-  readonly members: NetworkMembership;
-  readonly mesh: Pick<
-    Mesh,
-    'canReach' | 'peerState' | 'hasLeftPermanently' | 'msSinceStateChange' | 'callRoll'
-  >;
-  readonly isLinkUp: () => boolean;
-  /** Returns the hosts that own address ranges. */
-  readonly rangeOwners: () => ReadonlySet<PeerName>;
-}
-
 type Member = ObservedMember & AuthenticatedHost;
 
 export class ExpiryService {
-  readonly #deps: ExpiryServiceDeps;
+  readonly #context: MemberContext;
+  readonly #isLinkUp: () => boolean;
   readonly #tracker = new ExpiryTracker();
   /** The ephemeral hosts, if all of them were missing at the latest poll. */
   #lostFleet: readonly Member[] = [];
 
-  constructor(deps: ExpiryServiceDeps) {
-    this.#deps = deps;
-    deps.env.health.watch(() => this.#explainLostFleet());
+  constructor(context: MemberContext, isLinkUp: () => boolean) {
+    this.#isLinkUp = isLinkUp;
+    this.#context = context;
+    context.env.health.watch(() => this.#explainLostFleet());
   }
 
   /** Call this about once a second. */
   poll(): void {
-    const { env, members, mesh, isLinkUp, rangeOwners } = this.#deps;
+    const { env, members, mesh, ipam } = this.#context;
     this.#lostFleet = [];
     if (!members.isAdmin || members.status !== 'member') return;
     members.removeReturnedHosts();
     const observed = this.#observeMembers();
-    const isOffline = observed.length > 0 && this.#isAlone() && !isLinkUp();
+    const isOffline = observed.length > 0 && this.#isAlone() && !this.#isLinkUp();
     const decision = this.#tracker.handleView({ members: observed, isOffline }, env.clock.nowMs());
     if (decision.missing.length === observed.length) this.#lostFleet = observed;
     mesh.callRoll(decision.suspected.map(({ name }) => name));
@@ -55,11 +47,12 @@ export class ExpiryService {
     for (const { name, presence } of expired) {
       env.log.info('ephemeral host expired', { peer: formatPeerName(name), presence });
     }
-    if (expired.length > 0) members.discardExpiredRecords(rangeOwners());
+    if (expired.length === 0) return;
+    members.discardExpiredRecords(new Set(ipam?.client.status().owners.map(({ peer }) => peer)));
   }
 
   #observeMembers(): Member[] {
-    const { members, mesh } = this.#deps;
+    const { members, mesh } = this.#context;
     const presenceOf = (name: PeerName): Member['presence'] => {
       if (mesh.canReach(name)) return 'reachable';
       const state = mesh.peerState(name);
@@ -84,14 +77,14 @@ export class ExpiryService {
   }
 
   #isAlone(): boolean {
-    const { members, mesh } = this.#deps;
+    const { members, mesh } = this.#context;
     return !members.list().some(({ name }) => name !== members.name && mesh.canReach(name));
   }
 
   /** One absent ephemeral host is routine, but the loss of all of them suggests an outage. */
   #explainLostFleet(): Problem | null {
     if (this.#lostFleet.length < 2) return null;
-    const { hostNames } = this.#deps.members;
+    const { hostNames } = this.#context.members;
     const labels = this.#lostFleet.map(
       ({ name }) => hostNames.nameOf(name) ?? formatPeerName(name),
     );
@@ -104,4 +97,39 @@ export class ExpiryService {
         )
       : FLEET_ABSENT.create('membership', text);
   }
+}
+
+/**
+ * Returns whether the interface of a default route has a carrier. Without a default route, any
+ * interface with a routable address counts. The given bridges do not count, and neither does a
+ * default route through them, such as the route to an exit node.
+ */
+export function isUnderlayLinkUp(bridges: readonly string[]): boolean {
+  // Node lists only the interfaces that are up and have a carrier.
+  const interfaces = Object.entries(networkInterfaces());
+  const listAddresses = (isBridge: boolean) =>
+    interfaces
+      .flatMap(([name, list = []]) => (bridges.includes(name) === isBridge ? list : []))
+      .filter(({ internal, scopeid }) => !internal && !scopeid)
+      .map(({ address }) => parseIp(address));
+  const onBridges = listAddresses(true);
+  const sources = listDefaultRouteSources().filter((ip) => !onBridges.includes(ip));
+  return listAddresses(false).some((ip) => sources.length === 0 || sources.includes(ip));
+}
+
+/**
+ * Returns a fault if this host's underlay link is down and it reaches no other member. Hosts that
+ * are ephemeral or stopped are not faults themselves, so nothing else would report this.
+ */
+export function findLinkFault(
+  { members, mesh }: MemberContext,
+  isLinkUp: () => boolean,
+): Problem | null {
+  const others = members.list().filter(({ name }) => name !== members.name);
+  if (others.some(({ name }) => mesh.canReach(name))) return null;
+  if (others.every(({ name }) => mesh.hasLeftPermanently(name)) || isLinkUp()) return null;
+  return HOST_ISOLATED.create(
+    'underlay',
+    "this host's own link is down, so it cannot reach the other hosts",
+  );
 }

@@ -1,7 +1,16 @@
-/** The API routes for `weave join`, `rename`, `remove` and `password rotate`. */
+/** The API routes for `weave join`, `join-token`, `rename`, `remove` and `password rotate`. */
 
 import * as z from 'zod';
-import { JOIN_ENDPOINT, MAX_ISSUER_ADDRESSES } from '../../lib/api/join/join-endpoints.js';
+import {
+  JOIN_ENDPOINT,
+  JOIN_TOKEN_ENDPOINT,
+  LIST_JOIN_TOKENS_ENDPOINT,
+  MAX_ISSUER_ADDRESSES,
+  MAX_JOIN_TOKEN_TTL_SECONDS,
+  REMOVE_AFTER_SECONDS,
+  REVOKE_JOIN_TOKEN_ENDPOINT,
+} from '../../lib/api/join/join-endpoints.js';
+import { TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   RENAME_HOST_ENDPOINT,
@@ -9,9 +18,15 @@ import {
   type RenameHostRequest,
 } from '../../lib/api/membership-endpoints.js';
 import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
-import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
+import {
+  createGetRoute,
+  createPostRoute,
+  type Route,
+} from '../../lib/core/http/io/route-helpers.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';
 import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { JoinService } from './join-service.js';
 import type { RejoinService } from './rejoin-service.js';
 import type { RemovalAndRotationService } from './removal-and-rotation-service.js';
 
@@ -29,6 +44,32 @@ const joinRequest = z.strictObject({
     .max(MAX_ISSUER_ADDRESSES)
     .readonly(),
   token: z.string('expected a join token'),
+});
+
+const joinTokenRequest = z.strictObject({
+  seconds: z
+    .number('expected a number of seconds')
+    .min(1, 'expected at least 1 second')
+    .max(MAX_JOIN_TOKEN_TTL_SECONDS, 'expected at most a year'),
+  uses: z
+    .int('expected a number of hosts, or null for no limit')
+    .min(1, 'expected at least 1 host')
+    .max(1_000_000)
+    .nullable(),
+  isAdmin: z.boolean('expected true or false').optional(),
+  removeAfterSeconds: z
+    .int('expected a number of seconds')
+    .min(REMOVE_AFTER_SECONDS.min, `expected at least ${REMOVE_AFTER_SECONDS.min} seconds`)
+    .max(REMOVE_AFTER_SECONDS.max, 'expected at most 30 days')
+    .optional(),
+  replaces: z
+    .string('expected a peer name')
+    .regex(/^([\da-f]{2}:){5}[\da-f]{2}$/, 'expected a peer name')
+    .optional(),
+});
+
+const revokeJoinTokenRequest = z.strictObject({
+  id: z.string('expected a token ID').regex(TOKEN_ID_PATTERN, 'expected a token ID'),
 });
 
 const peerNames = z
@@ -61,3 +102,22 @@ export const createMemberApiRoutes = (
 
 export const createJoinRoute = (service: Pick<RejoinService, 'join'>): Route =>
   createPostRoute(JOIN_ENDPOINT, joinRequest, (body) => service.join(body), { mayBlock: true });
+
+export const createJoinTokenRoutes = (
+  service: Pick<JoinService, 'issueToken' | 'listTokens' | 'revokeToken'>,
+  authority: PolicyAuthority | null,
+): Route[] => [
+  createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, ({ seconds, replaces: peer, ...rest }) => {
+    authority?.assertAdmin();
+    const replaces = peer === undefined ? undefined : parsePeerName(peer);
+    return service.issueToken({ ...rest, validMs: seconds * 1000, replaces });
+  }),
+  createGetRoute(LIST_JOIN_TOKENS_ENDPOINT, () => {
+    authority?.assertAdmin();
+    return service.listTokens();
+  }),
+  createPostRoute(REVOKE_JOIN_TOKEN_ENDPOINT, revokeJoinTokenRequest, ({ id }) => {
+    authority?.assertAdmin();
+    return service.revokeToken(id);
+  }),
+];

@@ -1,10 +1,73 @@
-/** The entry point of the membership feature: what the router needs to run its services. */
+import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
+import { buildMembersReport } from './build-members-report.js';
+import { hasMembers, type MembershipContext } from './context.js';
+import { ExpiryService, findLinkFault, isUnderlayLinkUp } from './expiry-service.js';
+import { confirmOwnNameWhenSynced, renameHost } from './host-naming.js';
+import { createJoinRoute, createJoinTokenRoutes, createMemberApiRoutes } from './http-routes.js';
+import { JoinService } from './join-service.js';
+import type { MemberChangeContext } from './member-change-plan.js';
+import { readMemberDirectory } from './member-directory.js';
+import { MembershipMonitor } from './membership-monitor.js';
+import { type RejoiningRouter, RejoinService } from './rejoin-service.js';
+import { RemovalAndRotationService } from './removal-and-rotation-service.js';
 
-export { HostNaming } from './host-naming.js';
-export { JoinService } from './join-service.js';
-export { loadOrCreateHostKey } from './load-host-key.js';
+export { createAuthority } from './member-directory.js';
+export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.js';
 export { type ConfiguredPassword, MembershipStore } from './membership-store.js';
-export { findForkWarning, findNetworkRejectionReason } from './membership-warnings.js';
-export { type PeerRemovalResult, removePeer } from './remove-peer.js';
-export { type MembershipFeature, startMembership } from './start-membership.js';
-export { startRejoining } from './start-rejoining.js';
+
+const MEMBER_POLL_INTERVAL_MS = 1_000;
+const MEMBER_CHECK_INTERVAL_MS = 30_000;
+
+/**
+ * Starts admitting hosts and tracking the members. Returns null if the network has no password.
+ * Call this before the mesh starts.
+ */
+export function startMembership(
+  context: MembershipContext & { readonly networkOptions: NetworkWideOptions },
+  { rules }: Pick<MemberChangeContext, 'rules'>,
+): RemovalAndRotationService | null {
+  const { config, env, store, mesh, runner, membershipStore } = context;
+  const joinService = new JoinService(context, context.networkOptions);
+  runner.acceptJoinClients(joinService.protocol);
+  runner.addCounters(() => joinService.counters);
+  context.register({ routes: createJoinTokenRoutes(joinService, context.authority) });
+  if (!hasMembers(context)) return null;
+
+  const service = new RemovalAndRotationService({ ...context, rules, joinService });
+  const monitor = new MembershipMonitor(context);
+  const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
+  env.health.watch(() => findLinkFault(context, isLinkUp));
+  const expiry = new ExpiryService(context, isLinkUp);
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
+  confirmOwnNameWhenSynced(context);
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'members that left', () => {
+    const departures = mesh.listDepartures();
+    if (departures.join() !== store.state.departures.join()) store.update({ departures });
+  });
+  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
+    membershipStore.updatePasswordFile();
+    // This saves the nicknames of the hosts that are online.
+    readMemberDirectory(context);
+  });
+  context.register({
+    takeEvents: () => monitor.takeEvents(),
+    routes: createMemberApiRoutes(service, (request) => {
+      context.authority.assertAdmin();
+      const reply = renameHost(context, request);
+      membershipStore.saveSync();
+      return reply;
+    }),
+    report: () => ({ members: buildMembersReport(context) }),
+  });
+  return service;
+}
+
+/** Lets this router join the network with a token while it is running. */
+export function startRejoining(context: MembershipContext, router: RejoiningRouter): void {
+  const service = new RejoinService(context, router);
+  context.env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'certificate of this host', () =>
+    service.poll(),
+  );
+  context.register({ routes: [createJoinRoute(service)] });
+}

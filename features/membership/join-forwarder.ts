@@ -8,8 +8,9 @@ import { ByteReader, concatBytes, decodeUtf8, encodeUtf8, toHex } from '../../li
 import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
-import type { GossipSender, PartialGossipChannel } from '../../mesh/gossip-channel.js';
+import type { GossipSender } from '../../mesh/gossip-channel.js';
 import type { JoinClientConnection, JoinClientHandler } from '../../mesh/io/mesh-runner.js';
+import type { Mesh } from '../../mesh/mesh.js';
 
 /** The forwarder sends `open` and `request`, and the issuer sends `reply` and `close`. */
 const Kind = { open: 0, request: 1, reply: 2, close: 3 } as const;
@@ -22,11 +23,10 @@ const MIN_CHUNK_BYTES = 256;
 /** How long to wait for the issuer's first reply. The client gives up after 10 s. */
 const REPLY_TIMEOUT_MS = 8_000;
 
-export type RegisterChannel = (channel: PartialGossipChannel) => Pick<GossipSender, 'unicast'>;
 type AcceptJoin = (connection: JoinClientConnection, forwarder: PeerName) => JoinClientHandler;
 
 export class JoinForwarder {
-  readonly #sender: ReturnType<RegisterChannel>;
+  readonly #sender: GossipSender;
   readonly #accept: AcceptJoin;
   readonly #random: Random;
   /**
@@ -36,10 +36,10 @@ export class JoinForwarder {
   readonly #outbound = new Map<string, { client: JoinClientConnection; replyBytes: number }>();
   readonly #inbound = new Map<string, JoinClientHandler>();
 
-  constructor(registerChannel: RegisterChannel, accept: AcceptJoin, random: Random) {
+  constructor(mesh: Pick<Mesh, 'registerChannel'>, accept: AcceptJoin, random: Random) {
     this.#accept = accept;
     this.#random = random;
-    this.#sender = registerChannel({
+    this.#sender = mesh.registerChannel({
       name: 'join',
       onGossipUnicast: (payload, source) => this.#handleMessage(payload, source),
     });

@@ -30,7 +30,6 @@ import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js
 import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
@@ -45,20 +44,24 @@ import type {
   ReturningHost,
   UsedJoinToken,
 } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
-import { JoinForwarder, type RegisterChannel } from './join-forwarder.js';
+import { hasMembers, type MemberContext, type MembershipContext } from './context.js';
+import { isNameWithheld } from './host-naming.js';
+import { JoinForwarder } from './join-forwarder.js';
 import {
   getListedState,
   getReturnState,
   getTokenState,
   type IssuedJoinToken,
+  issuedTokenSchema,
   type JoinTokenContext,
   type JoinTokenLimits,
   JoinTokenRegistry,
   letsHostsReturn,
 } from './join-token-registry.js';
+import { readMemberDirectory } from './member-directory.js';
+import { loadOrCreateHostKey } from './membership-store.js';
 
 /**
  * The time limit for a client to complete the join protocol. Because new attempts are also
@@ -76,51 +79,6 @@ const REJECTION_CODES: Readonly<Record<Exclude<JoinTokenState, 'valid'>, JoinRej
   expired: JoinRejectionCode.expired,
 };
 
-const tokensSchema = z.array(
-  z.object({
-    id: z.string(),
-    secret: z.string(),
-    issuedAtMs: z.number(),
-    expiresAtMs: z.number(),
-    usesLeft: z.number().int().nullable(),
-    useCount: z.number().int().default(0),
-    lastKeyId: z.string().optional(),
-    isReusable: z.boolean(),
-    isAdmin: z.boolean(),
-    replaces: z.number().optional(),
-    removeAfterSeconds: z.number().optional(),
-    epoch: z.string(),
-  }),
-);
-
-export interface JoinServiceOptions {
-  readonly dbPrefix: string;
-  readonly identity: JoinIdentity;
-  /** The router options that joining hosts copy. */
-  readonly networkOptions: NetworkWideOptions;
-}
-
-export interface JoinServiceDeps {
-  readonly env: Env;
-  readonly registerChannel: RegisterChannel;
-  /** This host's membership, or null if the network is not encrypted. */
-  readonly members: NetworkMembership | null;
-  /** Writes the membership to disk before it returns, and throws if that fails. */
-  readonly saveMembers: () => void;
-  /** Returns whether a host name is unavailable to a joining host, although no member has it. */
-  readonly isNameWithheld: (label: string, peer: PeerName, isOwnName: boolean) => boolean;
-  /** Returns whether a running host with this peer name is connected to the mesh. */
-  readonly isReachable: (name: PeerName) => boolean;
-  readonly hasAnnouncedDeparture: (name: PeerName) => boolean;
-  readonly canGossipWith: (name: PeerName) => boolean;
-  /** Returns whether the router's peers have had time to send their records since it started. */
-  readonly isSynced: () => boolean;
-}
-
-export interface JoinTokenDetails extends Omit<JoinTokenReply, 'expires' | 'port'> {
-  readonly expiresAtMs: number;
-}
-
 interface QueuedJoinConnection {
   readonly connection: JoinClientConnection;
   /**
@@ -131,10 +89,10 @@ interface QueuedJoinConnection {
 }
 
 export class JoinService {
-  /** Returns whether a Weave Net 2 host has this name. It is set once IPAM has started. */
-  isLegacyPeer: (name: PeerName) => boolean = () => false;
-  readonly #options: JoinServiceOptions;
-  readonly #deps: JoinServiceDeps;
+  readonly #context: MembershipContext;
+  readonly #identity: JoinIdentity;
+  /** The router options that joining hosts copy. */
+  readonly #networkOptions: NetworkWideOptions;
   /** A rate-limited log for events that unauthenticated clients can trigger. */
   readonly #log: RateLimitedLog;
   readonly #tokenFile: DurableFile<IssuedJoinToken[]>;
@@ -157,26 +115,29 @@ export class JoinService {
   #joinedCount = 0;
   #refusedCount = 0;
 
-  constructor(options: JoinServiceOptions, deps: JoinServiceDeps) {
-    this.#options = options;
-    this.#deps = deps;
-    this.#log = new RateLimitedLog(deps.env);
+  constructor(context: MembershipContext, networkOptions: NetworkWideOptions) {
+    const { config, env, localPeer, members, mesh } = context;
+    this.#context = context;
+    const hostKey = members?.hostKey ?? loadOrCreateHostKey(config.dbPrefix, env);
+    this.#identity = { name: localPeer, hostKey };
+    this.#networkOptions = networkOptions;
+    this.#log = new RateLimitedLog(env);
     this.#tokenFile = new DurableFile(
-      { path: `${options.dbPrefix}${StateFileName.joinTokens}`, schema: tokensSchema },
-      deps.env,
+      { path: `${config.dbPrefix}${StateFileName.joinTokens}`, schema: z.array(issuedTokenSchema) },
+      env,
     );
     this.#forwarder = new JoinForwarder(
-      deps.registerChannel,
+      mesh,
       (connection, forwarder) => this.#acceptConnection(connection, forwarder),
-      deps.env.random,
+      env.random,
     );
-    let epoch = deps.members?.tokenEpoch ?? '';
-    deps.members?.subscribe(({ caKeyChange }) => {
+    let epoch = members?.tokenEpoch ?? '';
+    members?.subscribe(({ caKeyChange }) => {
       this.#adminsById = null;
       if (caKeyChange === null) return;
-      const context = this.#readTokenContext();
-      this.#logVoidedTokens({ ...context, epoch });
-      epoch = context.epoch;
+      const facts = this.#readTokenContext();
+      this.#logVoidedTokens({ ...facts, epoch });
+      epoch = facts.epoch;
     });
   }
 
@@ -184,7 +145,7 @@ export class JoinService {
   #logVoidedTokens(before: JoinTokenContext): void {
     const tokens = this.#tokenFile.peek() ?? [];
     if (!tokens.some((token) => getTokenState(token, before) === 'valid')) return;
-    this.#deps.env.log.warn('the password change has revoked the join tokens of this host');
+    this.#context.env.log.warn('the password change has revoked the join tokens of this host');
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -208,8 +169,8 @@ export class JoinService {
    * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
    *   be stored. Such a token would stop working when the router restarts.
    */
-  issueToken(limits: JoinTokenLimits): JoinTokenDetails {
-    const { members, saveMembers } = this.#deps;
+  issueToken(limits: JoinTokenLimits): JoinTokenReply {
+    const { members, membershipStore } = this.#context;
     if (limits.isAdmin && limits.uses !== 1) {
       throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
     }
@@ -232,18 +193,18 @@ export class JoinService {
         'a network without a password has no members to replace; omit --replace',
       );
     }
-    if (replaces === this.#options.identity.name) {
+    if (replaces === this.#identity.name) {
       throw new RequestError(
         'join-token-invalid',
         'a host cannot issue the token that replaces it; run this command on another admin',
       );
     }
-    const context = this.#readTokenContext();
+    const facts = this.#readTokenContext();
     const tokens = this.#loadTokens();
-    const token = tokens.issue(limits, context);
+    const token = tokens.issue(limits, facts);
     try {
       // The token is valid only in the current epoch, so the epoch must survive a restart too.
-      saveMembers();
+      membershipStore.saveSync();
       this.#tokenFile.replaceSync([...tokens.list()]);
     } catch (error) {
       this.#tokens = null;
@@ -253,13 +214,14 @@ export class JoinService {
         500,
       );
     }
-    const { name, hostKey } = this.#options.identity;
+    const { name, hostKey } = this.#identity;
     const issuer = computeHostId(name, hostKey.publicKey);
     const password = members?.password() ?? null;
     return {
       id: toHex(token.id),
       token: formatJoinToken({ ...token, issuer, replaces }),
-      expiresAtMs: context.wallMs + limits.validMs,
+      expires: new Date(facts.wallMs + limits.validMs).toISOString(),
+      port: this.#context.config.port,
       role: members && (limits.isAdmin ? 'admin' : 'worker'),
       isPasswordGuessable: password !== null && !isGeneratedPassword(password),
     };
@@ -269,21 +231,21 @@ export class JoinService {
    * Describes the tokens that this host has issued. One that expired long ago is left out, unless
    * its ephemeral hosts can still return with it.
    */
-  listTokens(): ListedJoinToken[] {
-    const { members } = this.#deps;
-    const context = this.#readTokenContext();
+  listTokens(): readonly ListedJoinToken[] {
+    const { members } = this.#context;
+    const facts = this.#readTokenContext();
     const used = members?.usedTokens();
     return this.#loadTokens()
       .list()
       .filter(
         (token) =>
-          context.wallMs < token.expiresAtMs + LISTED_AFTER_EXPIRY_MS ||
-          letsHostsReturn(token, context),
+          facts.wallMs < token.expiresAtMs + LISTED_AFTER_EXPIRY_MS ||
+          letsHostsReturn(token, facts),
       )
       .map((token) => ({
         id: token.id,
         role: members && (token.isAdmin ? 'admin' : 'worker'),
-        state: getListedState(token, context),
+        state: getListedState(token, facts),
         issued: new Date(token.issuedAtMs).toISOString(),
         expires: new Date(token.expiresAtMs).toISOString(),
         uses: token.useCount,
@@ -300,7 +262,7 @@ export class JoinService {
    * @throws {RequestError} If the token is unknown, or if the network has no password.
    */
   revokeToken(id: string): RevokeJoinTokenReply {
-    const { members, saveMembers, canGossipWith } = this.#deps;
+    const { members, membershipStore, mesh } = this.#context;
     if (members === null) {
       const text =
         'a token cannot be revoked, because any host can connect to a network without a password';
@@ -319,13 +281,13 @@ export class JoinService {
     }
     if (!isRevoked) members.revokeToken(id);
     try {
-      saveMembers();
+      membershipStore.saveSync();
     } catch (error) {
       const text = `the token is revoked, but this host failed to save that: ${errorText(error)}`;
       throw new RequestError('state-unwritable', text, 500);
     }
     const issuer = used?.issuer ?? members.name;
-    const isInformed = issuer === members.name || canGossipWith(issuer);
+    const isInformed = issuer === members.name || mesh.canGossipWith(issuer);
     return {
       id,
       changed: !isRevoked,
@@ -336,16 +298,16 @@ export class JoinService {
 
   #listMembersOf(token: UsedJoinToken | undefined): string[] {
     return [...(token?.hosts ?? [])]
-      .filter((name) => this.#deps.members?.store.holderOf(name))
+      .filter((name) => this.#context.members?.store.holderOf(name))
       .map((name) => this.#nameOf(name));
   }
 
   #nameOf(peer: PeerName): string {
-    return this.#deps.members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
+    return this.#context.members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
   }
 
   #readTokenContext(): JoinTokenContext {
-    const { members, env } = this.#deps;
+    const { members, env } = this.#context;
     return {
       wallMs: env.clock.wallMs(),
       epoch: members?.tokenEpoch ?? '',
@@ -355,7 +317,7 @@ export class JoinService {
   }
 
   #loadTokens(): JoinTokenRegistry {
-    this.#tokens ??= new JoinTokenRegistry(this.#tokenFile.load() ?? [], this.#deps.env.random);
+    this.#tokens ??= new JoinTokenRegistry(this.#tokenFile.load() ?? [], this.#context.env.random);
     return this.#tokens;
   }
 
@@ -401,7 +363,7 @@ export class JoinService {
   }
 
   #findOtherAdmin(hostId: Uint8Array): PeerName | undefined {
-    const { members } = this.#deps;
+    const { members } = this.#context;
     this.#adminsById ??= new Map(
       members
         ?.list()
@@ -416,7 +378,7 @@ export class JoinService {
    * timer for the rest.
    */
   #startQueuedConnections(): void {
-    const nowMs = this.#deps.env.clock.nowMs();
+    const nowMs = this.#context.env.clock.nowMs();
     if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
     this.#acceptTimer = null;
     if (this.#queuedConnections.size > 0 && this.#mayLackRevocations()) {
@@ -445,7 +407,7 @@ export class JoinService {
    * host could otherwise keep trying, and join in the moment before that revocation arrives.
    */
   #mayLackRevocations(): boolean {
-    const { members, isSynced } = this.#deps;
+    const { members, isSynced } = this.#context;
     if (!members?.isAdmin || isSynced()) return false;
     return members.list().some(({ name, isAdmin }) => isAdmin && name !== members.name);
   }
@@ -459,12 +421,11 @@ export class JoinService {
     limiter: AcceptRateLimiter,
     forwarder?: PeerName,
   ): (chunk: Uint8Array) => void {
-    const { clock, random } = this.#deps.env;
+    const { clock, random } = this.#context.env;
     const via = forwarder === undefined ? '' : ` via ${this.#nameOf(forwarder)}`;
     const remoteAddr = `${connection.remoteAddr}${via}`;
-    const { identity } = this.#options;
     const issuer: JoinTokenIssuer = {
-      identity,
+      identity: this.#identity,
       findTokenSecret: (id) => {
         const token = this.#findToken(id);
         return typeof token === 'number' ? token : fromHex(token.secret);
@@ -490,7 +451,7 @@ export class JoinService {
 
   /** Returns a stored token, whether or not it is still valid. */
   #findToken(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     try {
       return this.#loadTokens().get(toHex(id)) ?? JoinRejectionCode.unknownToken;
     } catch (error) {
@@ -514,7 +475,7 @@ export class JoinService {
     const token = this.#findToken(id);
     if (typeof token === 'number') return token;
     const keyId = computeHostKeyId(host.publicKey);
-    const member = this.#deps.members?.list().find((known) => known.keyId === keyId);
+    const member = this.#context.members?.list().find((known) => known.keyId === keyId);
     // A host whose join was interrupted does not need another use.
     const isRepeated = token.lastKeyId === keyId || member?.tokenId === token.id;
     const usesLeft = isRepeated ? null : token.usesLeft;
@@ -524,17 +485,17 @@ export class JoinService {
     if (state !== 'valid') {
       const text = 'a host tried to join with a token that is no longer valid';
       const fields = { tokenId: token.id, state, remoteAddr };
-      this.#log.warn('invalid', text, fields, this.#deps.env.clock.nowMs());
+      this.#log.warn('invalid', text, fields, this.#context.env.clock.nowMs());
       return REJECTION_CODES[state];
     }
-    if (this.#deps.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
+    if (this.#context.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
     const returning = this.#checkReturn(host, token);
     if (typeof returning === 'number') return returning;
     const refusal = this.#checkIdentity(host, token);
     if (refusal !== null) return refusal;
     const tokens = this.#loadTokens();
     const unused = tokens.list();
-    const certificate = this.#deps.members?.store.findCertificate(host.name, host.publicKey);
+    const certificate = this.#context.members?.store.findCertificate(host.name, host.publicKey);
     const becomesPermanent =
       certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
     const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
@@ -545,8 +506,8 @@ export class JoinService {
     if (typeof grant === 'number') return grant;
     const role = grant === null ? {} : { role: token.isAdmin ? 'admin' : 'worker' };
     const fields = { peer: formatPeerName(host.name), ...role, tokenId: token.id, remoteAddr };
-    this.#deps.env.log.info('host joined with a token', fields);
-    return { grant, isReusable: token.isReusable, options: this.#options.networkOptions };
+    this.#context.env.log.info('host joined with a token', fields);
+    return { grant, isReusable: token.isReusable, options: this.#networkOptions };
   }
 
   /**
@@ -558,7 +519,7 @@ export class JoinService {
     host: JoiningHost,
     token: IssuedJoinToken,
   ): ReturningHost | JoinRejectionCode | null {
-    const { members } = this.#deps;
+    const { members } = this.#context;
     if (host.former === undefined) return null;
     const record = decodeTrustRecord(host.former.certificate);
     const [former] = record.entries;
@@ -574,14 +535,15 @@ export class JoinService {
 
   /** Returns the reason why the host cannot join with this name and key, or null if it can. */
   #checkIdentity(host: JoiningHost, token: IssuedJoinToken): JoinRejectionCode | null {
-    const { members, isReachable } = this.#deps;
+    const context = this.#context;
     const { name, publicKey, networkTag } = host;
     if (networkTag !== null) {
-      const expected = members && computeNetworkTag(members.psk, fromHex(token.id));
+      const expected = context.members && computeNetworkTag(context.members.psk, fromHex(token.id));
       const isSameNetwork = expected !== null && equalBytes(networkTag, expected);
       if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
     }
-    if (members === null) return null;
+    if (!hasMembers(context)) return null;
+    const { members, mesh } = context;
     if ((token.replaces ?? name) !== name) return JoinRejectionCode.unknownToken;
     if (name === members.name) return JoinRejectionCode.nameHeld;
     const standing = members.checkJoiningHost(host);
@@ -595,17 +557,17 @@ export class JoinService {
       return JoinRejectionCode.keyRevoked;
     }
     if (token.replaces === name && host.former === undefined)
-      return isReachable(name) ? JoinRejectionCode.replacedHostRunning : null;
+      return mesh.canReach(name) ? JoinRejectionCode.replacedHostRunning : null;
     // Admitting the host would revoke all other keys for its name.
     const hasRival = known.some((member) => member.name === name && member.keyId !== keyId);
-    if (hasRival) return this.#maySucceed(host, token) ? null : JoinRejectionCode.nameHeld;
+    if (hasRival) return this.#maySucceed(context, host, token) ? null : JoinRejectionCode.nameHeld;
     // If the member with this key is running but the joining host's router is not, the joining host
     // is a clone of that member. A name without a certificate can belong to a Weave Net 2 host.
     const isAnotherHost = standing !== 'member' || networkTag === null;
-    if (isAnotherHost && isReachable(name)) return JoinRejectionCode.nameHeld;
+    if (isAnotherHost && mesh.canReach(name)) return JoinRejectionCode.nameHeld;
     // A host that went back to Weave Net 2 has only revoked keys, but still owns its addresses.
     const isDowngraded = standing === 'new' && members.revocationReasonOf(name) === 'replaced';
-    const isLegacy = isDowngraded || this.isLegacyPeer(name);
+    const isLegacy = isDowngraded || readMemberDirectory(context).legacyPeers.includes(name);
     // A host with the password could use a Weave Net 2 host's name without any token.
     return !token.isAdmin && isLegacy ? JoinRejectionCode.legacyNameHeld : null;
   }
@@ -615,13 +577,16 @@ export class JoinService {
    * reset`. The member must have given that place up. A reusable token is stored on other workers,
    * so it must not pass on a host name to which rules grant access.
    */
-  #maySucceed({ name, nickname, former }: JoiningHost, { isReusable }: IssuedJoinToken): boolean {
-    const { hasAnnouncedDeparture, isNameWithheld } = this.#deps;
-    if (former !== undefined || !hasAnnouncedDeparture(name)) return false;
+  #maySucceed(
+    context: MemberContext,
+    { name, nickname, former }: JoiningHost,
+    { isReusable }: IssuedJoinToken,
+  ): boolean {
+    if (former !== undefined || !context.mesh.hasAnnouncedDeparture(name)) return false;
     const label = this.#nameOf(name);
     // A machine that returns under another name has a new purpose, and must not inherit access.
     if (toDnsLabel(nickname) !== label) return false;
-    return !isReusable || !isNameWithheld(label, name, false);
+    return !isReusable || !isNameWithheld(context, label, name);
   }
 
   /** Issues the host's certificate and saves it. Returns null if the network is not encrypted. */
@@ -630,12 +595,13 @@ export class JoinService {
     token: IssuedJoinToken,
     returning: ReturningHost | null,
   ): JoinGrant | JoinRejectionCode | null {
-    const { members, saveMembers, env } = this.#deps;
-    if (members === null) return null;
+    const context = this.#context;
+    if (!hasMembers(context)) return null;
+    const { members, membershipStore, env } = context;
     try {
       const { label: wanted = host.nickname, isLastLabel = false, firstKeyId } = returning ?? {};
       const label = members.chooseHostName(host.name, wanted, (candidate) =>
-        this.#deps.isNameWithheld(candidate, host.name, isLastLabel && candidate === wanted),
+        isNameWithheld(context, candidate, host.name, isLastLabel && candidate === wanted),
       );
       const { isAdmin, id: tokenId, removeAfterSeconds } = token;
       const grant = members.admit(host, {
@@ -646,7 +612,7 @@ export class JoinService {
         firstKeyId,
         unknown: returning?.unknown,
       });
-      saveMembers();
+      membershipStore.saveSync();
       return grant;
     } catch (error) {
       env.log.error('failed to issue a certificate to a joining host', { error: errorText(error) });
@@ -657,7 +623,7 @@ export class JoinService {
 
   /** Replaces the stored tokens. Returns false, and keeps the tokens on disk, if that fails. */
   #saveTokens(tokens: readonly IssuedJoinToken[]): boolean {
-    const { log, random } = this.#deps.env;
+    const { log, random } = this.#context.env;
     try {
       this.#tokenFile.replaceSync([...tokens]);
       this.#tokens = new JoinTokenRegistry(tokens, random);

@@ -1,7 +1,7 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
+import * as z from 'zod';
 import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.js';
-import { deriveTokenId } from '../../lib/api/join/repeated-join.js';
-import { type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.js';
+import { deriveTokenId, type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.js';
 import { toHex } from '../../lib/core/bytes.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -19,31 +19,33 @@ export const MAX_JOIN_TOKENS = 1000;
  */
 const MAX_STEP_MS = 10 * 60_000;
 
-export interface IssuedJoinToken {
-  readonly id: string;
+export const issuedTokenSchema = z.object({
+  id: z.string(),
   /** The token's secret, in hex. */
-  readonly secret: string;
+  secret: z.string(),
   /** The issue time, in Unix milliseconds. */
-  readonly issuedAtMs: number;
+  issuedAtMs: z.number(),
   /** The expiry time, in Unix milliseconds. */
-  readonly expiresAtMs: number;
+  expiresAtMs: z.number(),
   /** The number of remaining uses, or null for unlimited. */
-  readonly usesLeft: number | null;
+  usesLeft: z.number().int().nullable(),
   /** The number of joins so far. */
-  readonly useCount: number;
+  useCount: z.number().int().default(0),
   /** The key ID of the last host that used the token. That host may repeat its join. */
-  readonly lastKeyId?: string | undefined;
+  lastKeyId: z.string().optional(),
   /** Whether the token was issued for more than one host. */
-  readonly isReusable: boolean;
+  isReusable: z.boolean(),
   /** Whether the token makes a host an admin. */
-  readonly isAdmin: boolean;
+  isAdmin: z.boolean(),
   /** The peer name of the member that the token replaces, if any. */
-  readonly replaces?: number | undefined;
+  replaces: z.number().optional(),
   /** How long the token's hosts may be absent, if they are ephemeral. */
-  readonly removeAfterSeconds?: number | undefined;
+  removeAfterSeconds: z.number().optional(),
   /** The membership's `tokenEpoch` when the token was issued. */
-  readonly epoch: string;
-}
+  epoch: z.string(),
+});
+
+export type IssuedJoinToken = Readonly<z.infer<typeof issuedTokenSchema>>;
 
 /** The current facts on which the validity of a token depends. */
 export interface JoinTokenContext {

@@ -16,11 +16,12 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
+import type { MemberContext } from './context.js';
+import type { JoinService } from './join-service.js';
 import {
   fingerprintOf,
   formatPolicyText,
   type MemberDirectory,
-  type MemberDirectoryDeps,
   readMemberDirectory,
 } from './member-directory.js';
 
@@ -51,14 +52,13 @@ export interface MemberChangeIntent {
   readonly keepToken?: boolean | undefined;
 }
 
-export interface MemberChangePlanDeps extends MemberDirectoryDeps {
-  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
-  readonly kubernetesNodeOf: (peer: string) => string | null;
-  /** Returns a warning for each name of a rule's target that ends with the given hosts. */
-  readonly describeEndingNames: (hosts: ReadonlySet<PeerName>) => readonly string[];
-  /** Returns the join tokens that this host has issued. */
-  readonly listTokens: () => readonly ListedJoinToken[];
-}
+export type MemberChangeContext = MemberContext & {
+  readonly joinService: JoinService;
+  readonly rules: {
+    /** Returns a warning for each name of a rule's target that ends with the given hosts. */
+    describeRemoval(hosts: ReadonlySet<PeerName>): readonly string[];
+  };
+};
 
 export interface MemberChangePlan {
   readonly summary: MembersChangeSummary;
@@ -94,11 +94,11 @@ export const formatEntryId = (entry: MemberOrPolicy): string =>
 
 export function planChange(
   intent: MemberChangeIntent,
-  deps: MemberChangePlanDeps,
+  context: MemberChangeContext,
 ): MemberChangePlan {
-  const { members, mesh, kubernetesNodeOf } = deps;
+  const { members, mesh, kubernetes } = context;
   const { peersToRemove, approvedEntries } = intent;
-  const directory = readMemberDirectory(deps);
+  const directory = readMemberDirectory(context);
   // Find the hosts to remove that have no certificate, even if they once had one. They
   // authenticate with the network password, so removing them requires a password rotation.
   const keyless = [...peersToRemove].filter(
@@ -178,7 +178,7 @@ export function planChange(
     ),
     unknownEntries: members.unknownEntryCount,
     demoted: [...remainingHosts.values()].filter(
-      ({ role, peer }) => role === 'admin' && kubernetesNodeOf(peer) === null,
+      ({ role, peer }) => role === 'admin' && !kubernetes?.nodeOf(peer),
     ),
     disconnected: directory.legacyPeers
       .filter((name) => !peersToRemove.has(name))
@@ -186,7 +186,7 @@ export function planChange(
   };
   const droppedNames = keys.map(({ name }) => name).filter((name) => !keptNames.has(name));
   const removedNames = new Set([...droppedNames, ...keyless, ...expired]);
-  const ring = deps.ipam?.client.status();
+  const ring = context.ipam?.client.status();
   const isAccountedFor = (name: PeerName): boolean =>
     removedNames.has(name) || members.store.holderOf(name) !== null;
   return {
@@ -198,11 +198,11 @@ export function planChange(
       ],
       departed: describeHosts(select('departed').filter(isHost)),
       sameToken: describeHosts(keptKeys.filter(hasSameToken)),
-      revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, deps, directory),
+      revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, context, directory),
       unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
-        ...deps.describeEndingNames(removedNames),
-        ...(rotates ? describeRenames(members, keptNames) : []),
+        ...context.rules.describeRemoval(removedNames),
+        ...(rotates ? describeRenames(context, keptNames) : []),
         ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
       ],
       rotation: rotates ? rotation : null,
@@ -223,12 +223,12 @@ const isUsable = (token: ListedJoinToken | undefined): boolean =>
 /** Describes the given tokens, except those that this host knows to be invalid already. */
 function describeRevokedTokens(
   tokens: readonly { readonly id: string; readonly issuer: PeerName }[] | 'all',
-  { members, listTokens }: MemberChangePlanDeps,
+  { members, joinService }: MemberChangeContext,
   { displayNameOf }: MemberDirectory,
 ): RevokedJoinToken[] {
   const own = new Map<string, ListedJoinToken>();
   try {
-    for (const token of listTokens()) own.set(token.id, token);
+    for (const token of joinService.listTokens()) own.set(token.id, token);
   } catch {
     // An unreadable token file admits no host, and must not prevent a removal.
   }
@@ -241,10 +241,7 @@ function describeRevokedTokens(
  * Lists the remaining hosts whose names have changed under the current password. A stolen admin may
  * have renamed them, so that other rules apply to them.
  */
-function describeRenames(
-  members: MemberChangePlanDeps['members'],
-  kept: ReadonlySet<PeerName>,
-): string[] {
+function describeRenames({ members }: MemberContext, kept: ReadonlySet<PeerName>): string[] {
   const firstNames = new Map<PeerName, string>();
   for (const entry of [...members.store.records.values()].flatMap(({ entries }) => entries)) {
     if (entry.type !== 'certificate' || !isConfirmedName(entry.hostName)) continue;
@@ -262,7 +259,7 @@ function describeRenames(
 /** Lists the hosts that will miss a change. The route to a stopped router briefly outlasts it. */
 export const listUnreachable = (
   hosts: MemberChangePlan['remainingHosts'],
-  mesh: Pick<MemberChangePlanDeps['mesh'], 'canGossipWith' | 'isExpectedAbsent'>,
+  mesh: MemberContext['mesh'],
 ): ListedHost[] =>
   [...hosts].flatMap(([name, host]) =>
     mesh.canGossipWith(name) && !mesh.isExpectedAbsent(name) ? [] : host,

@@ -3,33 +3,24 @@
  * topology. The list is used in the status report, in events and in command output.
  */
 
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.js';
 import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.js';
+import { RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
+import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { PolicyEntry } from '../../mesh/members/trust-record.js';
-import type { StoredMembershipState } from './state.js';
+import type { MemberContext, MembershipContext } from './context.js';
 
 /**
  * Matches the text of a route approval: a CIDR, the gateway's peer name and the gateway's key ID.
  */
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
-export interface MemberDirectoryDeps {
-  /** The IPAM service, or null if it is disabled. */
-  readonly ipam: { readonly client: Pick<IpamClient, 'status'> } | null;
-  readonly members: NetworkMembership;
-  readonly mesh: Pick<
-    MeshRunner,
-    'status' | 'canReach' | 'canGossipWith' | 'isExpectedAbsent' | 'hasLeftPermanently'
-  >;
-  readonly store: Pick<StoredState<StoredMembershipState>, 'state' | 'update'>;
-}
+export const MAX_NAMED_ADMINS = 5;
 
 /** The known hosts at one point in time. */
 export interface MemberDirectory {
@@ -52,9 +43,9 @@ export interface MemberDirectory {
  * Lists the known hosts, in O(n) time. Also saves each host's nickname, so that the nickname can
  * still be shown when the host is offline or has been removed.
  */
-export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory {
-  const { members, mesh, ipam, store } = deps;
-  const { connections, peers, protocolMinVersion } = mesh.status();
+export function readMemberDirectory(context: MemberContext): MemberDirectory {
+  const { members, mesh, runner, ipam, store } = context;
+  const { connections, peers, protocolMinVersion } = runner.status();
   const owners = (ipam?.client.status().owners ?? []).map(({ peer, nickname }) => ({
     name: peer,
     nickname,
@@ -107,6 +98,49 @@ export function readMemberDirectory(deps: MemberDirectoryDeps): MemberDirectory 
       label ??= createHostLabeler(new Map(entries));
       return label(formatPeerName(name));
     },
+  };
+}
+
+/** Creates the authority with which the features sign changes. It needs only the mesh. */
+export function createAuthority(
+  { mesh, store, membershipStore }: Pick<MembershipContext, 'mesh' | 'store' | 'membershipStore'>,
+  members: NetworkMembership,
+): PolicyAuthority {
+  const findNickname = (peer: PeerName): string =>
+    members.hostNames.nameOf(peer) ||
+    mesh.topology.peers.get(peer)?.nickname ||
+    store.state.memberNicknames[formatPeerName(peer)] ||
+    '';
+  const assertAdmin = (): void => {
+    if (members.isAdmin) return;
+    const admins = members
+      .list()
+      .filter(
+        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
+      )
+      .map(({ name }) => name)
+      .filter((name) => !mesh.hasLeftPermanently(name))
+      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
+    const hosts = [members.name, ...admins];
+    const nicknames = new Map(Object.entries(store.state.memberNicknames));
+    for (const name of hosts) {
+      const nickname = members.hostNames.displayName(name, findNickname(name));
+      if (nickname) nicknames.set(formatPeerName(name), nickname);
+    }
+    const label = createHostLabeler(nicknames);
+    const [self, ...others] = hosts.map((name) => label(formatPeerName(name)));
+    const advice =
+      admins.length === 0
+        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
+        : `Run this command on an admin: ${joinLabels(others, MAX_NAMED_ADMINS)}.`;
+    throw new RequestError('not-admin', `${self} is a worker. ${advice}`, 403);
+  };
+  return {
+    members,
+    assertAdmin,
+    flush: () => membershipStore.flush(),
+    isSynced: () => mesh.isMembershipSynced(),
+    nicknameOf: (peer) => findNickname(peer) || formatPeerName(peer),
   };
 }
 

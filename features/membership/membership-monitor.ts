@@ -6,22 +6,30 @@
  * repeated after a restart, and changes made while this host was offline are reported when it
  * receives them.
  */
-
 import { createHostLabeler } from '../../lib/api/host-labels.js';
 import type { NetworkEvent } from '../../lib/api/network-overview.js';
-import type { Env } from '../../lib/core/env.js';
+import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { parseTargetHost } from '../../lib/core/peer-target-address.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import {
+  adviseMergingSides,
+  explainLocalMemberStatus,
+  explainNetworkRejection,
+} from '../../lib/health/connection-problems.js';
 import type { MemberSummary } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
+import type { MemberContext } from './context.js';
+import { formatPolicyText, type MemberDirectory, readMemberDirectory } from './member-directory.js';
 import {
-  formatPolicyText,
-  type MemberDirectory,
-  type MemberDirectoryDeps,
-  readMemberDirectory,
-} from './member-directory.js';
-import { listMembershipWarnings } from './membership-warnings.js';
+  CERTIFICATE_UNSUPPORTED,
+  MANY_MEMBERS,
+  PASSWORD_FORKED,
+  REMOVAL_INCOMPLETE,
+} from './problems.js';
 
 /**
  * Maximum number of membership changes of one kind to report as individual events. If a poll finds
@@ -37,16 +45,15 @@ const SUMMARY_PAUSE_MS = 10_000;
  * Maximum number of events to queue between calls to `takeEvents`. The oldest are dropped first.
  */
 const MAX_QUEUED_EVENTS = 200;
-const MAX_NAMED_AUTHORS = 3;
+/** Maximum number of hosts named in one warning or event. */
+const MAX_NAMED = 3;
+/** The number of members above which the router warns that MAX_PEERS is near. */
+const MEMBER_WARNING_COUNT = 9_000;
 
 const POLICY_VERBS = {
   rule: { active: 'added', inactive: 'removed' },
   route: { active: 'approved', inactive: 'withdrew the approval of' },
 } as const;
-
-export interface MembershipMonitorDeps extends MemberDirectoryDeps {
-  readonly env: Pick<Env, 'clock' | 'health'>;
-}
 
 interface TrustState {
   readonly caKey: string;
@@ -64,23 +71,23 @@ interface MembershipChangeEvent {
 }
 
 export class MembershipMonitor {
-  readonly #deps: MembershipMonitorDeps;
+  readonly #context: MemberContext;
   /** The contents of the trust store when events were last generated. */
   #lastReportedState: TrustState;
   #events: NetworkEvent[] = [];
   #hasUnreportedChanges = false;
   #pausedUntilMs = 0;
 
-  constructor(deps: MembershipMonitorDeps) {
-    const { members } = deps;
-    this.#deps = deps;
+  constructor(context: MemberContext) {
+    const { members } = context;
+    this.#context = context;
     this.#lastReportedState = readTrustState(members, members.list());
     this.#saveAdminCaKey();
     members.subscribe(() => {
       this.#hasUnreportedChanges = true;
     });
-    deps.env.health.watch(() => {
-      const { memberNicknames, nameConflict } = deps.store.state;
+    context.env.health.watch(() => {
+      const { memberNicknames, nameConflict } = context.store.state;
       const label = createHostLabeler(new Map(Object.entries(memberNicknames)));
       const displayNameOf = (name: PeerName): string => label(formatPeerName(name));
       const directory = { certifiedKeys: members.list(), displayNameOf };
@@ -92,8 +99,8 @@ export class MembershipMonitor {
   poll(): void {
     if (!this.#hasUnreportedChanges) return;
     this.#saveAdminCaKey();
-    if (this.#deps.env.clock.nowMs() >= this.#pausedUntilMs)
-      this.#createEvents(readMemberDirectory(this.#deps));
+    if (this.#context.env.clock.nowMs() >= this.#pausedUntilMs)
+      this.#createEvents(readMemberDirectory(this.#context));
   }
 
   /** Returns the events since the last call, oldest first. */
@@ -102,13 +109,13 @@ export class MembershipMonitor {
   }
 
   #saveAdminCaKey(): void {
-    const { members, store } = this.#deps;
+    const { members, store } = this.#context;
     const { isAdmin, caKey } = members;
     if (isAdmin && store.state.adminCaKey !== caKey) store.update({ adminCaKey: caKey });
   }
 
   #createEvents(directory: MemberDirectory): void {
-    const { members, env } = this.#deps;
+    const { members, env } = this.#context;
     const before = this.#lastReportedState;
     const wallMs = env.clock.wallMs();
     const now = readTrustState(members, directory.certifiedKeys);
@@ -141,7 +148,7 @@ export class MembershipMonitor {
         continue;
       }
       const authors = changes.map(({ author }) => directory.displayNameOf(author));
-      const by = joinLabels(authors, MAX_NAMED_AUTHORS);
+      const by = joinLabels(authors, MAX_NAMED);
       add(members.name, `learned of ${changes.length} ${kind} by ${by}`);
       this.#pausedUntilMs = env.clock.nowMs() + SUMMARY_PAUSE_MS;
     }
@@ -277,4 +284,91 @@ function findPolicyChanges(
     return { subject: rotatedBy, text, author: rotatedBy };
   });
   return [...changed, ...dropped];
+}
+
+/**
+ * Returns the reason why the other hosts refuse connections from this host. Returns null if this
+ * host is connected to any peer, or if no peer has refused it. A removed host can forge such a
+ * refusal, so the result may be shown but must not block a command.
+ */
+export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
+  explainNetworkRejection(
+    connections.map(({ state, lastError }) => ({ state, code: lastError?.code ?? null })),
+  );
+
+/**
+ * Warns about peers that trust another CA key, as after concurrent rotations. Any host that has the
+ * pre-shared key can cause this warning, so it names addresses, and its advice is conditional.
+ */
+export function findForkWarning({ connections }: Pick<MeshStatus, 'connections'>): Problem | null {
+  const addresses = connections
+    .filter(({ state, lastError }) => state !== 'established' && lastError?.code === 'other-ca')
+    .map(({ address }) => parseTargetHost(address));
+  if (addresses.length === 0) return null;
+  const hosts = joinLabels(addresses.sort(), MAX_NAMED);
+  return PASSWORD_FORKED.create(
+    'membership',
+    `another network password is in use at ${hosts}, for example because two admins changed it at the same time`,
+    adviseMergingSides(hosts),
+  );
+}
+
+/**
+ * Returns the warnings that follow from the signed records. A peer cannot forge these.
+ * @param hasNewName Whether this host has given up its peer name to another host.
+ */
+export function listMembershipWarnings(
+  members: Pick<
+    NetworkMembership,
+    'name' | 'isAdmin' | 'status' | 'isEphemeral' | 'isPasswordExposed'
+  >,
+  { certifiedKeys, displayNameOf }: Pick<MemberDirectory, 'certifiedKeys' | 'displayNameOf'>,
+  hasNewName = false,
+): Problem[] {
+  const former = {
+    peer: formatPeerName(members.name),
+    role: members.isAdmin ? 'admin' : 'worker',
+  } as const;
+  const localProblem = explainLocalMemberStatus(members, hasNewName ? undefined : former);
+  if (localProblem !== null) return [localProblem];
+  const warnings: Problem[] = [];
+  const denied = certifiedKeys.filter(({ status }) => status === 'denied').map(({ name }) => name);
+  if (denied.length > 0) {
+    const hosts = joinLabels(denied.map(displayNameOf), MAX_NAMED);
+    const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
+    warnings.push(
+      REMOVAL_INCOMPLETE.create(
+        'membership/keys',
+        `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key`,
+        `run 'weave remove ${peers}' on an admin`,
+      ),
+    );
+  }
+  const unsupported = certifiedKeys.filter(({ status }) => status === 'unsupported');
+  if (unsupported.length > 0) {
+    const labels = unsupported.map(({ name }) => displayNameOf(name));
+    warnings.push(
+      CERTIFICATE_UNSUPPORTED.create(
+        'membership',
+        `refusing ${joinLabels(labels, MAX_NAMED)} because of a certificate restriction that this version cannot enforce`,
+      ),
+    );
+  }
+  if (members.isPasswordExposed) {
+    warnings.push(
+      REMOVAL_INCOMPLETE.create(
+        'membership',
+        'a host that was removed as a worker knows the network password and can rejoin',
+      ),
+    );
+  }
+  if (certifiedKeys.length > MEMBER_WARNING_COUNT) {
+    warnings.push(
+      MANY_MEMBERS.create(
+        'membership',
+        `the network has over ${MEMBER_WARNING_COUNT} members, and the limit is ${MAX_PEERS}`,
+      ),
+    );
+  }
+  return warnings;
 }

@@ -3,22 +3,21 @@
  * member needs, so a worker runs without a password. On an admin, the store also keeps the password
  * file up to date.
  */
-
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { readHostKey, storeHostKey } from '../../lib/api/join/io/host-key-file.js';
-import { readJoinHistory } from '../../lib/api/join/io/join-history.js';
 import {
   listMembershipFiles,
   type PendingJoin,
   type ReusableToken,
+  readJoinHistory,
   readPendingJoin,
   removePendingJoin,
   reusableTokenSchema,
   savePendingJoin,
-} from '../../lib/api/join/io/pending-join.js';
+} from '../../lib/api/join/io/join-files.js';
 import type { RouterSettings } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import {
@@ -45,7 +44,6 @@ import type {
   StoredMembershipState,
 } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { loadOrCreateHostKey } from './load-host-key.js';
 import { PASSWORD_OUTDATED } from './problems.js';
 
 type MembersFileContent = StoredMembershipState & { readonly reusableToken: ReusableToken | null };
@@ -76,7 +74,7 @@ export interface ConfiguredPassword {
   readonly passwordFile: string | null;
 }
 
-export interface MembershipStoreOptions extends ConfiguredPassword {
+interface MembershipStoreOptions extends ConfiguredPassword {
   readonly dbPrefix: string;
   /** Returns the shell command that discards the state at `dbPrefix`, for use in advice. */
   readonly resetCommand?: () => string;
@@ -474,4 +472,21 @@ export class MembershipStore {
     const text = `${source} is not the current network password and is ignored`;
     return PASSWORD_OUTDATED.create('membership', text, advice);
   }
+}
+
+/** Loads this host's key, or generates and stores one on first start. */
+export function loadOrCreateHostKey(dbPrefix: string, { random, log }: Env): HostKey {
+  const fresh = random.bytes(HOST_KEY_SEED_BYTES);
+  try {
+    const stored = readHostKey(dbPrefix);
+    if (stored !== null) return new HostKey(stored);
+    storeHostKey(dbPrefix, fresh);
+  } catch (error) {
+    // Continue with a key that exists only in memory. The router still works, but it will have a
+    // different key after each restart, so other hosts will see it as a new member.
+    log.warn('cannot store the host key; using a temporary key until the router restarts', {
+      error: errorText(error),
+    });
+  }
+  return new HostKey(fresh);
 }

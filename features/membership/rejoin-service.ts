@@ -4,12 +4,12 @@
  * trusts a different CA key. Two kinds of host use the service automatically, with a stored token:
  * an ephemeral host that has expired, and a VM that was cloned from a worker.
  */
-import { readJoinHistory, saveJoinHistory } from '../../lib/api/join/io/join-history.js';
 import {
   getRoleAfterJoin,
-  type PendingJoin,
   type ReusableToken,
-} from '../../lib/api/join/io/pending-join.js';
+  readJoinHistory,
+  saveJoinHistory,
+} from '../../lib/api/join/io/join-files.js';
 import {
   type JoinApplicant,
   redeemJoinToken,
@@ -23,7 +23,6 @@ import {
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
 import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import { computeHostId } from '../../lib/core/crypto/host-key.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
@@ -34,48 +33,36 @@ import {
 import type { JoinGrant } from '../../mesh/members/membership-types.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../../mesh/members/trust-record.js';
-import type { MembershipStore } from './membership-store.js';
+import type { MembershipContext } from './context.js';
 
 /** How long to wait before redeeming the stored token again. */
 const RETRY_MS = 15_000;
 /** The delay before a restart, which lets the reply to `weave join` reach the CLI. */
 const RESTART_DELAY_MS = 100;
 
-export interface RejoinServiceOptions {
-  readonly dbPrefix: string;
-  /** The port on which this router listens. It is also the default port for dialling peers. */
-  readonly port: number;
-  /** Whether the peer name is set by the `name` option. */
-  readonly isNameConfigured: boolean;
-  readonly isKubernetesNode: boolean;
-}
-
-export interface RejoinServiceDeps {
-  readonly env: Env;
-  readonly store: MembershipStore;
-  /** Adds a connection target, and immediately retries all connections that have failed. */
-  readonly connect: (peer: string) => Promise<void>;
-  /** Restarts the router, so that it uses the host key and peer name stored in `join`. */
-  readonly restart: (join: PendingJoin) => void;
+/** The router's operations that put a join into effect. */
+export interface RejoiningRouter {
+  readonly peerCommands: { connect(peers: readonly string[], replace: boolean): Promise<unknown> };
+  /** Restarts the router, so that it uses the host key and peer name of the pending join. */
+  readonly changeIdentity: (change: { type: 'joined'; isRenamed: boolean }) => void;
 }
 
 export class RejoinService {
-  readonly #options: RejoinServiceOptions;
-  readonly #deps: RejoinServiceDeps;
+  readonly #context: MembershipContext;
+  readonly #router: RejoiningRouter;
   #isJoining = false;
   #isStopped = false;
   #nextAttemptMs = 0;
   /** The latest attempt with the stored token. It never rejects. */
   #attempt: Promise<void> = Promise.resolve();
 
-  constructor(options: RejoinServiceOptions, deps: RejoinServiceDeps) {
-    this.#options = options;
-    this.#deps = deps;
-  }
-
-  /** Discards the result of any join that is still in progress. */
-  stop(): void {
-    this.#isStopped = true;
+  constructor(context: MembershipContext, router: RejoiningRouter) {
+    this.#context = context;
+    this.#router = router;
+    // This discards the result of any join that is still in progress.
+    context.scope.add('rejoining', () => {
+      this.#isStopped = true;
+    });
   }
 
   /**
@@ -83,8 +70,8 @@ export class RejoinService {
    * @throws {RequestError} If the join fails, in which case nothing on this host has changed.
    */
   async join(request: JoinRequest): Promise<JoinReply> {
-    const { members } = this.#deps.store;
-    if (this.#options.isKubernetesNode) {
+    const { config, members } = this.#context;
+    if (config.kubernetes !== null) {
       const text = 'this host is a Kubernetes node, which gets its password from the cluster';
       throw new RequestError('join-on-kubernetes', text, 409);
     }
@@ -114,8 +101,8 @@ export class RejoinService {
     members: NetworkMembership,
     former?: JoinApplicant['former'],
   ): Promise<JoinReply> {
-    const { env, store, restart } = this.#deps;
-    const { dbPrefix, isNameConfigured } = this.#options;
+    const { config, env, membershipStore } = this.#context;
+    const { dbPrefix } = config;
     const { name, hostKey, psk } = members;
     const token = parseJoinToken(text);
     if (token === null) throw new RequestError('join-token-invalid', INVALID_JOIN_TOKEN_MESSAGE);
@@ -126,7 +113,7 @@ export class RejoinService {
     }
     const applicant = {
       name,
-      isNameConfigured,
+      isNameConfigured: config.name !== null,
       dbPrefix,
       hasExpired: members.status === 'expired',
       isEphemeral: members.isEphemeral,
@@ -146,13 +133,15 @@ export class RejoinService {
         'the router stopped during the join; run the command again',
       );
     }
-    const isApplied = store.commitJoin(join);
+    const isApplied = membershipStore.commitJoin(join);
     // A running router keeps its options, so it does not copy those of the issuer.
     const options = readJoinHistory(dbPrefix).lastJoin?.options ?? {};
     saveJoinHistory(dbPrefix, { lastJoin: { ...lastJoin, options }, unfinished: null });
     env.log.info('joined the network with a token', { issuer: peer, peer: join.name });
     await this.#connect(peer);
-    if (!isApplied) setTimeout(() => this.#isStopped || restart(join), RESTART_DELAY_MS);
+    const restart = () =>
+      this.#router.changeIdentity({ type: 'joined', isRenamed: join.isRenamed });
+    if (!isApplied) setTimeout(() => this.#isStopped || restart(), RESTART_DELAY_MS);
     const isAdmin = getRoleAfterJoin(dbPrefix, join) === 'admin';
     return { peer, isAdmin, newName: join.isRenamed ? join.name : null };
   }
@@ -162,8 +151,8 @@ export class RejoinService {
    * clone. A host that was removed never does. Call this periodically.
    */
   poll(): void {
-    const { env, store } = this.#deps;
-    const { members, reusableToken } = store;
+    const { env, membershipStore } = this.#context;
+    const { members, reusableToken } = membershipStore;
     if (members === null || reusableToken === null || members.isAdmin) return;
     if (members.status !== 'expired' && members.status !== 'uncertified') return;
     if (this.#isJoining || env.clock.nowMs() < this.#nextAttemptMs) return;
@@ -172,7 +161,7 @@ export class RejoinService {
   }
 
   async #redeemStoredToken(stored: ReusableToken, members: NetworkMembership): Promise<void> {
-    const { env } = this.#deps;
+    const { env } = this.#context;
     try {
       if (members.status === 'expired') {
         const former = { hostKey: members.hostKey, certificate: fromHex(stored.certificate) };
@@ -192,7 +181,7 @@ export class RejoinService {
   }
 
   async #certifyClone(stored: ReusableToken, members: NetworkMembership): Promise<void> {
-    const { env } = this.#deps;
+    const { env } = this.#context;
     const { name, hostKey, psk } = members;
     const token = parseJoinToken(stored.token);
     if (token === null) throw new WeaveError('join-token-invalid', INVALID_JOIN_TOKEN_MESSAGE);
@@ -201,7 +190,7 @@ export class RejoinService {
       .secrets;
     if (this.#isStopped) return;
     assertSameCaKey(grant, members, stored.issuerAddress);
-    this.#deps.store.reusableToken = { ...stored, certificate: grant.certificate };
+    this.#context.membershipStore.reusableToken = { ...stored, certificate: grant.certificate };
     members.receive([decodeTrustRecord(fromHex(grant.certificate))], 'local');
     env.log.info('received a certificate with the stored join token', {
       issuer: stored.issuerAddress,
@@ -210,9 +199,13 @@ export class RejoinService {
   }
 
   /** Connects to the member through which this host joined, on the port of the join request. */
-  #connect(peer: string): Promise<void> {
+  async #connect(peer: string): Promise<void> {
+    const { config, runner } = this.#context;
     const port = getTargetPortOrDefault(parseTargetAddress(peer), DEFAULT_MESH_PORT);
-    return this.#deps.connect(port === this.#options.port ? peer : replaceTargetPort(peer, port));
+    const target = port === config.port ? peer : replaceTargetPort(peer, port);
+    await this.#router.peerCommands.connect([target], false);
+    // Immediately retry all connections that have failed.
+    runner.handleNetworkChange(new Set());
   }
 }
 

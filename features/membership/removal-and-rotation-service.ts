@@ -17,7 +17,6 @@ import type {
   MembersChangeResult,
 } from '../../lib/api/membership-endpoints.js';
 import { toHex } from '../../lib/core/bytes.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { formatProblem } from '../../lib/core/problem.js';
@@ -29,13 +28,12 @@ import {
   formatEntryId,
   type KeptTrustEntries,
   listUnreachable,
+  type MemberChangeContext,
   type MemberChangeIntent,
   type MemberChangePlan,
-  type MemberChangePlanDeps,
   planChange,
 } from './member-change-plan.js';
-import { readMemberDirectory } from './member-directory.js';
-import type { MembershipStore } from './membership-store.js';
+import { MAX_NAMED_ADMINS } from './member-directory.js';
 
 const POLL_MS = 50;
 /** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
@@ -44,19 +42,6 @@ const CONFIRMATION_TIMEOUT_MS = 5_000;
 const RELEASE_TIMEOUT_MS = 5_000;
 /** Maximum number of previews that can await confirmation. The oldest one is discarded. */
 const MAX_PREVIEWS = 8;
-const MAX_NAMED_ADMINS = 5;
-
-export type RemovalAndRotationServiceDeps = MemberChangePlanDeps & {
-  readonly env: Pick<Env, 'clock' | 'random'>;
-  readonly membersStore: Pick<MembershipStore, 'commitRotation' | 'saveSync' | 'passwordFile'>;
-  /** Returns the neighbours that have confirmed the last change made on this host. */
-  readonly confirmations: () => readonly PeerName[];
-  /**
-   * On a Kubernetes node, stores a new password in the cluster's Secret, and returns a
-   * description of the Secret. The rotation must not happen if this fails.
-   */
-  readonly storeInSecret?: (password: string, removedPeers: readonly string[]) => Promise<string>;
-};
 
 /** How a rotation treats this host's own certificate. */
 interface OwnCertificateChange {
@@ -67,7 +52,7 @@ interface OwnCertificateChange {
 }
 
 export class RemovalAndRotationService {
-  readonly #deps: RemovalAndRotationServiceDeps;
+  readonly #context: MemberChangeContext;
   /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
   readonly #previews = new LRUCache<string, { readonly kept: KeptTrustEntries | null }>({
     max: MAX_PREVIEWS,
@@ -75,8 +60,8 @@ export class RemovalAndRotationService {
   /** This host's name at the time of each preview, whose entries list only the other hosts. */
   readonly #previewedOwnNames = new WeakMap<KeptTrustEntries, string | null>();
 
-  constructor(deps: RemovalAndRotationServiceDeps) {
-    this.#deps = deps;
+  constructor(context: MemberChangeContext) {
+    this.#context = context;
   }
 
   /**
@@ -86,10 +71,10 @@ export class RemovalAndRotationService {
    *   `preview-expired` if the preview ID is unknown.
    */
   async changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
-    const { members } = this.#deps;
+    const { members } = this.#context;
     const { force = false, since, dryRun = false, previewId, keepToken } = request;
     const peersToRemove = new Set(request.remove.map(parseName));
-    if (!force) this.assertAdmin();
+    if (!force) this.#context.authority.assertAdmin();
     // Another admin can influence these checks, so they must not block a confirmed change.
     if (previewId === undefined) this.#validate(peersToRemove, force);
     const approvedEntries = previewId === undefined ? null : this.#takePreview(previewId);
@@ -100,7 +85,7 @@ export class RemovalAndRotationService {
       !members.isAdmin;
     const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
     const intent = { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken };
-    const plan = this.#planRepeat(intent) ?? planChange(intent, this.#deps);
+    const plan = this.#planRepeat(intent) ?? planChange(intent, this.#context);
     if (keepToken === true && plan.summary.rotation !== null) {
       const text =
         'nothing was changed, because this removal changes the password, which revokes all join tokens; omit --keep-token';
@@ -130,30 +115,7 @@ export class RemovalAndRotationService {
       cutoffMs: Number.POSITIVE_INFINITY,
       approvedEntries: null,
     };
-    this.#rotate(planChange(intent, this.#deps), password);
-  }
-
-  /** @throws {RequestError} With code `not-admin`, and the names of the admins, on a worker. */
-  assertAdmin(): void {
-    const { members, mesh } = this.#deps;
-    if (members.isAdmin) return;
-    const { certifiedKeys, displayNameOf } = readMemberDirectory(this.#deps);
-    const admins = certifiedKeys
-      .filter(
-        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
-      )
-      .map(({ name }) => name)
-      .filter((name) => !mesh.hasLeftPermanently(name))
-      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
-    const advice =
-      admins.length === 0
-        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
-        : `Run this command on an admin: ${joinLabels(admins.map(displayNameOf), MAX_NAMED_ADMINS)}.`;
-    throw new RequestError(
-      'not-admin',
-      `${displayNameOf(members.name)} is a worker. ${advice}`,
-      403,
-    );
+    this.#rotate(planChange(intent, this.#context), password);
   }
 
   /**
@@ -163,7 +125,7 @@ export class RemovalAndRotationService {
    */
   #planRepeat(intent: MemberChangeIntent): MemberChangePlan | null {
     const { peersToRemove, cutoffMs, approvedEntries } = intent;
-    if (peersToRemove.size === 0 || !this.#deps.members.isAdmin) return null;
+    if (peersToRemove.size === 0 || !this.#context.members.isAdmin) return null;
     // A stolen admin must not be able to cancel a confirmed `--since` by removing the hosts first.
     if (approvedEntries !== null && Number.isFinite(cutoffMs)) return null;
     const unforced = {
@@ -171,16 +133,16 @@ export class RemovalAndRotationService {
       cutoffMs: Number.POSITIVE_INFINITY,
       approvedEntries: null,
     };
-    const plan = planChange({ ...intent, ...unforced }, this.#deps);
+    const plan = planChange({ ...intent, ...unforced }, this.#context);
     if (!plan.isRepeat) return null;
-    if (!planChange(intent, this.#deps).summary.rotation?.tooNew.length) return plan;
+    if (!planChange(intent, this.#context).summary.rotation?.tooNew.length) return plan;
     const text =
       "nothing was changed, because those hosts were already removed; to drop the entries that are newer than the --since time, run 'weave password rotate' with that option";
     throw new RequestError('member-invalid', text, 409);
   }
 
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
-    const { members, kubernetesNodeOf } = this.#deps;
+    const { members, kubernetes } = this.#context;
     if (remove.has(members.name)) {
       const text =
         "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
@@ -188,7 +150,7 @@ export class RemovalAndRotationService {
     }
     for (const name of remove) {
       // A removed node would read the new password from the Kubernetes Secret and rejoin.
-      const node = kubernetesNodeOf(formatPeerName(name));
+      const node = kubernetes?.nodeOf(formatPeerName(name)) ?? null;
       if (node === null) continue;
       const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
@@ -200,9 +162,9 @@ export class RemovalAndRotationService {
   }
 
   #preview({ summary, keptEntries }: MemberChangePlan): MembersChangePreview {
-    const previewId = toHex(this.#deps.env.random.bytes(8));
+    const previewId = toHex(this.#context.env.random.bytes(8));
     this.#previews.set(previewId, { kept: summary.rotation === null ? null : keptEntries });
-    const { hostNames, name } = this.#deps.members;
+    const { hostNames, name } = this.#context.members;
     this.#previewedOwnNames.set(keptEntries, hostNames.nameOf(name));
     return { ...summary, isApplied: false, previewId };
   }
@@ -222,7 +184,7 @@ export class RemovalAndRotationService {
     requested: ReadonlySet<PeerName>,
     own: OwnCertificateChange,
   ): Promise<MembersChangeResult> {
-    const { members, membersStore, mesh, storeInSecret } = this.#deps;
+    const { members, membershipStore, mesh, kubernetes } = this.#context;
     const { summary, removedNames, remainingHosts } = plan;
     const removed = new Set([...removedNames, ...requested]);
     const addresses = countAddresses(this.#listOwners(removed));
@@ -236,9 +198,10 @@ export class RemovalAndRotationService {
     } else {
       const password = members.generatePassword();
       const secret =
-        storeInSecret && (await storeInSecret(password, removedNames.map(formatPeerName)));
+        kubernetes &&
+        (await kubernetes.storeNewPassword(password, removedNames.map(formatPeerName)));
       this.#rotate(plan, password, own);
-      const passwordFile = secret ?? membersStore.passwordFile;
+      const passwordFile = secret ?? membershipStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
     // After a forced rotation, this host is alone.
@@ -265,7 +228,7 @@ export class RemovalAndRotationService {
   /** Returns a message if saving fails. The revocations are in effect and spread regardless. */
   #saveRevocations(): string[] {
     try {
-      this.#deps.membersStore.saveSync();
+      this.#context.membershipStore.saveSync();
       return [];
     } catch (error) {
       return [`the removal is in effect, but this host failed to save it: ${errorText(error)}`];
@@ -274,14 +237,14 @@ export class RemovalAndRotationService {
 
   #rotate(plan: MemberChangePlan, password: string, own?: OwnCertificateChange): void {
     const { keptEntries: kept, removedLegacyPeers } = plan;
-    const { members, membersStore } = this.#deps;
+    const { members, membershipStore } = this.#context;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
     const hostNameOf = (member: MemberSummary): string | null => {
       if (member.name === members.name) return own?.hostName ?? null;
       const listed = kept.get(formatEntryId(member));
       return listed?.type === 'host' ? (listed.hostName ?? null) : null;
     };
-    membersStore.commitRotation(
+    membershipStore.commitRotation(
       members.prepareRotation({
         keepsMember: keeps,
         keepsPolicy: keeps,
@@ -295,15 +258,17 @@ export class RemovalAndRotationService {
 
   /** Waits for the remaining neighbours to confirm the change, and returns how many have. */
   async #awaitConfirmations(remaining: MemberChangePlan['remainingHosts']): Promise<number> {
-    const { mesh, confirmations, env } = this.#deps;
-    const neighbours = mesh
+    const { mesh, runner, env } = this.#context;
+    const neighbours = runner
       .status()
       .connections.flatMap(({ peer, state }) =>
         peer !== null && (state === 'established' || state === 'pending') ? [peer.name] : [],
       )
       .filter((name) => remaining.has(name));
     for (const untilMs = env.clock.nowMs() + CONFIRMATION_TIMEOUT_MS; ; await sleep(POLL_MS)) {
-      const confirmed = new Set(confirmations().filter((name) => remaining.has(name)));
+      const confirmed = new Set(
+        mesh.membershipConfirmations().filter((name) => remaining.has(name)),
+      );
       const isComplete = neighbours.every(
         (name) => confirmed.has(name) || !mesh.canGossipWith(name),
       );
@@ -313,12 +278,12 @@ export class RemovalAndRotationService {
 
   /** Returns the ring's owners among the given hosts. */
   #listOwners(names: ReadonlySet<PeerName>): readonly RangeOwnerStatus[] {
-    return (this.#deps.ipam?.client.status().owners ?? []).filter(({ peer }) => names.has(peer));
+    return (this.#context.ipam?.client.status().owners ?? []).filter(({ peer }) => names.has(peer));
   }
 
   /** Waits for IPAM to release the ranges of revoked hosts, and returns those that remain. */
   async #awaitRelease(names: ReadonlySet<PeerName>): Promise<readonly RangeOwnerStatus[]> {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#context.env;
     for (const untilMs = clock.nowMs() + RELEASE_TIMEOUT_MS; ; await sleep(POLL_MS)) {
       const owners = this.#listOwners(names);
       if (owners.length === 0 || clock.nowMs() >= untilMs) return owners;
@@ -328,7 +293,7 @@ export class RemovalAndRotationService {
   #explainPendingRelease({ peer }: RangeOwnerStatus, unreachable: readonly ListedHost[]): string {
     const subject = `the addresses of ${formatPeerName(peer)} will be released`;
     const admins = unreachable.filter((host) => {
-      return this.#deps.members.hasAdminCertificate(parsePeerName(host.peer));
+      return this.#context.members.hasAdminCertificate(parsePeerName(host.peer));
     });
     if (admins.length === 0) return `${subject} once the other hosts have replied`;
     const labels = joinLabels(

@@ -131,7 +131,7 @@ export const StateFileName = {
   members: 'members.json',
   /** The file that stores the result of `weave join` until the router has applied it. */
   pendingJoin: 'pending-join.json',
-  /** The file that makes `weave join` safe to repeat. See lib/api/join/io/join-history.ts. */
+  /** The file that makes `weave join` safe to repeat. See lib/api/join/io/join-files.ts. */
   joinHistory: 'join-history.json',
   /**
    * The file that stores the DNS names, attachments and addresses of local workloads. See

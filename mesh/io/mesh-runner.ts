@@ -158,11 +158,6 @@ export class MeshRunner {
     return wasKnown;
   }
 
-  /** Returns true if the peer is absent because it was stopped, has left or was removed. */
-  isExpectedAbsent(peer: PeerName): boolean {
-    return this.#deps.mesh.isExpectedAbsent(peer);
-  }
-
   /** Makes the router announce on shutdown that this host is leaving permanently. */
   leave(): void {
     this.#deps.mesh.leave();
@@ -193,18 +188,6 @@ export class MeshRunner {
     const { mesh, tcp, clock } = this.#deps;
     tcp.abortDials();
     this.#deliverInput(() => mesh.handleCloned(clock.nowMs()));
-  }
-
-  canReach(peer: PeerName): boolean {
-    return this.#deps.mesh.canReach(peer);
-  }
-
-  canGossipWith(peer: PeerName): boolean {
-    return this.#deps.mesh.canGossipWith(peer);
-  }
-
-  hasLeftPermanently(peer: PeerName): boolean {
-    return this.#deps.mesh.hasLeftPermanently(peer);
   }
 
   /**

@@ -83,7 +83,7 @@ function buildConfig(
     port: values.port,
     /**
      * The oldest protocol version to accept, or null for the default. See
-     * peers/min-protocol-version.ts.
+     * peers/mesh-settings.ts.
      */
     minProtocolVersion: values['min-protocol-version'],
     maxProtocolVersion: values['max-protocol-version'],

@@ -11,16 +11,26 @@
  * software can change the MAC address. A peer whose name changes loses its IP address ranges.
  * Source: docs/weave-net-2/cli.md 6 "Peer name".
  */
-import { WeaveError } from '../../lib/core/errors.js';
-import { type PeerName, parsePeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import {
-  derivePeerName,
-  type SystemIds,
-  toLocallyAdministeredPeerName,
-} from './derive-peer-name.js';
 
-export type PeerNameSource = 'option' | 'last run' | 'bridge' | 'machine' | 'random';
+import { createHash } from 'node:crypto';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { WeaveError } from '../../lib/core/errors.js';
+import {
+  type PeerName,
+  parsePeerName,
+  peerNameFromBytes,
+  UNKNOWN_PEER,
+} from '../../lib/core/peer-name.js';
+import type { Random } from '../../lib/core/random.js';
+
+const SALT = '9oBJ0Jmip-';
+/**
+ * The values in /etc/machine-id that indicate that no ID has been assigned yet, for example in a
+ * disk image that has never been booted. Source: machine-id(5).
+ */
+const UNSET = ['', 'uninitialized'];
+
+type PeerNameSource = 'option' | 'last run' | 'bridge' | 'machine' | 'random';
 
 export interface PeerNameInput {
   readonly configuredName: PeerName | null;
@@ -46,4 +56,54 @@ export function choosePeerName(
     if (!(error instanceof WeaveError)) throw error;
     return { name: toLocallyAdministeredPeerName(random.bytes(6)), source: 'random' };
   }
+}
+
+/**
+ * The values that identify this machine. The IDs are the raw contents of their files, including the
+ * trailing newline. An ID is empty if its file is missing.
+ */
+export interface SystemIds {
+  /** The contents of /etc/machine-id or /var/lib/dbus/machine-id. */
+  readonly machineId: Uint8Array;
+  /** The BIOS product UUID or the hypervisor UUID. */
+  readonly hardwareUuid: Uint8Array;
+  /**
+   * The hostname, which is used if there is no machine ID. Containerised hosts, such as k3d nodes,
+   * have no machine ID and share the same hardware UUID.
+   */
+  readonly hostName: string;
+}
+
+/**
+ * Derives the peer name from the machine ID and the hardware UUID, as Weave Net 2 does.
+ * Source: docs/weave-net-2/wire-protocol.md 4.1.
+ * @throws {WeaveError} `system-id-missing` if the machine has neither.
+ */
+export function derivePeerName(ids: SystemIds): PeerName {
+  const { machineId, hardwareUuid, hostName } = ids;
+  const isSet = !UNSET.includes(Buffer.from(machineId).toString('latin1').trim());
+  const id = concatBytes(isSet ? machineId : encodeUtf8(hostName), hardwareUuid);
+  if (!isSet && hardwareUuid.length === 0) {
+    throw new WeaveError(
+      'system-id-missing',
+      'cannot derive a peer name because this host has neither /etc/machine-id nor a BIOS UUID; set one with --name',
+    );
+  }
+  return peerNameFromSystemId(id);
+}
+
+/**
+ * Returns the first six bytes of SHA-256(salt ‖ id) as a locally administered unicast MAC address.
+ */
+export function peerNameFromSystemId(id: Uint8Array): PeerName {
+  const hash = createHash('sha256').update(SALT).update(id).digest();
+  return toLocallyAdministeredPeerName(hash.subarray(0, 6));
+}
+
+/** Converts six bytes to a peer name that is also a valid MAC address for the bridge. */
+export function toLocallyAdministeredPeerName(bytes: Uint8Array): PeerName {
+  const name = new Uint8Array(bytes);
+  // Set the locally administered bit and clear the multicast bit. Source: IEEE 802-2014 8.
+  name[0] = ((name[0] as number) & 0xfe) | 0x02;
+  return peerNameFromBytes(name);
 }

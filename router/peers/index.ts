@@ -1,107 +1,47 @@
-/**
- * The entry point for peer management. It provides two features: the connections to peers, and the
- * API for commands such as `weave connect`. They are created separately because they start at
- * different stages of the router's startup.
- */
-
-import {
-  findForkWarning,
-  HostNaming,
-  JoinService,
-  loadOrCreateHostKey,
-} from '../../features/membership/index.js';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
+/** Creates the mesh and its connections to peers, and serves commands such as `weave connect`. */
+import { createAuthority, findForkWarning } from '../../features/membership/index.js';
+import type { HostContext } from '../../host/context.js';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import { type Cidr, formatCidr } from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { escapeUnprintable, joinLabels } from '../../lib/core/truncate-and-escape.js';
+import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import {
-  findForwardingLoopWarning,
-  findIpv6RangeWarning,
-  findUnreadableRecordWarning,
-} from './health-warnings.js';
+import { RECORD_UNREADABLE } from '../../mesh/problems.js';
+import type { RouterContext } from '../context.js';
+import { findPeerNameChangeWarning } from './change-identity.js';
 import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
+import { collectNetworkOptions } from './mesh-settings.js';
 import { registerPeerMetrics } from './metrics.js';
-import { collectNetworkOptions } from './network-wide-options.js';
-import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
-import {
-  PeerConnectionService,
-  type PeerConnectionServiceDeps,
-  type PeerManagementContext,
-} from './peer-connection-service.js';
+import { PeerCommands, type PeerCommandsContext } from './peer-commands.js';
+import { PeerConnectionService, type PeersContext } from './peer-connection-service.js';
 import { PeerLivenessChecker } from './peer-liveness-checker.js';
-import { findPeerNameChangeWarning } from './peer-name-conflict.js';
-import { RouterInfoExchange } from './router-info-exchange.js';
+import { FORWARDING_LOOP, IPV6_RANGES_DIFFER } from './problems.js';
+import { type RouterInfo, RouterInfoExchange } from './router-info-exchange.js';
 
 const BOOT_ID_CHARS = 8;
-
-export interface PeerManagementFeature extends RouterFeature {
-  readonly connectionService: PeerConnectionService;
-  /** The list of hosts that are members of the network, or null if the network has no password. */
-  readonly members: NetworkMembership | null;
-  readonly routerInfo: RouterInfoExchange;
-  readonly liveness: PeerLivenessChecker;
-  readonly joinService: JoinService;
-  /** Null if the network has no password, and therefore no certified host names. */
-  readonly hostNaming: HostNaming | null;
-  /**
-   * Returns the status of the mesh. It also lists configured peers whose hostnames have not been
-   * resolved yet.
-   */
-  meshStatus(): MeshStatus;
-}
+/** Maximum number of hosts named in one warning. */
+const MAX_NAMED = 3;
 
 /**
- * Creates the components that connect this router to its peers. No sockets are opened until
- * `peering.start()` is called.
+ * Creates the mesh, and returns the `MeshContext`. No sockets are opened until `peers.start()` is
+ * called.
  */
-export function createPeerManagementFeature(
-  context: PeerManagementContext,
-  deps: PeerConnectionServiceDeps,
-): PeerManagementFeature {
-  const { config, env, store, version } = context;
-  const { localPeer, hostDeps } = deps;
+export function createMeshContext<Context extends RouterContext & HostContext>(
+  context: Context,
+  { dataPlane, changeIdentity }: Pick<PeersContext, 'dataPlane' | 'changeIdentity'>,
+) {
+  const { config, env, store, version, localPeer, hostDeps } = context;
   const members = context.membershipStore.open(localPeer);
-  const connectionService = new PeerConnectionService(context, deps);
-  const { mesh, runner, hostnameResolver } = connectionService;
+  const peers = new PeerConnectionService({ ...context, dataPlane, changeIdentity });
+  const { mesh, runner } = peers;
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
   const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
-  const liveness = new PeerLivenessChecker({
-    mesh,
-    sleeve: deps.dataPlane.sleeve,
-    clock: env.clock,
-  });
+  const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
   env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
 
-  const { dbPrefix } = config;
-  const networkOptions = collectNetworkOptions(config, members?.psk ?? null);
-  const identity = {
-    name: localPeer,
-    hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env),
-  };
-  const certified = members?.hostNames.nameOf(localPeer) ?? null;
-  if (certified !== null && certified !== toDnsLabel(config.nickname)) {
-    const text =
-      "using the certified host name instead of the nickname; change it with 'weave rename'";
-    env.log.info(text, { certified, nickname: config.nickname });
-  }
-  const hostNaming = members && new HostNaming(members);
-  const joinService = new JoinService(
-    { dbPrefix, identity, networkOptions },
-    {
-      env,
-      members,
-      registerChannel: (channel) => mesh.registerChannel(channel),
-      isNameWithheld: (...request) => hostNaming?.isNameWithheld(...request) ?? false,
-      saveMembers: () => context.membershipStore.saveSync(),
-      isReachable: (peer) => mesh.canReach(peer),
-      hasAnnouncedDeparture: (peer) => mesh.hasAnnouncedDeparture(peer),
-      canGossipWith: (peer) => mesh.canGossipWith(peer),
-      isSynced: () => connectionService.isInitialSyncDone(),
-    },
-  );
-  runner.acceptJoinClients(joinService.protocol);
-  runner.addCounters(() => joinService.counters);
   env.health.watch(() => {
     const status = runner.status();
     return [
@@ -114,43 +54,90 @@ export function createPeerManagementFeature(
     ].filter((problem) => problem !== null);
   });
 
-  return {
-    connectionService,
-    members,
-    routerInfo,
-    liveness,
-    joinService,
-    hostNaming,
+  context.register({
     routes: [createLivenessRoute(() => liveness.check())],
     registerMetrics: registerPeerMetrics,
     report: () => ({ routers: routerInfo.report() }),
-    meshStatus: () => {
-      const status = runner.status();
-      return {
-        ...status,
-        targets: [...status.targets, ...hostnameResolver.texts],
-        connections: [...status.connections, ...hostnameResolver.unresolvedConnections()],
-      };
-    },
+  });
+  return {
+    ...context,
+    mesh,
+    runner,
+    peers,
+    members,
+    authority: members && createAuthority({ ...context, mesh }, members),
+    isSynced: () => peers.isInitialSyncDone(),
+    watchHost: (peer: PeerName) => liveness.watch(peer),
+    routerInfo,
+    networkOptions: collectNetworkOptions(config, members?.psk ?? null),
   };
 }
 
-export interface PeerApi extends RouterFeature {
-  readonly commands: PeerCommands;
+/** Serves `weave connect`, `forget`, `rmpeer` and `ping`. */
+export function startPeerCommands(
+  context: PeerCommandsContext,
+  { dataPlane }: Pick<PeersContext, 'dataPlane'>,
+): PeerCommands {
+  const commands = new PeerCommands(context, dataPlane.sleeve);
+  context.register({ routes: createPeerApiRoutes(commands) });
+  return commands;
 }
 
-/** Creates the HTTP API routes for `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. */
-export function createPeerApi(
-  { config, store }: PeerManagementContext,
-  { connectionService: { runner: mesh, hostnameResolver }, joinService }: PeerManagementFeature,
-  deps: Pick<PeerCommandsDeps, 'sleeve' | 'arpProber' | 'ipam' | 'localMacs' | 'assertAdmin'>,
-): PeerApi {
-  const commands = new PeerCommands(config.port, {
-    ...deps,
-    store,
-    mesh,
-    hostnameResolver,
-    joinService,
+/**
+ * Warns if a connected peer uses a different IPv6 range. `localRange` is null if IPv6 is disabled
+ * on this host.
+ */
+export function findIpv6RangeWarning(
+  localRange: Cidr | null,
+  { connections }: Pick<MeshStatus, 'connections'>,
+): Problem | null {
+  const range = localRange && formatCidr(localRange);
+  const others = connections.flatMap(({ peer, ipv6Range }) =>
+    peer === null || ipv6Range === null || ipv6Range === range
+      ? []
+      : `${escapeUnprintable(peer.nickname)} has ${ipv6Range}`,
+  );
+  if (range === null || others.length === 0) return null;
+  const more = others.length > MAX_NAMED ? ` and ${others.length - MAX_NAMED} others differ` : '';
+  return IPV6_RANGES_DIFFER.create(
+    'addresses',
+    `IPv6 range mismatch: this host uses ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}${more}, so their workloads cannot reach each other over IPv6`,
+  );
+}
+
+/**
+ * Warns about a forwarding loop. The warning is shown only on hosts that have a
+ * looped bridge port, because the suggested command detaches a local port.
+ */
+function findForwardingLoopWarning(
+  routerInfo: ReadonlyMap<PeerName, RouterInfo>,
+  { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
+): Problem | null {
+  const localPorts = routerInfo.get(self)?.loopedPorts ?? [];
+  if (localPorts.length === 0) return null;
+  const others = peers.flatMap(({ name, nickname }) => {
+    const ports = name === self ? [] : (routerInfo.get(name)?.loopedPorts ?? []);
+    return ports.map((port) => `${port} on ${escapeUnprintable(nickname)}`);
   });
-  return { commands, routes: createPeerApiRoutes(commands) };
+  const ports = [
+    ...localPorts.map((port) => `${port} on this host`),
+    ...others.slice(0, MAX_NAMED),
+  ];
+  return FORWARDING_LOOP.create(
+    'bridge',
+    `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second`,
+    `unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`,
+  );
+}
+
+/** Any member can cause this warning, but its unreadable records affect only what it offers. */
+function findUnreadableRecordWarning(mesh: Mesh): Problem | null {
+  const hosts = mesh.records
+    .listUnreadableOrigins()
+    .map((name) => mesh.displayName(name, formatPeerName(name)));
+  if (hosts.length === 0) return null;
+  return RECORD_UNREADABLE.create(
+    'records',
+    `this version does not understand some records from ${joinLabels(hosts.sort(), 3)}, and does not use the names or routes in them`,
+  );
 }

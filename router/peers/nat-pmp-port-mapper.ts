@@ -12,10 +12,11 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
+import type { BaseContext } from '../../lib/api/router-context.js';
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import type { Env } from '../../lib/core/env.js';
 import type { Ip } from '../../lib/core/ip.js';
 import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import type { Mesh } from '../../mesh/mesh.js';
 
 const PORT = 5351;
 const PROTOCOLS = { udp: 1, tcp: 2 } as const;
@@ -38,91 +39,71 @@ const LIFETIME_SECONDS = 3600;
  */
 const RENEW_MS = 5 * 60_000;
 
-export interface NatPmpPortMapperDeps {
-  readonly env: Env;
-  /**
-   * Returns whether this host is behind NAT. It is behind NAT if its neighbours see a source
-   * address that is not assigned to any local interface.
-   */
-  readonly isBehindNat: () => boolean;
-  /** Overrides the default gateway lookup in tests. */
-  readonly defaultGateway?: () => Ip | null;
-}
+const POLL_INTERVAL_MS = 5_000;
 
-export class NatPmpPortMapper {
-  readonly #port: number;
-  readonly #deps: NatPmpPortMapperDeps;
-  #isMapped = false;
-  #renewAtMs = 0;
-
-  constructor(port: number, deps: NatPmpPortMapperDeps) {
-    this.#port = port;
-    this.#deps = deps;
-  }
-
-  /**
-   * Requests or renews the port mapping if it is due. Call this every few seconds. Most gateways
-   * don't support NAT-PMP, so a missing response is not an error.
-   */
-  async refresh(): Promise<void> {
-    const { isBehindNat, defaultGateway: gateway = defaultGateway } = this.#deps;
-    const { clock, log } = this.#deps.env;
-    const router = clock.nowMs() >= this.#renewAtMs && isBehindNat() ? gateway() : null;
+/**
+ * Requests and renews the port mapping while this host is behind NAT. Most gateways don't support
+ * NAT-PMP, so a missing response is not an error.
+ */
+export function startPortMapping({ config: { port }, env }: BaseContext, mesh: Mesh): void {
+  const { clock, log, scheduler } = env;
+  let wasMapped = false;
+  let renewAtMs = 0;
+  scheduler.every(POLL_INTERVAL_MS, 'port mapping', async () => {
+    const router = clock.nowMs() >= renewAtMs && mesh.isBehindNat() ? defaultGateway() : null;
     if (router === null) return;
-    this.#renewAtMs = clock.nowMs() + RENEW_MS;
-    const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);
-    const isMapped = ports.every((port) => port === this.#port);
+    renewAtMs = clock.nowMs() + RENEW_MS;
+    const map = (protocol: Protocol, seconds = LIFETIME_SECONDS) =>
+      requestMapping(router, protocol, port, seconds);
+    const [tcp, udp] = await Promise.all([map('tcp'), map('udp')]);
+    const isMapped = tcp === port && udp === port;
     // Delete the mappings unless both TCP and UDP got the requested external port. Peers only try
     // that port number, so a mapping to any other port is useless.
-    if (!isMapped) await this.#unmap(router, ports);
-    if (isMapped && !this.#isMapped) {
-      const text = 'NAT-PMP port mapping established';
-      log.info(text, { router, port: this.#port });
-    }
-    this.#isMapped = isMapped;
-  }
+    if (!isMapped)
+      await Promise.all([tcp !== null && map('tcp', 0), udp !== null && map('udp', 0)]);
+    else if (!wasMapped) log.info('NAT-PMP port mapping established', { router, port });
+    wasMapped = isMapped;
+  });
+}
 
-  async #unmap(router: Ip, [tcp, udp]: readonly (number | null)[]): Promise<void> {
-    await Promise.all([
-      tcp === null ? null : this.#map(router, 'tcp', 0),
-      udp === null ? null : this.#map(router, 'udp', 0),
-    ]);
-  }
-
-  /**
-   * Sends a NAT-PMP request to the gateway at address `router`. A lifetime of 0 seconds deletes the
-   * mapping. Returns the external port, or null if the gateway refuses or does not respond.
-   */
-  async #map(router: Ip, protocol: Protocol, seconds = LIFETIME_SECONDS): Promise<number | null> {
-    const operation = PROTOCOLS[protocol];
-    const wanted = seconds === 0 ? 0 : this.#port;
-    const request = new ByteWriter(12).u8(0).u8(operation).u16be(0).u16be(this.#port);
-    const bytes = request.u16be(wanted).u32be(seconds).finish();
-    const socket = DgramAsPromised.createSocket('udp4');
-    const receive = async (): Promise<number | null> => {
-      for await (const { msg, rinfo } of socket) {
-        const port = rinfo.address === router ? parseResponse(msg, operation) : undefined;
-        if (port !== undefined) return port;
-      }
-      return null;
-    };
-    try {
-      await socket.bind();
-      const response = receive().catch(() => null);
-      for (const waitMs of WAITS_MS) {
-        // Ignore send errors. They have the same effect as a request that gets no response.
-        await socket.send(bytes, PORT, router).catch(() => {});
-        // The library's `setTimeout` is unsuitable: after a timeout, the next `send` fails too.
-        const port = await Promise.race([response, delay(waitMs, undefined, { ref: false })]);
-        if (port !== undefined) return port;
-      }
-      return null;
-    } catch {
-      // The socket could not be bound. The next renewal tries again.
-      return null;
-    } finally {
-      await socket.close();
+/**
+ * Sends a NAT-PMP request to the gateway at address `router`. A lifetime of 0 seconds deletes the
+ * mapping. Returns the external port, or null if the gateway refuses or does not respond.
+ */
+async function requestMapping(
+  router: Ip,
+  protocol: Protocol,
+  localPort: number,
+  seconds: number,
+): Promise<number | null> {
+  const operation = PROTOCOLS[protocol];
+  const wanted = seconds === 0 ? 0 : localPort;
+  const request = new ByteWriter(12).u8(0).u8(operation).u16be(0).u16be(localPort);
+  const bytes = request.u16be(wanted).u32be(seconds).finish();
+  const socket = DgramAsPromised.createSocket('udp4');
+  const receive = async (): Promise<number | null> => {
+    for await (const { msg, rinfo } of socket) {
+      const port = rinfo.address === router ? parseResponse(msg, operation) : undefined;
+      if (port !== undefined) return port;
     }
+    return null;
+  };
+  try {
+    await socket.bind();
+    const response = receive().catch(() => null);
+    for (const waitMs of WAITS_MS) {
+      // Ignore send errors. They have the same effect as a request that gets no response.
+      await socket.send(bytes, PORT, router).catch(() => {});
+      // The library's `setTimeout` is unsuitable: after a timeout, the next `send` fails too.
+      const port = await Promise.race([response, delay(waitMs, undefined, { ref: false })]);
+      if (port !== undefined) return port;
+    }
+    return null;
+  } catch {
+    // The socket could not be bound. The next renewal tries again.
+    return null;
+  } finally {
+    await socket.close();
   }
 }
 

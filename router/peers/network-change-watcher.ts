@@ -7,18 +7,10 @@ import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.j
 import { listLocalAddresses } from '../../lib/sys/netlink/rtnetlink.js';
 
 /**
- * The minimum number of polls between two calls to `onChange`. The calls are rate-limited because
- * network changes come in bursts, and each call makes the router try to reconnect to all its peers.
+ * The minimum number of polls between two reported changes. Reports are rate-limited because
+ * network changes come in bursts, and each one makes the router try to reconnect to all its peers.
  */
 const PAUSE_ROUNDS = 3;
-
-export interface HostNetworkChangeWatcherDeps {
-  /**
-   * Called when the host's network has changed. `lost` holds the IP addresses that the host no
-   * longer has, and may be empty.
-   */
-  readonly onChange: (lost: ReadonlySet<string>) => void;
-}
 
 /** The kernel APIs that the watcher uses. Tests substitute fakes. */
 export interface NetworkChangeSource {
@@ -26,10 +18,12 @@ export interface NetworkChangeSource {
   readonly localAddresses: () => ReadonlySet<string>;
 }
 
-const kernel: NetworkChangeSource = { openEvents: () => new RouteChangeMonitor(), localAddresses };
+const kernel: NetworkChangeSource = {
+  openEvents: () => new RouteChangeMonitor(),
+  localAddresses: () => new Set(listLocalAddresses()),
+};
 
 export class HostNetworkChangeWatcher {
-  readonly #deps: HostNetworkChangeWatcherDeps;
   readonly #source: NetworkChangeSource;
   #events: ReturnType<NetworkChangeSource['openEvents']> | null = null;
   /** The host's addresses at the last check, or null before the first check. */
@@ -37,28 +31,17 @@ export class HostNetworkChangeWatcher {
   #hasChanged = false;
   #pollsToSkip = 0;
 
-  constructor(deps: HostNetworkChangeWatcherDeps, source = kernel) {
-    this.#deps = deps;
+  constructor(source = kernel) {
     this.#source = source;
   }
 
   /**
-   * Checks for network changes and calls `onChange` if there were any. A failure is not fatal:
-   * without this check, the router only takes longer to reconnect after an outage.
+   * Checks for network changes. Returns the IP addresses that the host has lost, which may be none.
+   * Returns null if nothing changed, or if the previous change was too recent.
    * @throws {SysError} If netlink cannot be read, for example because no file descriptor is free.
-   *   The next poll tries again.
+   *   The next poll tries again, and until then the router only takes longer to reconnect.
    */
-  poll(): void {
-    const lost = this.#lostAddresses();
-    if (lost !== null) this.#deps.onChange(lost);
-  }
-
-  /**
-   * Checks for network changes. If `onChange` should be called now, returns the set of IP addresses
-   * that the host has lost, which may be empty. Returns null if nothing changed, or if the previous
-   * notification was too recent.
-   */
-  #lostAddresses(): ReadonlySet<string> | null {
+  poll(): ReadonlySet<string> | null {
     try {
       return this.#readAddresses();
     } catch (error) {
@@ -91,8 +74,4 @@ export class HostNetworkChangeWatcher {
     this.#events?.close();
     this.#events = null;
   }
-}
-
-function localAddresses(): ReadonlySet<string> {
-  return new Set(listLocalAddresses());
 }

@@ -1,57 +1,45 @@
 /**
- * Implements the commands `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. It also
+ * Implements the commands `weave connect`, `forget`, `rmpeer` and `ping`. It also
  * implements the operation with which this host leaves the network.
  */
 
 import { isDeepStrictEqual } from 'node:util';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import {
-  type JoinService,
-  type PeerRemovalResult,
-  removePeer,
-} from '../../features/membership/index.js';
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
-import type {
-  JoinTokenReply,
-  JoinTokenRequest,
-  ListedJoinToken,
-  RevokeJoinTokenReply,
-} from '../../lib/api/join/join-endpoints.js';
 import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
-import { errorText } from '../../lib/core/errors.js';
+import { errorText, RequestError } from '../../lib/core/errors.js';
 import { parseEndpointIp } from '../../lib/core/ip.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
-import type { MeshRunner } from '../../mesh/io/mesh-runner.js';
+import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
-import type { AddressService, ArpAddressProber } from '../../workloads/index.js';
+import type { FeatureContext } from '../../workloads/context.js';
 import type { PeersState } from '../state/peers-state.js';
-import type { PeerHostnameResolver } from './peer-hostname-resolver.js';
+import type { PeerConnectionService } from './peer-connection-service.js';
 
-export interface PeerCommandsDeps {
-  readonly mesh: MeshRunner;
-  readonly hostnameResolver: PeerHostnameResolver;
-  readonly store: StoredState<PeersState>;
-  readonly joinService: JoinService;
-  readonly sleeve: SleeveTransport;
-  readonly arpProber: ArpAddressProber;
-  /** The IPAM service, or null if it is disabled. */
-  readonly ipam: AddressService | null;
-  /** Throws a `RequestError` if this host is a worker. */
-  readonly assertAdmin: () => void;
-  /** Returns the MAC addresses of this host and its workloads. */
-  readonly localMacs: () => Promise<readonly string[]>;
+/** Maximum number of removed peers whose names are remembered. The oldest one is forgotten. */
+const MAX_REMOVED_PEERS = 256;
+
+export interface PeerRemovalResult {
+  /** The number of addresses that this host took over. */
+  readonly addresses: number;
+  /** Whether the name belongs to a host that has been in the network, and is now absent. */
+  readonly isKnown: boolean;
+  /** False if the peer is unknown, or had already been removed. */
+  readonly changed: boolean;
 }
 
-export class PeerCommands {
-  readonly #port: number;
-  readonly #deps: PeerCommandsDeps;
+export type PeerCommandsContext = FeatureContext<unknown, PeersState> & {
+  readonly peers: PeerConnectionService;
+};
 
-  /** Creates the commands. `port` is the mesh port, to which joining hosts connect. */
-  constructor(port: number, deps: PeerCommandsDeps) {
-    this.#port = port;
-    this.#deps = deps;
+export class PeerCommands {
+  readonly #context: PeerCommandsContext;
+  readonly #sleeve: SleeveTransport;
+
+  constructor(context: PeerCommandsContext, sleeve: SleeveTransport) {
+    this.#context = context;
+    this.#sleeve = sleeve;
   }
 
   /**
@@ -65,7 +53,7 @@ export class PeerCommands {
     peers: readonly string[],
     replace: boolean,
   ): Promise<{ readonly changed: boolean; readonly errors: readonly string[] }> {
-    const { mesh, hostnameResolver } = this.#deps;
+    const { runner, hostnameResolver } = this.#context.peers;
     const items: ResolvedTarget[] = [];
     const errors: string[] = [];
     const results = await Promise.allSettled(peers.map((text) => hostnameResolver.resolve(text)));
@@ -78,9 +66,9 @@ export class PeerCommands {
     const before = this.#listTargets();
     if (replaces) hostnameResolver.forget(null);
     hostnameResolver.track(items);
-    if (items.length > 0 || replaces) mesh.connect(items, replaces);
+    if (items.length > 0 || replaces) runner.connect(items, replaces);
     const changed = !isDeepStrictEqual(before, this.#listTargets());
-    await this.#deps.store.flush();
+    await this.#context.store.flush();
     return { changed, errors };
   }
 
@@ -92,69 +80,84 @@ export class PeerCommands {
   async forget(
     peers: readonly string[],
   ): Promise<{ readonly changed: boolean; readonly unknown: readonly string[] }> {
-    const { hostnameResolver, mesh, store } = this.#deps;
-    const { targets: named, connections } = mesh.status();
+    const { runner, hostnameResolver } = this.#context.peers;
+    const { targets: named, connections } = runner.status();
     const dialled = connections.flatMap(({ address }) => [address, parseEndpointIp(address) ?? '']);
     const targets = new Set([...named, ...hostnameResolver.texts, ...dialled]);
     const before = this.#listTargets();
     // The mesh saves the list, including the unresolved hostnames, so remove those first.
     hostnameResolver.forget(peers);
-    const wasRemembered = mesh.forgetMutually(peers);
+    const wasRemembered = runner.forgetMutually(peers);
     // A peer that was added by hostname can be forgotten by its IP address. Find the hostnames that
     // were removed in this way, and stop their periodic DNS lookups too.
-    const left = new Set(mesh.status().targets);
+    const left = new Set(runner.status().targets);
     hostnameResolver.forget(named.filter((text) => !left.has(text)));
     const changed =
       wasRemembered ||
       this.#listTargets().size < before.size ||
-      mesh.status().connections.length < connections.length;
-    await store.flush();
+      runner.status().connections.length < connections.length;
+    await this.#context.store.flush();
     return { changed, unknown: peers.filter((peer) => !targets.has(normalizeTargetAddress(peer))) };
   }
 
   /** Returns the configured peers, including those whose hostnames do not resolve yet. */
   #listTargets(): ReadonlySet<string> {
-    return new Set([...this.#deps.mesh.status().targets, ...this.#deps.hostnameResolver.texts]);
+    return new Set(this.#context.peers.status().targets);
   }
 
-  async removePeer(peer: string, options: PeerRemovalOptions): Promise<PeerRemovalResult> {
-    this.#deps.assertAdmin();
-    return await removePeer(peer, options, this.#deps);
+  /**
+   * Takes over the IP address ranges of a dead peer, and stops connecting to it. The peer can be
+   * given by peer name or nickname.
+   * @throws {RequestError} With code `ipam-take-over-refused` if it is not safe to take over the
+   *   ranges.
+   */
+  async removePeer(
+    nameOrNickname: string,
+    options: PeerRemovalOptions,
+  ): Promise<PeerRemovalResult> {
+    const { authority, ipam, mesh, runner, store } = this.#context;
+    authority?.assertAdmin();
+    // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
+    // address ranges have been transferred.
+    const isPeerName = createValidatorFromParser(parsePeerName)(nameOrNickname);
+    const given = isPeerName ? parsePeerName(nameOrNickname) : null;
+    const isNamed = (host: { readonly peer: PeerName; readonly nickname: string }): boolean =>
+      given === null ? host.nickname === nameOrNickname : host.peer === given;
+    const owner = ipam?.client.status().owners.find(isNamed);
+    const members = Object.entries(store.state.memberNicknames)
+      .map(([name, nickname]) => ({ peer: parsePeerName(name), nickname }))
+      .filter(isNamed);
+    const member = members.length === 1 ? members[0] : undefined;
+    const known = owner ?? member ?? store.state.removedPeers.findLast(isNamed);
+    const peer = given ?? known?.peer ?? null;
+    // The allocator sees only the peers that gossip reaches, and would take this one for dead.
+    if (peer !== null && mesh.canReach(peer) && !mesh.canGossipWith(peer)) {
+      const text = `${nameOrNickname} is still running, and is reachable over a direct link; nothing was changed`;
+      throw new RequestError('ipam-take-over-refused', text, 409);
+    }
+    const addresses = (await ipam?.client.takeOver(nameOrNickname, options)) ?? 0;
+    const wasTarget = peer !== null && runner.removePeer(peer);
+    const isAbsent = known !== undefined && !mesh.canReach(known.peer);
+    const others = store.state.removedPeers.filter((host) => host.peer !== peer);
+    const isNew = isAbsent && others.length === store.state.removedPeers.length;
+    const changed = addresses > 0 || wasTarget || isNew;
+    if (changed && peer !== null) {
+      const removedPeers = [...others, { peer, nickname: known?.nickname ?? '' }];
+      store.update({ removedPeers: removedPeers.slice(-MAX_REMOVED_PEERS) });
+    }
+    await store.flush();
+    return { addresses, changed, isKnown: changed || isAbsent };
   }
 
   /** Leaves the network permanently, and transfers this host's address ranges to another peer. */
   async leave(): Promise<void> {
-    const { ipam, mesh } = this.#deps;
-    mesh.leave();
+    const { ipam, runner } = this.#context;
+    runner.leave();
     await ipam?.client.leave();
-  }
-
-  issueJoinToken({ seconds, replaces: peer, ...rest }: JoinTokenRequest): JoinTokenReply {
-    this.#deps.assertAdmin();
-    const replaces = peer === undefined ? undefined : parsePeerName(peer);
-    const limits = { ...rest, validMs: seconds * 1000, replaces };
-    const { expiresAtMs, ...issued } = this.#deps.joinService.issueToken(limits);
-    return { ...issued, expires: new Date(expiresAtMs).toISOString(), port: this.#port };
-  }
-
-  listJoinTokens(): readonly ListedJoinToken[] {
-    this.#deps.assertAdmin();
-    return this.#deps.joinService.listTokens();
-  }
-
-  revokeJoinToken(id: string): RevokeJoinTokenReply {
-    this.#deps.assertAdmin();
-    return this.#deps.joinService.revokeToken(id);
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
     const { pingTarget } = await import('./ping.js');
-    const { sleeve, arpProber, mesh, localMacs } = this.#deps;
-    return await pingTarget(target, {
-      sleeve,
-      arpProber,
-      localPeer: mesh.status().name,
-      localMacs,
-    });
+    return await pingTarget(target, { ...this.#context, sleeve: this.#sleeve });
   }
 }

@@ -4,18 +4,16 @@
  * and clock.
  */
 
-import type { MembershipStore } from '../../features/membership/index.js';
+import { execFile } from 'node:child_process';
+import { hostname } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostContext } from '../../host/context.js';
-import { type HostNetwork, isWorkloadInterface } from '../../host/index.js';
-import type { Env } from '../../lib/core/env.js';
+import { isWorkloadInterface } from '../../host/index.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import { cidrContains, formatCidr, parseEndpointIp } from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { cidrContains, parseEndpointIp } from '../../lib/core/ip.js';
+import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { parseTargetPort } from '../../lib/core/peer-target-address.js';
 import { randomIntBelow } from '../../lib/core/random.js';
-import type { Scope } from '../../lib/core/scope.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { listAdvertisedAddresses } from '../../mesh/io/advertised-addresses.js';
 import { MeshRunner } from '../../mesh/io/mesh-runner.js';
@@ -23,26 +21,22 @@ import { TcpTransport } from '../../mesh/io/tcp-transport.js';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
 import { computeHostKeyId } from '../../mesh/members/trust-record.js';
 import { Mesh } from '../../mesh/mesh.js';
-import {
-  IPV4_RANGE_FEATURE_KEY,
-  IPV6_RANGE_FEATURE_KEY,
-} from '../../mesh/peer/handshake-features.js';
+import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
+import type { RouterContext } from '../context.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
-import type { RouterConfig } from '../options/router-config.js';
-import type { PeersState } from '../state/peers-state.js';
-import type { Linger } from '../upgrade/lingering-router.js';
 import type { IdentityChange } from './change-identity.js';
-import { chooseInitialPeers, shouldReuseStoredPeers } from './choose-initial-peers.js';
-import { MACHINE_POLL_INTERVAL_MS, MachineBinding } from './host-key-machine-binding.js';
-import { chooseMinProtocolVersion } from './min-protocol-version.js';
-import { NatPmpPortMapper } from './nat-pmp-port-mapper.js';
+import { MACHINE_POLL_INTERVAL_MS, MachineBinding, VmCloneDetector } from './clone-detection.js';
+import {
+  buildHandshakeFeatures,
+  chooseInitialPeers,
+  chooseMinProtocolVersion,
+  shouldReuseStoredPeers,
+} from './mesh-settings.js';
+import { startPortMapping } from './nat-pmp-port-mapper.js';
 import { HostNetworkChangeWatcher } from './network-change-watcher.js';
 import { PeerHostnameResolver } from './peer-hostname-resolver.js';
-import { isPoweringOff } from './power-off.js';
-import { currentHostName, readMachineFingerprint } from './system-ids.js';
-import { VmCloneDetector } from './vm-clone-detector.js';
-import { waitForInitialConnections } from './wait-for-initial-connections.js';
+import { readMachineFingerprint } from './system-ids.js';
 
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;
@@ -52,41 +46,18 @@ const SHORT_IDS = 4096;
  */
 const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
+/** The maximum time for which an unresponsive peer can delay startup. */
+const MAX_STARTUP_DELAY_MS = 500;
+const POLL_MS = 10;
+const IN_PROGRESS = new Set(['waiting', 'connecting', 'pending']);
+const SYSTEMCTL_TIMEOUT_MS = 2_000;
 
-/** Returns the local settings that are advertised to every peer in the handshake. */
-export function buildHandshakeFeatures({
-  ipam,
-}: Pick<RouterConfig, 'ipam'>): Readonly<Record<string, string>> {
-  const ipv6Range = ipam?.ipv6Range ?? null;
-  return {
-    ...(ipam === null ? {} : { [IPV4_RANGE_FEATURE_KEY]: formatCidr(ipam.universe) }),
-    ...(ipv6Range === null ? {} : { [IPV6_RANGE_FEATURE_KEY]: formatCidr(ipv6Range) }),
+export type PeersContext = RouterContext &
+  HostContext & {
+    readonly dataPlane: DataPlaneFeature;
+    /** Restarts the router with another peer name or host key. */
+    readonly changeIdentity: (change: IdentityChange) => void;
   };
-}
-
-/** The parts of the router's configuration and shared services that peer management uses. */
-export interface PeerManagementContext {
-  readonly config: RouterConfig;
-  readonly version: string;
-  readonly env: Env;
-  readonly store: StoredState<PeersState>;
-  readonly membershipStore: MembershipStore;
-  /**
-   * Collects the cleanup functions to run on shutdown. Each component registers its own function
-   * when it starts.
-   */
-  readonly scope: Scope;
-  readonly linger: Linger;
-}
-
-export interface PeerConnectionServiceDeps {
-  readonly localPeer: PeerName;
-  readonly host: HostNetwork;
-  readonly hostDeps: Pick<HostContext['hostDeps'], 'ipv6Mapping'>;
-  readonly dataPlane: Pick<DataPlaneFeature, 'sleeve' | 'lanes' | 'kernelForwarding'>;
-  /** Called when the router must restart with another peer name or host key. */
-  readonly onIdentityChange: (change: IdentityChange) => void;
-}
 
 export class PeerConnectionService {
   readonly mesh: Mesh;
@@ -101,8 +72,7 @@ export class PeerConnectionService {
    * connection attempts have started.
    */
   initialDialsStarted: Promise<void> = Promise.resolve();
-  readonly #context: PeerManagementContext;
-  readonly #deps: PeerConnectionServiceDeps;
+  readonly #context: PeersContext;
   /** The evidence that this host is a clone. A network without a password needs none. */
   readonly #machineBinding: MachineBinding | undefined;
   /** Whether this host has joined but met no member yet. It may have no peer to dial. */
@@ -110,17 +80,16 @@ export class PeerConnectionService {
   #isConnecting = false;
   #syncDoneAtMs = Infinity;
 
-  constructor(context: PeerManagementContext, deps: PeerConnectionServiceDeps) {
+  constructor(context: PeersContext) {
     this.#context = context;
-    this.#deps = deps;
     const { targets, neighbours } = this.#chooseTargets();
     this.initialTargets = targets;
     const members = context.membershipStore.members?.list() ?? [];
-    this.#isNewMember = members.length === 1 && members[0]?.admittedBy !== deps.localPeer;
+    this.#isNewMember = members.length === 1 && members[0]?.admittedBy !== context.localPeer;
     this.hasStoredPeers =
       this.#isNewMember ||
       neighbours.some(({ hasLeft }) => !hasLeft) ||
-      members.some(({ name }) => name !== deps.localPeer);
+      members.some(({ name }) => name !== context.localPeer);
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
@@ -165,30 +134,32 @@ export class PeerConnectionService {
     return nowMs >= this.#syncDoneAtMs;
   }
 
+  /** Returns the status of the mesh, including the peers whose hostnames do not resolve yet. */
+  status(): MeshStatus {
+    const status = this.runner.status();
+    return {
+      ...status,
+      targets: [...status.targets, ...this.hostnameResolver.texts],
+      connections: [...status.connections, ...this.hostnameResolver.unresolvedConnections()],
+    };
+  }
+
   async start(): Promise<void> {
-    const { config, membershipStore: members, scope, env } = this.#context;
-    const { port, bridge: bridgeName, dockerBridges, lanDiscovery } = config;
-    const { runner } = this;
-    await runner.start();
+    const { config, scope } = this.#context;
+    await this.runner.start();
     scope.add('mesh', () => this.#stop());
-    if (!lanDiscovery) return;
-    const { LanDiscovery } = await import('./lan-discovery.js');
-    const { localPeer } = this.#deps;
-    const discovery = new LanDiscovery(
-      { localPeer, port, bridgeName, dockerBridges, psk: members.members?.psk ?? null },
-      { mesh: runner, env },
-    );
-    runner.addCounters(() => discovery.counters);
-    await openOptionalListener('discovery', () => discovery.start(), env);
-    scope.add('LAN discovery', () => discovery.stop());
+    if (!config.lanDiscovery) return;
+    const { startLanDiscovery } = await import('./lan-discovery.js');
+    await startLanDiscovery(this.#context, this);
   }
 
   async #stop(): Promise<void> {
-    const { linger, membershipStore: members } = this.#context;
-    if (members.members?.isEphemeral === true && (await isPoweringOff())) this.runner.leave();
+    const { linger, membershipStore } = this.#context;
+    if (membershipStore.members?.isEphemeral === true && (await isPoweringOff()))
+      this.runner.leave();
     if (!linger.isEnabled) return await this.runner.stop();
     // Freeze the data plane first, because stopping the mesh would remove its links and routes.
-    this.#deps.dataPlane.sleeve.freeze();
+    this.#context.dataPlane.sleeve.freeze();
     this.runner.suspend();
     // The successor only needs the listener to be closed, so do not make it wait for slow peers.
     linger.postpone(() => void this.runner.stop());
@@ -210,7 +181,7 @@ export class PeerConnectionService {
   saveNameAndTargets(): void {
     const { config, store } = this.#context;
     store.update({
-      peerName: formatPeerName(this.#deps.localPeer),
+      peerName: formatPeerName(this.#context.localPeer),
       configuredTargets: [...config.peers],
       // Once the mesh has the targets, it saves them itself, and may already have dropped some.
       ...(!this.#isConnecting && { targets: [...this.initialTargets] }),
@@ -242,20 +213,21 @@ export class PeerConnectionService {
 
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
   watchNetworkChanges(): void {
-    const { scope, env } = this.#context;
-    const watch = new HostNetworkChangeWatcher({
-      onChange: (lost) => {
-        // Check the host's routes before reconnecting, so that the new connections and probes use
-        // the correct path.
-        this.#deps.host.routes.check();
-        this.runner.handleNetworkChange(lost);
-        this.hostnameResolver.retryNow();
-      },
-    });
+    const { scope, env, host } = this.#context;
+    const watch = new HostNetworkChangeWatcher();
+    const poll = (): void => {
+      const lost = watch.poll();
+      if (lost === null) return;
+      // Check the host's routes before reconnecting, so that the new connections and probes use
+      // the correct path.
+      host.routes.check();
+      this.runner.handleNetworkChange(lost);
+      this.hostnameResolver.retryNow();
+    };
     // Record the host's current routes. If the user later replaces a route, for example with a
     // route through the overlay, the router can still use the original route to reach its peers.
-    this.#deps.host.routes.check();
-    env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
+    host.routes.check();
+    env.scheduler.every(1000, 'host addresses and routes', poll, true);
     scope.add('network watcher', () => watch.close());
   }
 
@@ -268,7 +240,10 @@ export class PeerConnectionService {
     // only now so that it does not delay the first traffic.
     this.#watchForCloning();
     this.#watchHostname();
-    this.#startNatPmp();
+    // Without a password, any host on the internet could join through a mapped port.
+    const { config, membershipStore } = this.#context;
+    if (membershipStore.members !== null && config.mapsPorts)
+      startPortMapping(this.#context, this.mesh);
   }
 
   /** Updates the nickname whenever the hostname changes, unless a nickname is configured. */
@@ -277,7 +252,7 @@ export class PeerConnectionService {
     if (!config.followsHostName) return;
     let last = config.nickname;
     env.scheduler.every(2000, 'the hostname', () => {
-      const now = toSafeNickname(currentHostName());
+      const now = toSafeNickname(hostname());
       if (now !== last) this.runner.rename(now);
       last = now;
     });
@@ -289,34 +264,19 @@ export class PeerConnectionService {
    * VM.
    */
   #watchForCloning(): void {
-    const { scope, env } = this.#context;
-    const onCloned = (isFork: boolean): void => {
-      if (isFork) this.#machineBinding?.handleVmFork();
-      this.runner.handleCloned();
-      this.#machineBinding?.poll(false);
-    };
+    const { env } = this.#context;
     env.scheduler.every(MACHINE_POLL_INTERVAL_MS, 'the machine identifiers', () => {
       const links = [...this.mesh.topology.self.connections.values()];
       this.#machineBinding?.poll(links.some(({ established }) => established));
     });
-    const watch = new VmCloneDetector({ env, onCloned });
-    watch.start();
-    env.scheduler.every(500, 'VM clone detection', () => watch.poll());
-    scope.add('VM clone detector', () => watch.stop());
-  }
-
-  /**
-   * Starts asking the NAT gateway to forward the router's port (NAT-PMP). This is skipped if the
-   * network has no password, because any host on the internet could then join through that port.
-   */
-  #startNatPmp(): void {
-    const { config, env } = this.#context;
-    if (this.#context.membershipStore.members === null || !config.mapsPorts) return;
-    const mapping = new NatPmpPortMapper(config.port, {
-      isBehindNat: () => this.mesh.isBehindNat(),
-      env,
+    const detector = new VmCloneDetector(this.#context);
+    env.scheduler.every(500, 'VM clone detection', () => {
+      const event = detector.poll();
+      if (event === null) return;
+      if (event === 'fork') this.#machineBinding?.handleVmFork();
+      this.runner.handleCloned();
+      this.#machineBinding?.poll(false);
     });
-    env.scheduler.every(5000, 'port mapping', () => mapping.refresh());
   }
 
   #chooseTargets(): {
@@ -360,10 +320,9 @@ export class PeerConnectionService {
   }
 
   #makeMesh(): Mesh {
-    const { config, env } = this.#context;
+    const { config, env, localPeer, hostDeps, dataPlane } = this.#context;
     const { random } = env;
     const { members } = this.#context.membershipStore;
-    const { localPeer, hostDeps, dataPlane } = this.#deps;
     const { sleeve, lanes } = dataPlane;
     const fastdp = dataPlane.kernelForwarding.transport;
     const ipv6Range = hostDeps.ipv6Mapping.range;
@@ -404,8 +363,7 @@ export class PeerConnectionService {
   }
 
   #makeRunner(): MeshRunner {
-    const { config, membershipStore: members, store, env } = this.#context;
-    const { host, onIdentityChange } = this.#deps;
+    const { config, membershipStore, store, env, host, changeIdentity } = this.#context;
     return new MeshRunner({
       mesh: this.mesh,
       tcp: new TcpTransport(
@@ -427,9 +385,9 @@ export class PeerConnectionService {
         env,
       ),
       ...env,
-      onMembersChanged: () => members.handleMembershipChanged(),
-      onNameLost: (nameOwner) => onIdentityChange({ type: 'name-lost', nameOwner }),
-      onKeyRevoked: () => onIdentityChange({ type: 'key-revoked' }),
+      onMembersChanged: () => membershipStore.handleMembershipChanged(),
+      onNameLost: (nameOwner) => changeIdentity({ type: 'name-lost', nameOwner }),
+      onKeyRevoked: () => changeIdentity({ type: 'key-revoked' }),
       onTargetsChanged: (texts, neighbours) => {
         const ips = neighbours
           .filter(({ hasLeft, hasMoved }) => !hasLeft && !hasMoved)
@@ -456,4 +414,31 @@ export class PeerConnectionService {
       },
     });
   }
+}
+
+/**
+ * Waits until the initial connection attempts have succeeded or failed, but no longer than
+ * MAX_STARTUP_DELAY_MS.
+ * @param dialled A promise that resolves once the connection attempts have started.
+ */
+export async function waitForInitialConnections(
+  dialled: Promise<void>,
+  mesh: { status(): Pick<MeshStatus, 'connections'> },
+): Promise<void> {
+  const late = sleep(MAX_STARTUP_DELAY_MS, true);
+  const isLate = async (): Promise<boolean> => await Promise.race([late, sleep(POLL_MS, false)]);
+  if (await Promise.race([dialled.then(() => false), late])) return;
+  while (mesh.status().connections.some(({ state }) => IN_PROGRESS.has(state))) {
+    if (await isLate()) return;
+  }
+}
+
+/** Returns whether systemd is powering this host off, as opposed to rebooting it. */
+export function isPoweringOff(): Promise<boolean> {
+  const args = ['list-jobs', '--no-legend', '--no-pager'];
+  return new Promise((resolve) => {
+    execFile('systemctl', args, { timeout: SYSTEMCTL_TIMEOUT_MS }, (_error, stdout) =>
+      resolve(/\s(poweroff|halt)\.target\s+start\s/.test(stdout)),
+    );
+  });
 }

@@ -46,17 +46,10 @@ interface RunningCheck {
   readonly onAllReplied: () => void;
 }
 
-export interface PeerLivenessCheckerDeps {
-  readonly mesh: Pick<
-    Mesh,
-    'registerChannel' | 'nextHops' | 'topology' | 'records' | 'probeLink' | 'findPeer'
-  >;
-  readonly sleeve: Pick<SleeveTransport, 'ping'>;
-  readonly clock: Clock;
-}
-
 export class PeerLivenessChecker {
-  readonly #deps: PeerLivenessCheckerDeps;
+  readonly #mesh: Mesh;
+  readonly #sleeve: SleeveTransport;
+  readonly #clock: Clock;
   readonly #sender: GossipSender;
   readonly #requestRateLimit: TokenBucket;
   /** The checks in progress: at most one of all hosts, and one of the watched hosts. */
@@ -65,13 +58,15 @@ export class PeerLivenessChecker {
   readonly #watchedUntilMs = new Map<PeerName, number>();
   #nextWatchCheckAtMs = 0;
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
-  readonly check = singleFlight(() => this.#check([...this.#deps.mesh.nextHops.keys()]));
+  readonly check = singleFlight(() => this.#check([...this.#mesh.nextHops.keys()]));
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
-  constructor(deps: PeerLivenessCheckerDeps) {
-    this.#deps = deps;
-    this.#requestRateLimit = new TokenBucket(REQUEST_RATE, deps.clock.nowMs());
-    this.#sender = deps.mesh.registerChannel({
+  constructor(mesh: Mesh, sleeve: SleeveTransport, clock: Clock) {
+    this.#mesh = mesh;
+    this.#sleeve = sleeve;
+    this.#clock = clock;
+    this.#requestRateLimit = new TokenBucket(REQUEST_RATE, clock.nowMs());
+    this.#sender = mesh.registerChannel({
       name: 'liveness',
       onGossipUnicast: ([kind], source, nowMs) => {
         if (kind === ECHO_REPLY)
@@ -82,7 +77,7 @@ export class PeerLivenessChecker {
       onGossipBroadcast: (payload, _source, nowMs) => {
         const suspects = decodeSuspects(payload);
         for (const peer of suspects) {
-          if (this.#requestRateLimit.tryTake(nowMs)) deps.mesh.probeLink(peer, nowMs);
+          if (this.#requestRateLimit.tryTake(nowMs)) mesh.probeLink(peer, nowMs);
         }
         return toGossip(suspects);
       },
@@ -91,24 +86,23 @@ export class PeerLivenessChecker {
 
   /** Probes a host for the next minute, so that it loses its route within seconds if it dies. */
   watch(peer: PeerName): void {
-    this.#watchedUntilMs.set(peer, this.#deps.clock.nowMs() + WATCH_MS);
+    this.#watchedUntilMs.set(peer, this.#clock.nowMs() + WATCH_MS);
   }
 
   /** Probes the watched hosts. Call this every second. */
   async checkWatched(): Promise<void> {
-    const { mesh, clock } = this.#deps;
-    const nowMs = clock.nowMs();
+    const nowMs = this.#clock.nowMs();
     for (const [peer, untilMs] of this.#watchedUntilMs) {
       if (nowMs >= untilMs) this.#watchedUntilMs.delete(peer);
     }
     if (this.#watchedUntilMs.size === 0 || nowMs < this.#nextWatchCheckAtMs) return;
-    const { nextHops } = mesh;
+    const { nextHops } = this.#mesh;
     this.#nextWatchCheckAtMs = nowMs + nextHops.size * WATCH_INTERVAL_PER_HOST_MS;
     await this.#check([...this.#watchedUntilMs.keys()].filter((peer) => nextHops.has(peer)));
   }
 
   async #check(peers: readonly PeerName[]): Promise<LivenessReply> {
-    const { mesh, clock } = this.#deps;
+    const mesh = this.#mesh;
     // Weave Net 2 does not answer echo requests, so it can be probed only as a neighbour.
     const canProbe = (peer: PeerName): boolean =>
       peer !== mesh.topology.self.name &&
@@ -127,7 +121,7 @@ export class PeerLivenessChecker {
       for (const peer of pending) this.#probe(peer, check);
       if (round >= ROUNDS_BEFORE_SUSPICION) {
         const suspects = pending.slice(0, MAX_SUSPECTS);
-        for (const peer of suspects) mesh.probeLink(peer, clock.nowMs());
+        for (const peer of suspects) mesh.probeLink(peer, this.#clock.nowMs());
         this.#sender.broadcast(toGossip(suspects));
       }
       await waitAtMost(allReplied, ROUND_MS);
@@ -141,12 +135,11 @@ export class PeerLivenessChecker {
   }
 
   #probe(peer: PeerName, check: RunningCheck): void {
-    const { mesh, sleeve } = this.#deps;
-    if (mesh.nextHops.get(peer) !== peer) {
+    if (this.#mesh.nextHops.get(peer) !== peer) {
       this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
       return;
     }
-    sleeve.ping(peer, 0).then(
+    this.#sleeve.ping(peer, 0).then(
       (result) => {
         if (typeof result === 'number') markReplied(check, peer);
       },

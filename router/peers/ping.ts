@@ -7,15 +7,9 @@ import { isIpv6, parseIp } from '../../lib/core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { ArpAddressProber } from '../../workloads/index.js';
+import type { FeatureContext } from '../../workloads/context.js';
 
-export interface PingDeps {
-  readonly sleeve: Pick<SleeveTransport, 'ping' | 'status'>;
-  readonly arpProber: Pick<ArpAddressProber, 'ping'>;
-  readonly localPeer: PeerName;
-  /** Returns the MAC addresses of this host and its workloads. */
-  readonly localMacs: () => Promise<readonly string[]>;
-}
+type PingContext = FeatureContext & { readonly sleeve: SleeveTransport };
 
 /**
  * Sends one ping probe to a directly connected peer or to an overlay IP address, and returns the
@@ -23,16 +17,16 @@ export interface PingDeps {
  * @throws {RequestError} With code `ping-invalid` if the target is malformed or an IPv6 address, or
  *   with code `no-neighbour` if this router has no connection to the peer.
  */
-export async function pingTarget(target: PingTarget, deps: PingDeps): Promise<PingReply> {
+export async function pingTarget(target: PingTarget, context: PingContext): Promise<PingReply> {
   return 'peer' in target
-    ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, deps)
-    : await pingAddress(target.address, deps);
+    ? await pingPeer(parse(target.peer, parsePeerName), target.packetBytes, context)
+    : await pingAddress(target.address, context);
 }
 
 async function pingPeer(
   peer: PeerName,
   packetBytes: number,
-  { sleeve }: PingDeps,
+  { sleeve }: PingContext,
 ): Promise<PingReply> {
   const result = await sleeve.ping(peer, packetBytes + ETHERNET_HEADER_BYTES);
   if (result === 'no-neighbour') {
@@ -43,16 +37,16 @@ async function pingPeer(
   return { milliseconds, mac: null, peer: formatPeerName(peer) };
 }
 
-async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
+async function pingAddress(text: string, context: PingContext): Promise<PingReply> {
   const address = parse(text, parseIp);
   if (isIpv6(address)) {
     const reason = `cannot probe ${address}: the router probes only IPv4 addresses; test it with 'ping' instead`;
     throw new RequestError('ping-invalid', reason);
   }
-  const answer = await deps.arpProber.ping(address);
+  const answer = await context.arpProber.ping(address);
   if (answer === null) return { milliseconds: null, mac: null, peer: null };
   const mac = formatMac(answer.mac);
-  const peer = await peerOf(answer.mac, deps);
+  const peer = await peerOf(answer.mac, context);
   return {
     milliseconds: rounded(answer.milliseconds),
     mac,
@@ -62,9 +56,9 @@ async function pingAddress(text: string, deps: PingDeps): Promise<PingReply> {
 
 async function peerOf(
   mac: Mac,
-  { sleeve, localPeer, localMacs }: PingDeps,
+  { sleeve, localPeer, attachments }: PingContext,
 ): Promise<PeerName | null> {
-  if ((await localMacs()).includes(formatMac(mac))) return localPeer;
+  if ((await attachments.list()).some((local) => local.mac === formatMac(mac))) return localPeer;
   const { macs } = await sleeve.status();
   return macs.find((entry) => entry.mac === mac)?.peer ?? null;
 }

@@ -3,8 +3,8 @@ import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { SystemIds } from './derive-peer-name.js';
-import type { MachineFingerprint } from './host-key-machine-binding.js';
+import type { SystemIds } from './choose-peer-name.js';
+import type { MachineFingerprint } from './clone-detection.js';
 
 /** Returns the contents of the first readable, non-empty file, or an empty array. */
 function firstOf(paths: readonly string[]): Uint8Array {
@@ -57,6 +57,3 @@ function listNicAddresses(): string[] {
     return (nics.length > 0 ? nics : uplinks).map(({ mac }) => mac).sort();
   });
 }
-
-/** Returns the hostname, which can change while the router is running. */
-export const currentHostName = (): string => hostname();

@@ -13,7 +13,7 @@ import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { WorkloadsFeature } from '../../workloads/index.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';
-import type { PeerManagementFeature } from '../peers/index.js';
+import type { PeerConnectionService } from '../peers/peer-connection-service.js';
 import { buildReport } from './build-report.js';
 import { HealthProbeHandler } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
@@ -38,7 +38,7 @@ export interface ReportSources {
    * report combine its status with the status of the peer connections.
    */
   readonly dataPlane: DataPlaneFeature;
-  readonly peers: PeerManagementFeature;
+  readonly peers: PeerConnectionService;
   readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
   readonly policies: Pick<PolicyService, 'fault' | 'podAddresses'> | null;
   readonly api: Pick<RouterHttpApi, 'rejectionCounters' | 'socketError'>;
@@ -83,7 +83,7 @@ export class Reporter {
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler({
       isStarted: isReady,
-      mesh: () => peers.connectionService.runner.status(),
+      mesh: () => peers.runner.status(),
       dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
       socketError: () => api.socketError(),
@@ -121,7 +121,7 @@ export class Reporter {
   async #updateWarnings() {
     const { dataPlane, peers } = this.#sources;
     const status = await dataPlane.status();
-    const mesh = peers.meshStatus();
+    const mesh = peers.status();
     dataPlane.updateWarnings(status, mesh);
     return { status, mesh };
   }

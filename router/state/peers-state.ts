@@ -28,7 +28,7 @@ export const peersStateSchema = z.object({
       }),
     )
     .default([]),
-  /** The machine on which the host key was last used (see host-key-machine-binding.ts). */
+  /** The machine on which the host key was last used (see `MachineBinding`). */
   machineBinding: z
     .object({
       keyId: z.string(),

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listMembershipWarnings } from '../../features/membership/membership-warnings.js';
+import { listMembershipWarnings } from '../../features/membership/membership-monitor.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { SigningKey } from '../../lib/core/crypto/host-key.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

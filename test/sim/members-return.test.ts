@@ -7,7 +7,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { HostNaming } from '../../features/membership/host-naming.js';
 import { JoinService } from '../../features/membership/join-service.js';
 import {
   JoinExchange,
@@ -18,7 +17,7 @@ import { parseJoinToken } from '../../lib/api/join/token.js';
 import { concatBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { JoinGrant } from '../../mesh/members/membership-types.js';
-import { testEnv } from '../support/env.js';
+import { memberContext } from '../support/member-context.js';
 import { problemLines } from '../support/problems.js';
 import { addExpiry, SimAllocator } from './world/machines.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
@@ -39,21 +38,17 @@ function start(t: TestContext) {
   const [issuer, other] = [world.launch(1), world.launch(2)];
   other.connect([issuer]);
   const { members, mesh, clock } = issuer;
-  const naming = new HostNaming(members);
-  const service = new JoinService(
-    { dbPrefix: `${folder}/`, identity: members, networkOptions: {} },
-    {
-      env: testEnv({ clock }),
-      members,
-      saveMembers: () => {},
+  const context = memberContext(members, {
+    config: { dbPrefix: `${folder}/` },
+    env: { clock },
+    mesh: {
       registerChannel: () => ({ unicast: () => false }),
       hasAnnouncedDeparture: () => false,
-      isNameWithheld: (...request) => naming.isNameWithheld(...request),
-      isReachable: (name) => mesh.canReach(name),
+      canReach: (name) => mesh.canReach(name),
       canGossipWith: (name) => mesh.canGossipWith(name),
-      isSynced: () => true,
     },
-  );
+  });
+  const service = new JoinService(context, {});
   const issued = service.issueToken({ validMs: MINUTE, uses: 3, removeAfterSeconds: 60 });
   const token = parseJoinToken(issued.token) ?? assert.fail();
 

@@ -281,9 +281,11 @@ const DECODERS: readonly Decoder[] = [
       const channels: PartialGossipChannel[] = [];
       const addresses: string[] = [];
       new JoinForwarder(
-        (channel) => {
-          channels.push(channel);
-          return NOOP_GOSSIP_SENDER;
+        {
+          registerChannel: (channel) => {
+            channels.push(channel);
+            return NOOP_GOSSIP_SENDER;
+          },
         },
         ({ remoteAddr }) => {
           addresses.push(remoteAddr);

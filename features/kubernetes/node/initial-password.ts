@@ -20,7 +20,7 @@ import { existsSync } from 'node:fs';
 import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { hasStoredMembership } from '../../../lib/api/join/io/pending-join.js';
+import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';

@@ -13,6 +13,7 @@ import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
 import { createIpamMembershipView } from '../../../workloads/addresses/address-service.js';
 import { testEnv } from '../../support/env.js';
+import { memberContext } from '../../support/member-context.js';
 import type { Driver } from './driver.js';
 import type { MemberNode } from './members-world.js';
 import type { SimNode } from './sim-node.js';
@@ -38,13 +39,9 @@ export function addNames(node: SimNode): DnsNameRegistry {
 export function addExpiry(node: MemberNode, listRangeOwners = (): PeerName[] => []) {
   const { members, mesh, clock } = node;
   const env = testEnv({ clock });
-  const service = new ExpiryService({
-    env,
-    members,
-    mesh,
-    isLinkUp: () => true,
-    rangeOwners: () => new Set(listRangeOwners()),
-  });
+  const status = () => ({ owners: listRangeOwners().map((peer) => ({ peer })) });
+  const context = memberContext(members, { env, mesh, ipam: { client: { status } } });
+  const service = new ExpiryService(context, () => true);
   node.poll({ nextTimeoutMs: () => 0, handleTimeout: () => service.poll() }, 1_000);
   return env.health;
 }

@@ -2,11 +2,10 @@
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
 
-import type { PeerRemovalResult } from '../../../features/membership/remove-peer.js';
+import type { JoinTokenLimits } from '../../../features/membership/join-token-registry.js';
 import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
 import type {
   JoinTokenReply,
-  JoinTokenRequest,
   ListedJoinToken,
   RevokeJoinTokenReply,
 } from '../../../lib/api/join/join-endpoints.js';
@@ -18,6 +17,7 @@ import type { PingReply, PingTarget } from '../../../lib/api/probe-endpoints.js'
 import { errorText } from '../../../lib/core/errors.js';
 import { parseTargetAddress } from '../../../lib/core/peer-target-address.js';
 import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';
+import type { PeerRemovalResult } from '../../../router/peers/peer-commands.js';
 import type { FakeIpam } from './ipam.js';
 
 /** Returns the error message for an invalid target, or null if it is valid. */
@@ -73,8 +73,8 @@ export class FakePeers implements PeerCommandHandlers {
   /** Whether the fake network's password was chosen by a user. */
   isPasswordGuessable = false;
 
-  issueJoinToken({ seconds, uses, isAdmin }: JoinTokenRequest): JoinTokenReply {
-    this.#calls.push(`join-token ${seconds} ${uses}`);
+  issueToken({ validMs, uses, isAdmin }: JoinTokenLimits): JoinTokenReply {
+    this.#calls.push(`join-token ${validMs / 1000} ${uses}`);
     return {
       id: '0123456789abcdef',
       token: 'weave-TOKEN',
@@ -87,11 +87,11 @@ export class FakePeers implements PeerCommandHandlers {
 
   joinTokens: readonly ListedJoinToken[] = [];
 
-  listJoinTokens(): readonly ListedJoinToken[] {
+  listTokens(): readonly ListedJoinToken[] {
     return this.joinTokens;
   }
 
-  revokeJoinToken(id: string): RevokeJoinTokenReply {
+  revokeToken(id: string): RevokeJoinTokenReply {
     this.#calls.push(`revoke ${id}`);
     return { id, changed: true, members: ['host3'], unreachableIssuer: 'host2' };
   }

@@ -8,7 +8,10 @@ import { createGatewayRoutes } from '../../../features/gateway/http-routes.js';
 import { parseRoutedNetwork } from '../../../features/gateway/route-record.js';
 import { createPolicyRoutes } from '../../../features/kubernetes/network-policy/index.js';
 import type { PolicyService } from '../../../features/kubernetes/network-policy/policy-service.js';
-import { createMemberApiRoutes } from '../../../features/membership/http-routes.js';
+import {
+  createJoinTokenRoutes,
+  createMemberApiRoutes,
+} from '../../../features/membership/http-routes.js';
 import { createAllowRuleRoutes } from '../../../features/rules/http-routes.js';
 import { formatAllowRule, parseRule } from '../../../features/rules/rule.js';
 import { formatRuleFileLine, parseRuleFile } from '../../../features/rules/rule-file.js';
@@ -86,6 +89,7 @@ export class FakeRouter {
       ...createReportRoutes(reporter),
       createEndpointLookupRoute(findEndpoint),
       ...createPeerApiRoutes(this.peers),
+      ...createJoinTokenRoutes(this.peers, null),
       ...createMemberApiRoutes(this.members, () => ({ changed: true, formerNameInRules: null })),
       ...createWorkloadApiRoutes(
         fake<FeatureContext>({ attachments: this.attachments, ipam: this.ipam, names: this.names }),

@@ -10,7 +10,7 @@ import { syncBuiltinESMExports } from 'node:module';
 import { createServer } from 'node:net';
 import { constants, hostname } from 'node:os';
 import { inspect } from 'node:util';
-import { hasStoredMembership } from '../../../lib/api/join/io/pending-join.js';
+import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { systemClock } from '../../../lib/core/clock.js';
 import { SysError } from '../../../lib/core/errors.js';
 import { HealthTracker } from '../../../lib/core/health-tracker.js';

@@ -19,7 +19,7 @@ import {
   runJoinResponder,
 } from '../../../lib/api/join/exchange.js';
 import { storeHostKey } from '../../../lib/api/join/io/host-key-file.js';
-import { readPendingJoin } from '../../../lib/api/join/io/pending-join.js';
+import { readPendingJoin } from '../../../lib/api/join/io/join-files.js';
 import type { JoinPath } from '../../../lib/api/join/join-endpoints.js';
 import { formatJoinToken } from '../../../lib/api/join/token.js';
 import { computeHostId, HostKey } from '../../../lib/core/crypto/host-key.js';

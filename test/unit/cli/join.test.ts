@@ -10,7 +10,7 @@ import {
   IssuerUnreachableError,
 } from '../../../cli/command-interface.js';
 import { savePassword } from '../../../cli/io/password-file.js';
-import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/repeated-join.js';
+import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/token.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../features/membership/member-rig.js';
 import { fixture, setRouterPid } from './fixture.js';

@@ -73,7 +73,7 @@ test('when run in a terminal, weave launch prints a join command if a join token
   setRouterPid(made.control, 42);
   made.host.isTerminal = true;
   made.host.onSleep = made.startRouter;
-  made.control.peers.issueJoinToken = () => {
+  made.control.peers.issueToken = () => {
     throw new RequestError('state-unwritable', 'the disk is full', 500);
   };
   const outcome = await made.weave(['launch']);
@@ -97,7 +97,7 @@ test('only a founder that may be a public server invites an admin', async (t) =>
       ...base,
       WeaveNet: preserveEmptyJsonArrays({ ...base.WeaveNet, members }) as never,
     };
-    const issue = t.mock.method(control.peers, 'issueJoinToken');
+    const issue = t.mock.method(control.peers, 'issueToken');
     host.isTerminal = true;
     host.underlayAddresses = () => [address];
     host.onSleep = startRouter;

@@ -446,7 +446,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
     'host/firewall/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/wait-at-most.ts waitAtMost',
-    'router/peers/wait-for-initial-connections.ts waitForInitialConnections',
+    'router/peers/peer-connection-service.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',
     'workloads/addresses/arp-address-prober.ts while',
   ],
@@ -476,7 +476,6 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/multicast/multicast-service.ts #timer',
     'ipam/io/ipam-runner.ts #timer',
     'mesh/io/mesh-runner.ts #timer',
-    'router/peers/lan-discovery.ts #timer',
   ],
   'a change leaves the timer running, shortens it, or does its work immediately': [
     'features/docker/networks/port-binder.ts #timer',

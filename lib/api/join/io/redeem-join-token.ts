@@ -38,11 +38,15 @@ import {
   type LastJoin,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
 } from '../join-endpoints.js';
-import { deriveTokenId } from '../repeated-join.js';
-import { formatJoinToken, type JoinToken } from '../token.js';
+import { deriveTokenId, formatJoinToken, type JoinToken } from '../token.js';
 import { readHostKey } from './host-key-file.js';
-import { readJoinHistory, saveJoinHistory } from './join-history.js';
-import { joinGrantSchema, type PendingJoin, readPendingJoin } from './pending-join.js';
+import {
+  joinGrantSchema,
+  type PendingJoin,
+  readJoinHistory,
+  readPendingJoin,
+  saveJoinHistory,
+} from './join-files.js';
 
 const TIMEOUT_MS = 10_000;
 /** The head start of each address over the next, as in Happy Eyeballs (RFC 8305). */

@@ -3,11 +3,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { buildMembersReport } from '../../../../features/membership/build-members-report.js';
-import { findLinkFault } from '../../../../features/membership/underlay-link.js';
+import { findLinkFault } from '../../../../features/membership/expiry-service.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { findIpv6RangeWarning } from '../../../../router/peers/health-warnings.js';
+import { findIpv6RangeWarning } from '../../../../router/peers/index.js';
 import { buildReport } from '../../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { hostKeyOf } from '../../../support/members.js';
@@ -80,8 +80,7 @@ test('weave status members shows this host as a worker if it has lost the passwo
 
 test('a link that is down is a fault if there are other members and none is reachable', () => {
   const rig = new MemberRig();
-  const severity = (isLinkUp: boolean) =>
-    findLinkFault(rig.members, rig.deps.mesh, () => isLinkUp)?.severity;
+  const severity = (isLinkUp: boolean) => findLinkFault(rig.context, () => isLinkUp)?.severity;
   assert.equal(severity(false), undefined);
   rig.addWorker(2);
   assert.equal(severity(false), undefined);
@@ -125,7 +124,7 @@ test('an ephemeral host that was removed is advised to get an ephemeral token', 
   );
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const status = (): string => {
-    const section = buildMembersReport({ ...rig.deps, members });
+    const section = buildMembersReport({ ...rig.context, members });
     const sections = [{ members: section }];
     return renderStatus(
       buildReport(sampleReportInput({ sections, mesh: mesh({ connections: [refused] }) })),

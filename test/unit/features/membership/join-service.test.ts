@@ -31,7 +31,8 @@ import {
   MAX_QUEUED_CONNECTIONS,
 } from '../../../../mesh/peer/accept-rate-limiter.js';
 import { testEnv } from '../../../support/env.js';
-import { replicate } from './member-rig.js';
+import { memberContext } from '../../../support/member-context.js';
+import { addRule, replicate } from './member-rig.js';
 
 const ISSUER = peerNameFromNumber(1);
 const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));
@@ -57,7 +58,7 @@ function serve(t: TestContext, name = ISSUER) {
   const members = membersOf(PASSWORD);
   const reachable = new Set<PeerName>();
   const departed = new Set<PeerName>();
-  const namesInRules = new Set<string>();
+  const legacyOwners = new Set<PeerName>();
   const saved = { state: members.state() };
   const gossip = {
     channel: { name: '' } as PartialGossipChannel,
@@ -65,26 +66,32 @@ function serve(t: TestContext, name = ISSUER) {
   };
   const start = (known = members): JoinService =>
     new JoinService(
-      { dbPrefix: `${folder}/`, identity, networkOptions: {} },
-      {
+      memberContext(known, {
+        config: { dbPrefix: `${folder}/` },
         env: testEnv({
           clock: { ...systemClock, nowMs: () => time.nowMs, wallMs: () => time.wallMs },
           log: { ...silentLogger, info: record, warn: record },
         }),
-        members: known,
-        registerChannel: (channel) => {
-          gossip.channel = channel;
-          return { unicast: (_peer, payload) => gossip.send(payload) };
+        mesh: {
+          registerChannel: (channel) => {
+            gossip.channel = channel;
+            return { unicast: (_peer, payload) => gossip.send(payload) };
+          },
+          hasAnnouncedDeparture: (name) => departed.has(name),
+          canReach: (name) => reachable.has(name),
+          canGossipWith: (name) => reachable.has(name),
         },
-        isNameWithheld: (label) => namesInRules.has(label),
-        hasAnnouncedDeparture: (name) => departed.has(name),
-        saveMembers: () => {
-          saved.state = known.state();
+        ipam: {
+          client: { status: () => ({ owners: [...legacyOwners].map((peer) => ({ peer })) }) },
         },
-        isReachable: (name) => reachable.has(name),
-        canGossipWith: (name) => reachable.has(name),
+        membershipStore: {
+          saveSync: () => {
+            saved.state = known.state();
+          },
+        },
         isSynced: () => time.isSynced,
-      },
+      }),
+      {},
     );
   const restart = (): JoinService =>
     start(
@@ -99,7 +106,7 @@ function serve(t: TestContext, name = ISSUER) {
     folder,
     reachable,
     departed,
-    namesInRules,
+    legacyOwners,
     saved,
     time,
     lines,
@@ -291,7 +298,7 @@ test('an ordinary token does not replace a stopped member', (t) => {
 });
 
 test('a host that has left gets its name back, but not its role, nor its access with a reusable token', (t) => {
-  const { service, members, departed, namesInRules } = serve(t);
+  const { service, members, departed } = serve(t);
   const rejoin = (limits: JoinTokenLimits, nickname = 'server'): void => {
     const host = { name: HOST, nickname, hostKey: newKey() };
     joinAs(t, service, tokenOf(service, limits), host);
@@ -302,7 +309,7 @@ test('a host that has left gets its name back, but not its role, nor its access 
   departed.add(HOST);
   rejoin(ANY);
   assert.equal(members.hasAdminCertificate(HOST), false);
-  namesInRules.add('server');
+  addRule(members, 'server [db]:5432/TCP');
   assert.throws(() => rejoin(ANY), { code: 'join-name-held' });
   assert.throws(() => rejoin(ONE, 'other'), { code: 'join-name-held' });
   rejoin(ONE);
@@ -331,9 +338,9 @@ test('a token replaces only the member that it names, and only while that is unr
 });
 
 test('a worker takes the name of a stopped Weave Net 2 host only with a token that names it', (t) => {
-  const { service } = serve(t);
+  const { service, legacyOwners } = serve(t);
   const host = { name: HOST, hostKey: newKey() };
-  service.isLegacyPeer = (name) => name === HOST;
+  legacyOwners.add(HOST);
   assert.throws(() => joinAs(t, service, tokenOf(service), host), /--replace HOST/);
   joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), host);
 });

@@ -4,12 +4,10 @@
  */
 
 import { buildMembersReport } from '../../../../features/membership/build-members-report.js';
+import type { JoinService } from '../../../../features/membership/join-service.js';
+import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.js';
 import { MembershipMonitor } from '../../../../features/membership/membership-monitor.js';
-import {
-  RemovalAndRotationService,
-  type RemovalAndRotationServiceDeps,
-} from '../../../../features/membership/removal-and-rotation-service.js';
-import type { IpamStatus } from '../../../../ipam/allocator-types.js';
+import { RemovalAndRotationService } from '../../../../features/membership/removal-and-rotation-service.js';
 import type { ListedJoinToken } from '../../../../lib/api/join/join-endpoints.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
@@ -20,9 +18,10 @@ import type {
 } from '../../../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { buildReport } from '../../../../router/report/build-report.js';
-import { peersStateSchema } from '../../../../router/state/peers-state.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
+import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
+import { memberContext } from '../../../support/member-context.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 import { connection, HOST1_PEER, mesh, sampleReportInput } from '../../router/report/report-rig.js';
 
@@ -92,9 +91,9 @@ export class MemberRig {
     clock: { nowMs: () => (this.nowMs += this.tickMs), wallMs: () => this.wallMs },
   });
   readonly members = this.#create(1, { password: networkPassword(encodeUtf8(PASSWORD)) });
-  readonly deps = this.#createDeps();
-  readonly service = new RemovalAndRotationService(this.deps);
-  readonly monitor = new MembershipMonitor(this.deps);
+  readonly context = this.#createContext();
+  readonly service = new RemovalAndRotationService(this.context);
+  readonly monitor = new MembershipMonitor(this.context);
 
   /** Starts an online host with the current password, and returns its membership. */
   addAdmin(host: number): NetworkMembership {
@@ -130,7 +129,7 @@ export class MemberRig {
   }
 
   report() {
-    const members = buildMembersReport(this.deps);
+    const members = buildMembersReport(this.context);
     const problems = this.env.health.list();
     return buildReport(sampleReportInput({ sections: [{ members }], problems }));
   }
@@ -146,9 +145,8 @@ export class MemberRig {
     return new NetworkMembership({ name, hostKey: hostKeyOf(name), ...options }, deps);
   }
 
-  #createDeps(): RemovalAndRotationServiceDeps & { readonly env: MemberRig['env'] } {
+  #createContext(): MemberChangeContext {
     const rig = this;
-    const state = peersStateSchema.parse({});
     const online = () => [...this.online].map(([name, nickname]) => ({ name, nickname }));
     const save = (content: StoredMembershipState): void => {
       if (this.diskError !== null) throw this.diskError;
@@ -160,14 +158,10 @@ export class MemberRig {
       [...this.owners]
         .filter(keepsAddresses)
         .map((peer) => ({ peer, nickname: '', addresses: 256 }));
-    return {
+    const context = memberContext(this.members, {
       env: this.env,
-      members: this.members,
-      store: {
-        state,
-        update: (changes) => void Object.assign(state, changes),
-      },
-      mesh: {
+      peers: { targetCount: () => 0 },
+      runner: {
         status: () =>
           mesh({
             peers: online().map((peer) => ({
@@ -181,6 +175,15 @@ export class MemberRig {
               .slice(1)
               .map((peer) => connection({ peer })),
           }),
+      },
+      mesh: {
+        topology: {
+          get peers() {
+            return new Map(online().map((peer) => [peer.name, peer]));
+          },
+        },
+        membershipConfirmations: () =>
+          [...this.online.keys()].filter((name) => !this.silent.has(name)),
         canReach: (name) => this.online.has(name),
         canGossipWith: (name) => this.online.has(name),
         isExpectedAbsent: (name) => this.stopping.has(name),
@@ -188,10 +191,10 @@ export class MemberRig {
       },
       ipam: {
         client: {
-          status: () => ({ owners: owners(), entries: this.ringEntries }) as unknown as IpamStatus,
+          status: () => ({ owners: owners(), entries: this.ringEntries }),
         },
       },
-      membersStore: {
+      membershipStore: {
         get passwordFile() {
           return rig.passwordFile;
         },
@@ -201,10 +204,15 @@ export class MemberRig {
           rotation.apply();
         },
       },
-      describeEndingNames: () => [],
-      listTokens: () => this.listTokens(),
-      kubernetesNodeOf: (peer) => (this.nodes.has(peer) ? 'node-a' : null),
-      confirmations: () => [...this.online.keys()].filter((name) => !this.silent.has(name)),
+    });
+    return {
+      ...context,
+      rules: { describeRemoval: () => [] },
+      joinService: fake<JoinService>({ listTokens: () => this.listTokens() }),
+      get kubernetes() {
+        const nodeOf = (peer: string) => (rig.nodes.has(peer) ? 'node-a' : null);
+        return rig.nodes.size === 0 ? null : { nodeOf, storeNewPassword: async () => 'the Secret' };
+      },
     };
   }
 }

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MembershipMonitor } from '../../../../features/membership/membership-monitor.js';
 import {
   findForkWarning,
   listMembershipWarnings,
-} from '../../../../features/membership/membership-warnings.js';
+  MembershipMonitor,
+} from '../../../../features/membership/membership-monitor.js';
 import { formatProblem, type Problem } from '../../../../lib/core/problem.js';
 import { removeHosts } from '../../../support/members.js';
 import { problemLines } from '../../../support/problems.js';
@@ -74,7 +74,7 @@ test('membership events are not emitted again after a router restart', () => {
   const rig = new MemberRig();
   rig.addWorker(2);
   addRule(rig.members, 'web [db]');
-  const restarted = new MembershipMonitor(rig.deps);
+  const restarted = new MembershipMonitor(rig.context);
   addRule(rig.members, 'web [mail]');
   assert.deepEqual(pollEvents(restarted), ['host1 added rule web -> mail']);
 });

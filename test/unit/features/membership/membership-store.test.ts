@@ -19,7 +19,7 @@ import {
   type PendingJoin,
   readPendingJoin,
   savePendingJoin,
-} from '../../../../lib/api/join/io/pending-join.js';
+} from '../../../../lib/api/join/io/join-files.js';
 import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
 import { HostKey } from '../../../../lib/core/crypto/host-key.js';
 import { generateNetworkPassword } from '../../../../lib/core/crypto/network-password.js';

@@ -259,7 +259,7 @@ test('a removal names the unreachable admins if the addresses are not released i
   rig.addAdmin(2);
   rig.addWorker(3);
   rig.owners.add(nameOf(3));
-  readMemberDirectory(rig.deps);
+  readMemberDirectory(rig.context);
   rig.online.delete(nameOf(2));
   rig.releasesAddresses = false;
   const { faults, addresses } = await apply(rig, { remove: [peerOf(3)] });
@@ -314,7 +314,7 @@ test('the preview of a rotation lists renamed hosts', async () => {
 test('removing an offline worker that went back to Weave Net 2 rotates the password', async () => {
   const rig = new MemberRig();
   rig.addWorker(2);
-  readMemberDirectory(rig.deps);
+  readMemberDirectory(rig.context);
   rig.members.admitLegacyPeer(nameOf(2));
   rig.online.delete(nameOf(2));
   rig.owners.add(nameOf(2));

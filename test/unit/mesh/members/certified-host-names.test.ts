@@ -4,11 +4,12 @@ import { test } from 'node:test';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { parseDnsRecordData } from '../../../../dns/record-data.js';
-import { HostNaming } from '../../../../features/membership/host-naming.js';
+import { isNameWithheld } from '../../../../features/membership/host-naming.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
+import { memberContext } from '../../../support/member-context.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 
 const [A, B, C, D] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
@@ -22,8 +23,8 @@ const launch = (name: PeerName, nickname: string, wallMs = 1000): NetworkMembers
   );
 
 function admit(admin: NetworkMembership, name: PeerName, nickname: string, keyOwner = name): void {
-  const naming = new HostNaming(admin);
-  const label = admin.chooseHostName(name, nickname, (text) => naming.isNameWithheld(text, name));
+  const context = memberContext(admin);
+  const label = admin.chooseHostName(name, nickname, (text) => isNameWithheld(context, text, name));
   const { publicKey } = hostKeyOf(keyOwner);
   admin.admit({ name, publicKey }, { isAdmin: false, tokenId: null, label });
 }

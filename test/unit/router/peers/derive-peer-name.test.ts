@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { formatPeerName } from '../../../../lib/core/peer-name.js';
-import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/derive-peer-name.js';
+import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/choose-peer-name.js';
 import { systemIdsOf } from '../../../support/system-ids.js';
 import { loadVectors } from '../../../support/vectors.js';
 

@@ -12,6 +12,7 @@ import {
 import { systemRandom } from '../../../../lib/sys/random.js';
 import type { LoadedConfig } from '../../../../router/options/router-config.js';
 import { ensureNetworkPassword } from '../../../../router/peers/ensure-network-password.js';
+import { fake } from '../../../support/context.js';
 
 test('an empty password file is filled with a generated password unless the host has peers or is a member', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));
@@ -25,7 +26,7 @@ test('an empty password file is filled with a generated password unless the host
   ): Uint8Array | null => {
     writeFileSync(passwordFile, '');
     const loaded = { config: { dbPrefix, peers }, password, passwordFile, isMember };
-    return ensureNetworkPassword(loaded as unknown as LoadedConfig, systemRandom).password;
+    return ensureNetworkPassword(fake<LoadedConfig>(loaded), systemRandom).password;
   };
   const made = start([]) ?? new Uint8Array(0);
   assert.equal(readFileSync(passwordFile, 'utf8'), `${decodeUtf8(made)}\n`);

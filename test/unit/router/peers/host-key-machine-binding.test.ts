@@ -5,7 +5,7 @@ import {
   MACHINE_POLL_INTERVAL_MS,
   MachineBinding,
   type MachineFingerprint,
-} from '../../../../router/peers/host-key-machine-binding.js';
+} from '../../../../router/peers/clone-detection.js';
 
 const MACHINE = { machineId: 'id', hardwareUuid: 'uuid', nics: ['a', 'b'] };
 

@@ -14,29 +14,27 @@ test('the network change monitor recovers from EMFILE and reports the address ch
     if (kernel.isFull) throw new Error('EMFILE');
   };
   const changes: string[][] = [];
-  const watch = new HostNetworkChangeWatcher(
-    {
-      onChange: (lost) => changes.push([...lost]),
-    },
-    {
-      openEvents: () => {
+  const watcher = new HostNetworkChangeWatcher({
+    openEvents: () => {
+      check();
+      const take = (): boolean => {
         check();
-        const take = (): boolean => {
-          check();
-          const { hasNews } = kernel;
-          kernel.hasNews = false;
-          return hasNews;
-        };
-        return { pollHasChanged: take, close: () => {} };
-      },
-      localAddresses: () => {
-        check();
-        return new Set(kernel.addresses);
-      },
+        const { hasNews } = kernel;
+        kernel.hasNews = false;
+        return hasNews;
+      };
+      return { pollHasChanged: take, close: () => {} };
     },
-  );
+    localAddresses: () => {
+      check();
+      return new Set(kernel.addresses);
+    },
+  });
   const poll = (): void => {
-    for (let i = 0; i < ROUNDS; i++) watch.poll();
+    for (let i = 0; i < ROUNDS; i++) {
+      const lost = watcher.poll();
+      if (lost !== null) changes.push([...lost]);
+    }
   };
   poll();
   assert.deepEqual(changes, []);

@@ -4,13 +4,14 @@ import { test } from 'node:test';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { collectNetworkOptions } from '../../../../router/peers/network-wide-options.js';
+import { collectNetworkOptions } from '../../../../router/peers/mesh-settings.js';
+import { fake } from '../../../support/context.js';
 
 test('the IPv6 range is sent to a joining host only if it differs from the default', () => {
   const range = parseCidr('10.40.0.0/16');
   const sharedWith = (ipv6Range: ReturnType<typeof parseCidr> | null): string | undefined => {
     const ipam = { universe: range, defaultSubnet: range, ipv6Range };
-    const config = { ipam, dns: null, port: 6783 } as unknown as RouterConfig;
+    const config = fake<RouterConfig>({ ipam, dns: null, port: 6783 });
     return collectNetworkOptions(config, null)['ipalloc-range6'];
   };
   // The default is omitted because older versions reject unknown options.
@@ -23,8 +24,8 @@ test('Weave Net 2 peers are refused by default only in non-Kubernetes networks w
   const generated = new Uint8Array(16);
   const chosen = new Uint8Array(16).fill(0xff);
   const inherited = (psk: Uint8Array | null, changes = {}): string | undefined => {
-    const defaults = { minProtocolVersion: null, maxProtocolVersion: 3, kubernetes: null };
-    const config = { ipam: null, dns: null, ...defaults, ...changes } as unknown as RouterConfig;
+    const defaults = { minProtocolVersion: null, maxProtocolVersion: 3, kubernetes: null } as const;
+    const config = fake<RouterConfig>({ ipam: null, dns: null, ...defaults, ...changes });
     return collectNetworkOptions(config, psk)['min-protocol-version'];
   };
   assert.deepEqual([inherited(generated), inherited(chosen), inherited(null)], ['3', '2', '2']);

@@ -1,45 +1,34 @@
 /** Tests which connection targets the router saves for its next start. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { Scope } from '../../../../lib/core/scope.js';
-import { PeerCommands, type PeerCommandsDeps } from '../../../../router/peers/peer-commands.js';
+import { PeerCommands } from '../../../../router/peers/peer-commands.js';
 import {
   PeerConnectionService,
-  type PeerConnectionServiceDeps,
-  type PeerManagementContext,
+  type PeersContext,
 } from '../../../../router/peers/peer-connection-service.js';
-import { peersStateSchema } from '../../../../router/state/peers-state.js';
-import { testEnv } from '../../../support/env.js';
-import { loadRouterConfig } from '../../../support/load-router-config.js';
+import { EMPTY_STATE, type RouterState } from '../../../../router/state/state-store.js';
+import { fake, testContext } from '../../../support/context.js';
 
 /** Creates a service whose configured peers, host2 and host3, never resolve. */
-function setup(t: TestContext) {
-  const env = testEnv();
-  const state = peersStateSchema.parse({});
-  const store = { state, update: (change: object) => Object.assign(state, change), flush() {} };
-  const scope = new Scope(env.log);
-  t.after(() => scope.stop());
-  const { config } = loadRouterConfig(['host2', 'host3']);
-  const context = { config, env, store, scope, membershipStore: { members: null } };
-  const sleeve = { name: 'sleeve', setForwarding() {} };
-  const deps = {
-    localPeer: parsePeerName('::1'),
+function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host2', 'host3']) {
+  const state = { ...EMPTY_STATE, ...stored };
+  const context = testContext({
+    config: { peers },
+    store: { state, update: (change) => void Object.assign(state, change), flush: async () => {} },
+    membershipStore: { members: null },
     host: { setNeighbours() {}, routes: { setPeerPorts() {} } },
     hostDeps: { ipv6Mapping: { range: null } },
-    dataPlane: { sleeve, lanes: [], kernelForwarding: { transport: null } },
-  };
-  const service = new PeerConnectionService(
-    context as unknown as PeerManagementContext,
-    deps as unknown as PeerConnectionServiceDeps,
-  );
+  });
+  t.after(() => context.scope.stop());
+  const dataPlane = fake<PeersContext['dataPlane']>({
+    sleeve: { name: 'sleeve', setForwarding() {} },
+    lanes: [],
+    kernelForwarding: { transport: null },
+  });
+  const service = new PeerConnectionService({ ...context, dataPlane, changeIdentity() {} });
   const { runner: mesh, hostnameResolver } = service;
   t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
-  const commands = new PeerCommands(6783, {
-    mesh,
-    hostnameResolver,
-    store,
-  } as unknown as PeerCommandsDeps);
+  const commands = new PeerCommands({ ...context, peers: service }, dataPlane.sleeve);
   return { service, state, commands, mesh };
 }
 

@@ -1,10 +1,15 @@
 /** Tests the handler of `GET /ping`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type PingDeps, pingTarget } from '../../../../router/peers/ping.js';
+import type { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
+import { pingTarget } from '../../../../router/peers/ping.js';
+import { fake, testContext } from '../../../support/context.js';
 
 test('an IPv6 address is refused instead of being reported as silent', async () => {
-  const deps = { arpProber: { ping: async () => null } } as unknown as PingDeps;
-  assert.equal((await pingTarget({ address: '10.32.0.5' }, deps)).milliseconds, null);
-  await assert.rejects(pingTarget({ address: 'fd00::a20:5' }, deps), { code: 'ping-invalid' });
+  const context = {
+    ...testContext({ arpProber: { ping: async () => null } }),
+    sleeve: fake<SleeveTransport>({}),
+  };
+  assert.equal((await pingTarget({ address: '10.32.0.5' }, context)).milliseconds, null);
+  await assert.rejects(pingTarget({ address: 'fd00::a20:5' }, context), { code: 'ping-invalid' });
 });

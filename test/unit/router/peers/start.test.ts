@@ -2,9 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { chooseInitialPeers } from '../../../../router/peers/choose-initial-peers.js';
-import { choosePeerName, type PeerNameInput } from '../../../../router/peers/choose-peer-name.js';
-import { peerNameFromSystemId } from '../../../../router/peers/derive-peer-name.js';
+import {
+  choosePeerName,
+  type PeerNameInput,
+  peerNameFromSystemId,
+} from '../../../../router/peers/choose-peer-name.js';
+import { chooseInitialPeers } from '../../../../router/peers/mesh-settings.js';
 import { systemIdsOf } from '../../../support/system-ids.js';
 import { seededRandom } from '../../../support/topology.js';
 

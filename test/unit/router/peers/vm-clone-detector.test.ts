@@ -4,8 +4,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { VmCloneDetector } from '../../../../router/peers/vm-clone-detector.js';
-import { testEnv } from '../../../support/env.js';
+import { VmCloneDetector } from '../../../../router/peers/clone-detection.js';
+import { testContext } from '../../../support/context.js';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;
@@ -16,20 +16,16 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
   const machine = { nowMs: 1_000, wallMs: 1.7e12, hardwareMs: 1.7e12, texts: [] as string[] };
   let copies = 0;
   const clock = { nowMs: () => machine.nowMs, wallMs: () => machine.wallMs };
-  const watch = new VmCloneDetector(
-    { env: testEnv({ clock }), onCloned: () => void copies++ },
-    {
-      openKernelLog: () => {
-        if (!has.log) throw new Error('EPERM');
-        return { readNextMessage: () => machine.texts.shift() ?? null, close: () => {} };
-      },
-      readHardwareClockMs: () => {
-        if (!has.hardware) throw new Error('ENOENT');
-        return Math.floor(machine.hardwareMs / 1_000) * 1_000;
-      },
+  const watch = new VmCloneDetector(testContext({ env: { clock } }), {
+    openKernelLog: () => {
+      if (!has.log) throw new Error('EPERM');
+      return { readNextMessage: () => machine.texts.shift() ?? null, close: () => {} };
     },
-  );
-  watch.start();
+    readHardwareClockMs: () => {
+      if (!has.hardware) throw new Error('ENOENT');
+      return Math.floor(machine.hardwareMs / 1_000) * 1_000;
+    },
+  });
   /**
    * Advances time, jumps the clocks forward by the milliseconds in `ahead`, and returns the number
    * of clones detected.
@@ -40,15 +36,15 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
     machine.hardwareMs += ahead.hardware ?? 0;
     for (let round = 0; round < ROUNDS; round++) {
       for (const name of ['nowMs', 'wallMs', 'hardwareMs'] as const) machine[name] += 500;
-      watch.poll();
+      if (watch.poll() !== null) copies++;
     }
     return copies - before;
   };
-  return { machine, watch, poll };
+  return { machine, poll };
 }
 
 test('a VM cloning event is reported only once, even if both the kernel log and a clock jump indicate it', () => {
-  const { machine, watch, poll } = watched({ log: true, hardware: true });
+  const { machine, poll } = watched({ log: true, hardware: true });
   machine.texts.push('eth0: link is up', NOTICE, 'eth0: link is down');
   assert.equal(poll(), 1);
   assert.equal(poll({ hardware: HOUR }), 0);
@@ -59,11 +55,10 @@ test('a VM cloning event is reported only once, even if both the kernel log and 
     machine.texts.push(NOTICE);
     assert.equal(poll({ hardware: HOUR, wall: HOUR }), 1, 'all indicators together');
   }
-  watch.stop();
 });
 
 test('VM cloning is detected from a hardware clock jump if the hypervisor does not signal it', () => {
-  const { watch, poll } = watched({ log: true, hardware: true });
+  const { poll } = watched({ log: true, hardware: true });
   for (let i = 0; i < 3; i++) {
     assert.equal(poll({ hardware: HOUR }), 1);
     assert.equal(poll({ wall: HOUR }), 0);
@@ -71,32 +66,28 @@ test('VM cloning is detected from a hardware clock jump if the hypervisor does n
   }
   assert.equal(poll({ wall: HOUR, hardware: HOUR }), 1, 'both clocks jump after a suspend');
   assert.equal(poll(), 0);
-  watch.stop();
 });
 
 test('a large system clock jump is treated as a sign of VM cloning if no other signal is available', () => {
-  const { watch, poll } = watched({ log: false, hardware: false });
+  const { poll } = watched({ log: false, hardware: false });
   for (let i = 0; i < 100; i++) assert.equal(poll({ wall: i % 2 === 0 ? 900 : -400 }), 0);
   assert.equal(poll({ wall: -HOUR }), 0);
   assert.equal(poll({ wall: 60_000 }), 1);
   assert.equal(poll(), 0);
-  watch.stop();
 });
 
 test('VM cloning is still detected after the system clock has been stepped', () => {
-  const { machine, watch, poll } = watched({ log: true, hardware: true });
+  const { machine, poll } = watched({ log: true, hardware: true });
   assert.equal(poll({ wall: 20_000 }), 1, 'an NTP step after startup');
   machine.texts.push(NOTICE);
   assert.equal(poll(), 1);
-  watch.stop();
   const silent = watched({ log: false, hardware: true });
   assert.equal(silent.poll({ wall: 20_000 }), 1);
   assert.equal(silent.poll({ hardware: HOUR }), 1, 'a jump that does not match the earlier step');
-  silent.watch.stop();
 });
 
 test('repeated clock adjustments are not mistaken for VM cloning', () => {
-  const { watch, poll } = watched({ log: false, hardware: true });
+  const { poll } = watched({ log: false, hardware: true });
   assert.equal(poll({ hardware: -HOUR }), 0);
   assert.equal(poll({ hardware: HOUR / 2 }), 1);
   assert.equal(poll({ hardware: HOUR / 2 }), 0, 'hwclock --systohc');
@@ -106,5 +97,4 @@ test('repeated clock adjustments are not mistaken for VM cloning', () => {
     for (let still = 0; still < 30; still++) assert.equal(poll({ hardware: -2_000 }), 0);
     assert.equal(poll({ hardware: 60_000 }), 0, 'Linux sets a stalled hardware clock');
   }
-  watch.stop();
 });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
-import { waitForInitialConnections } from '../../../../router/peers/wait-for-initial-connections.js';
+import { waitForInitialConnections } from '../../../../router/peers/peer-connection-service.js';
 
 function meshIn(states: readonly ConnectionStatus['state'][]) {
   let asked = 0;

@@ -14,11 +14,9 @@ import { JoinService } from '../../../../features/membership/join-service.js';
 import { MembershipStore } from '../../../../features/membership/membership-store.js';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
 import { StateFileName } from '../../../../lib/api/host-resource-names.js';
-import { saveJoinHistory } from '../../../../lib/api/join/io/join-history.js';
-import { savePendingJoin } from '../../../../lib/api/join/io/pending-join.js';
+import { saveJoinHistory, savePendingJoin } from '../../../../lib/api/join/io/join-files.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { systemClock } from '../../../../lib/core/clock.js';
-import { HostKey } from '../../../../lib/core/crypto/host-key.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { silentLogger as log } from '../../../../lib/core/log.js';
 import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
@@ -31,7 +29,7 @@ import {
 import { StateStore } from '../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { fake } from '../../../support/context.js';
+import { fake, testContext } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 
 type FileKind = keyof typeof StateFileName;
@@ -78,21 +76,12 @@ async function writeAll(dbPrefix: string): Promise<void> {
   savePendingJoin(dbPrefix, join);
   const lastJoin = { tokenId: '', caKey: null, peer: '', options: {} };
   saveJoinHistory(dbPrefix, { lastJoin, unfinished: null });
-  const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
-  new JoinService(
-    { dbPrefix, identity, networkOptions: {} },
-    {
-      env: testEnv(),
-      members: null,
-      registerChannel: () => ({ unicast: () => false }),
-      hasAnnouncedDeparture: () => false,
-      isNameWithheld: () => false,
-      saveMembers: () => {},
-      isReachable: () => false,
-      canGossipWith: () => false,
-      isSynced: () => true,
-    },
-  ).issueToken({
+  const context = testContext({
+    config: { dbPrefix },
+    mesh: { registerChannel: () => ({}) },
+    membershipStore: { saveSync: () => {} },
+  });
+  new JoinService(context, {}).issueToken({
     validMs: 60_000,
     uses: 1,
   });

@@ -3,6 +3,9 @@
  * name, the host key and the membership state, which are in three different files. Writing the
  * result to a single file first makes the join atomic: if the router stops halfway through, it
  * applies the result again at its next start.
+ *
+ * A second file lets `weave join` be repeated. It holds the last join that succeeded, and the
+ * identity in a later request that the issuer may have accepted without this host learning of it.
  */
 import { rmSync } from 'node:fs';
 import * as z from 'zod';
@@ -11,6 +14,7 @@ import { DurableFile } from '../../../core/io/durable-file.js';
 import { silentLogger } from '../../../core/log.js';
 import { StateFileName } from '../../host-resource-names.js';
 import { listStateFiles } from '../../io/state-files.js';
+import type { LastJoin } from '../join-endpoints.js';
 
 const hexBytes = (count: number) => z.string().regex(new RegExp(`^[0-9a-f]{${2 * count}}$`));
 
@@ -134,4 +138,45 @@ export function hasStoredMembership(dbPrefix: string): boolean {
     // Only root may list the state directory. Other users can't start a router anyway.
     return true;
   }
+}
+
+const hexSeed = z.string().regex(/^[0-9a-f]{64}$/);
+
+const historySchema = z.object({
+  lastJoin: z
+    .object({
+      tokenId: z.string(),
+      caKey: z.string().nullable(),
+      peer: z.string().nullable(),
+      options: z.record(z.string(), z.string()),
+    })
+    .nullable(),
+  unfinished: z
+    .object({
+      tokenId: z.string(),
+      /** The peer name and the key in the request. */
+      name: z.string().regex(/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/),
+      hostKeySeed: hexSeed,
+      /** The host's stored key at the time. The request is out of date once that key changes. */
+      formerSeed: hexSeed.nullable(),
+    })
+    .nullable(),
+});
+
+interface JoinHistory extends Omit<z.infer<typeof historySchema>, 'lastJoin'> {
+  readonly lastJoin: LastJoin | null;
+}
+
+const openHistory = (dbPrefix: string) =>
+  openFile<JoinHistory>(`${dbPrefix}${StateFileName.joinHistory}`, historySchema);
+
+/** Reads the history. It is empty if the file is missing or unreadable. */
+export const readJoinHistory = (dbPrefix: string): JoinHistory =>
+  openHistory(dbPrefix).peek() ?? { lastJoin: null, unfinished: null };
+
+/** @throws {WeaveError} With code `state-unwritable`. */
+export function saveJoinHistory(dbPrefix: string, history: JoinHistory): void {
+  const file = openHistory(dbPrefix);
+  if (history.lastJoin === null && history.unfinished === null) rmSync(file.path, { force: true });
+  else file.replaceSync(history);
 }

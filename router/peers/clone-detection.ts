@@ -1,21 +1,14 @@
-/**
- * Detects that this VM was restored from a snapshot or cloned while running. Both copies would have
- * the same keys and counters, and the resulting nonce reuse would let an attacker decrypt and forge
- * frames. There are three detectors:
- *
- * - The kernel logs a change of the VM generation ID (Linux 5.18 and later).
- * - The hardware clock, which the hypervisor keeps running, jumps ahead of the monotonic clock.
- * - The system clock jumps ahead when a guest agent or NTP corrects it.
- *
- * The clock detectors also fire after any other long suspension, by which time the peers have
- * closed their connections anyway. Two kinds of forward jump are ignored: a jump that undoes an
- * earlier backward jump, and a jump of the hardware clock that makes it match the system clock.
- */
+/** Detects that this host is a clone: of a running VM, or of the disk of another host. */
 
 import { readFileSync } from 'node:fs';
+import type { BaseContext } from '../../lib/api/router-context.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Scope } from '../../lib/core/scope.js';
+import type { StoredState } from '../../lib/core/stored-state.js';
 import { KernelLog } from '../../lib/sys/kernel-log.js';
+import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.js';
+import type { PeersState } from '../state/peers-state.js';
 
 /**
  * The hardware clock (RTC) is read on every Nth poll, where N is this constant. It is not read on
@@ -35,14 +28,16 @@ const VM_FORK_MESSAGE = 'random: crng reseeded due to virtual machine fork';
 /** Maximum number of kernel log messages read per poll. */
 const MAX_LOG_MESSAGES = 10_000;
 const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
+export const MACHINE_POLL_INTERVAL_MS = 30_000;
+/** How long a host must be connected before its key stops counting as new. */
+const NEW_KEY_MS = 60_000;
+/**
+ * How long a host must be connected before it adopts a changed machine as its own. A VM is usually
+ * cloned while it is shut down, so the original needs time to start again.
+ */
+const ADOPTION_MS = 3_600_000;
 
-export interface VmCloneDetectorDeps {
-  readonly env: Env;
-  /** `isFork` is true if the VM generation ID changed, which a mere suspension does not cause. */
-  readonly onCloned: (isFork: boolean) => void;
-}
-
-export interface CloneDetectionSources {
+interface CloneDetectionSources {
   /** Opens the kernel log. Throws if the process lacks permission. */
   readonly openKernelLog: () => Pick<KernelLog, 'readNextMessage' | 'close'>;
   /**
@@ -73,22 +68,30 @@ interface VmPauseDetector {
   alreadyReportedPauseMs: number;
 }
 
+/**
+ * Detects that this VM was restored from a snapshot or cloned while running. Both copies would have
+ * the same keys and counters, and the resulting nonce reuse would let an attacker decrypt and forge
+ * frames. There are three detectors:
+ *
+ * - The kernel logs a change of the VM generation ID (Linux 5.18 and later).
+ * - The hardware clock, which the hypervisor keeps running, jumps ahead of the monotonic clock.
+ * - The system clock jumps ahead when a guest agent or NTP corrects it.
+ *
+ * The clock detectors also fire after any other long suspension, by which time the peers have
+ * closed their connections anyway. Two kinds of forward jump are ignored: a jump that undoes an
+ * earlier backward jump, and a jump of the hardware clock that makes it match the system clock.
+ */
 export class VmCloneDetector {
-  readonly #deps: VmCloneDetectorDeps;
-  readonly #source: CloneDetectionSources;
+  readonly #env: Env;
   #detectors: VmPauseDetector[] = [];
-  #closeKernelLog: () => void = () => {};
 
-  constructor(deps: VmCloneDetectorDeps, source = machine) {
-    this.#deps = deps;
-    this.#source = source;
-  }
-
-  start(): void {
-    const { clock } = this.#deps.env;
-    const { readHardwareClockMs } = this.#source;
+  constructor({ env, scope }: BaseContext, { openKernelLog, readHardwareClockMs } = machine) {
+    this.#env = env;
+    const { clock } = env;
     let round = 0;
-    this.#addDetector('VM generation ID changed', () => this.#watchKernelLog());
+    this.#addDetector('VM generation ID changed', () =>
+      this.#watchKernelLog(openKernelLog(), scope),
+    );
     this.#addDetector('hardware clock jumped forward', () => {
       // If the hardware clock jumps but then matches the system clock, ignore the jump. The kernel
       // or hwclock(8) has set the hardware clock, and the VM was not paused.
@@ -101,12 +104,11 @@ export class VmCloneDetector {
     );
   }
 
-  stop(): void {
-    this.#closeKernelLog();
-  }
-
-  /** Polls all detectors. Call it twice a second. */
-  poll(): void {
+  /**
+   * Polls all detectors. Call it twice a second. Returns `fork` if the VM generation ID has changed,
+   * `pause` if the VM may merely have been suspended, and otherwise null.
+   */
+  poll(): 'fork' | 'pause' | null {
     const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#readPauseMs(sign) }));
     const first = pauses.find(
       ({ sign, pauseMs }) => pauseMs > 0 && !isAlreadyReported(sign, pauseMs),
@@ -115,13 +117,11 @@ export class VmCloneDetector {
       if (pauseMs > 0) sign.alreadyReportedPauseMs = 0;
       else if (first !== undefined) sign.alreadyReportedPauseMs = first.pauseMs;
     }
-    if (first === undefined) return;
-    const { onCloned } = this.#deps;
-    const { log } = this.#deps.env;
+    if (first === undefined) return null;
     const text =
       'this machine was cloned or suspended; restarting encrypted connections with new keys';
-    log.warn(text, { sign: first.sign.description });
-    onCloned(first.pauseMs === Number.POSITIVE_INFINITY);
+    this.#env.log.warn(text, { sign: first.sign.description });
+    return first.pauseMs === Number.POSITIVE_INFINITY ? 'fork' : 'pause';
   }
 
   #addDetector(description: string, watch: () => () => number): void {
@@ -144,12 +144,11 @@ export class VmCloneDetector {
 
   #logUnavailable(sign: string, error: unknown): void {
     const fields = { sign, code: errorCode(error), error: errorText(error) };
-    this.#deps.env.log.debug('a VM clone detection method is unavailable', fields);
+    this.#env.log.debug('a VM clone detection method is unavailable', fields);
   }
 
-  #watchKernelLog(): () => number {
-    const log = this.#source.openKernelLog();
-    this.#closeKernelLog = () => log.close();
+  #watchKernelLog(log: Pick<KernelLog, 'readNextMessage' | 'close'>, scope: Scope): () => number {
+    scope.add('VM clone detector', () => log.close());
     return () => {
       let sawFork = false;
       for (let count = 0; count < MAX_LOG_MESSAGES; count++) {
@@ -169,7 +168,7 @@ export class VmCloneDetector {
    *   clock. Such a jump is ignored.
    */
   #watchHardwareClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
-    const { clock } = this.#deps.env;
+    const { clock } = this.#env;
     let beforeMs = readMs() - clock.nowMs();
     let furthestMs = beforeMs;
     return () => {
@@ -196,3 +195,82 @@ const isAlreadyReported = ({ alreadyReportedPauseMs }: VmPauseDetector, pauseMs:
   pauseMs < Number.POSITIVE_INFINITY &&
   (alreadyReportedPauseMs === Number.POSITIVE_INFINITY ||
     Math.abs(pauseMs - alreadyReportedPauseMs) < JUMP_MS);
+
+type StoredBinding = NonNullable<PeersState['machineBinding']>;
+export type MachineFingerprint = StoredBinding['machine'];
+
+interface MachineBindingDeps {
+  readonly store: Pick<StoredState<Pick<PeersState, 'machineBinding'>>, 'state' | 'update'>;
+  readonly readFingerprint: () => MachineFingerprint;
+}
+
+/**
+ * Records the machine on which the host key is used, so that a clone can recognise itself without
+ * trusting a peer. A changed machine has no effect unless there is also a peer name conflict (see
+ * mesh/peer/decide-identity-reset.ts), because a restored backup or a new NIC looks the same.
+ */
+export class MachineBinding implements LocalIdentityProvenance {
+  readonly #deps: MachineBindingDeps;
+  #binding: StoredBinding;
+
+  constructor(keyId: string, deps: MachineBindingDeps) {
+    this.#deps = deps;
+    const stored = deps.store.state.machineBinding;
+    this.#binding =
+      stored?.keyId === keyId
+        ? stored
+        : { keyId, machine: deps.readFingerprint(), newForMs: NEW_KEY_MS, copiedForMs: 0 };
+    this.poll(false);
+  }
+
+  get isCopied(): boolean {
+    return this.#binding.copiedForMs > 0;
+  }
+
+  get isKeyNew(): boolean {
+    return this.#binding.newForMs > 0;
+  }
+
+  /**
+   * Checks whether the machine has changed. Call this every MACHINE_POLL_INTERVAL_MS.
+   * @param isConnected Whether this host has a working link, so that the interval counts.
+   */
+  poll(isConnected: boolean): void {
+    const { machine: before, newForMs, copiedForMs } = this.#binding;
+    const now = this.#deps.readFingerprint();
+    const elapsedMs = isConnected ? MACHINE_POLL_INTERVAL_MS : 0;
+    this.#update({
+      // Keep a value that is missing now, for example because a NIC's driver is not loaded yet.
+      machine: {
+        machineId: now.machineId || before.machineId,
+        hardwareUuid: now.hardwareUuid || before.hardwareUuid,
+        nics: now.nics.length > 0 ? now.nics : before.nics,
+      },
+      newForMs: Math.max(0, newForMs - elapsedMs),
+      copiedForMs: isOtherMachine(before, now) ? ADOPTION_MS : Math.max(0, copiedForMs - elapsedMs),
+    });
+  }
+
+  /** Records that the hypervisor has cloned this VM, or restored it, while it was running. */
+  handleVmFork(): void {
+    this.#update({ copiedForMs: ADOPTION_MS });
+  }
+
+  #update(changes: Partial<StoredBinding>): void {
+    const { store } = this.#deps;
+    this.#binding = { ...this.#binding, ...changes };
+    if (JSON.stringify(this.#binding) === JSON.stringify(store.state.machineBinding)) return;
+    store.update({ machineBinding: this.#binding });
+  }
+}
+
+/** Returns whether an ID or all NICs have changed. A missing value is not a change. */
+function isOtherMachine(before: MachineFingerprint, now: MachineFingerprint): boolean {
+  const differs = (a: string, b: string): boolean => a !== '' && b !== '' && a !== b;
+  const hasNics = before.nics.length > 0 && now.nics.length > 0;
+  return (
+    differs(before.machineId, now.machineId) ||
+    differs(before.hardwareUuid, now.hardwareUuid) ||
+    (hasNics && !now.nics.some((mac) => before.nics.includes(mac)))
+  );
+}

@@ -1,0 +1,33 @@
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { MembershipStore } from './membership-store.js';
+import type { StoredMembershipState } from './state.js';
+
+export type MembershipContext = FeatureContext<
+  { readonly name: PeerName | null },
+  StoredMembershipState & { readonly neighbours: readonly unknown[] }
+> & {
+  readonly membershipStore: MembershipStore;
+  readonly kubernetes: Cluster | null;
+};
+
+/** The context in a network with a password. Only such a network has members. */
+export type MemberContext = MembershipContext & {
+  readonly members: NetworkMembership;
+  readonly authority: PolicyAuthority;
+};
+
+export const hasMembers = (context: MembershipContext): context is MemberContext =>
+  context.members !== null;
+
+interface Cluster {
+  /** Returns the name of a peer's Kubernetes node, or null if the peer is not a node. */
+  nodeOf(peer: string): string | null;
+  /**
+   * Stores a new password in the cluster's Secret, and returns a description of the Secret. The
+   * rotation must not happen if this fails.
+   */
+  storeNewPassword(password: string, removedPeers: readonly string[]): Promise<string>;
+}

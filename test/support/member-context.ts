@@ -1,0 +1,16 @@
+/** Builds the context of the membership services. */
+import { createAuthority } from '../../features/membership/member-directory.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import { type Fake, type FullContext, testContext } from './context.js';
+
+/** Returns the context of a member. By default, it has no peers and saves nothing. */
+export function memberContext(members: NetworkMembership, given: Fake<FullContext> = {}) {
+  const context = testContext({
+    localPeer: members.name,
+    mesh: { canReach: () => false },
+    runner: { status: () => ({ peers: [], connections: [] }) },
+    membershipStore: { saveSync: () => {} },
+    ...given,
+  });
+  return { ...context, members, authority: createAuthority(context, members) };
+}
