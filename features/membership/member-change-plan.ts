@@ -239,20 +239,23 @@ function describeRevokedTokens(
 
 /**
  * Lists the remaining hosts whose names have changed under the current password. A stolen admin may
- * have renamed them, so that other rules apply to them.
+ * have renamed them, so that other rules apply to them. Every former name is listed, because
+ * records arrive in any order, and that admin could backdate one to pass it off as the first.
  */
 function describeRenames({ members }: MemberContext, kept: ReadonlySet<PeerName>): string[] {
-  const firstNames = new Map<PeerName, string>();
+  const labels = new Map<PeerName, Set<string>>();
   for (const entry of [...members.store.records.values()].flatMap(({ entries }) => entries)) {
     if (entry.type !== 'certificate' || !isConfirmedName(entry.hostName)) continue;
-    if (!firstNames.has(entry.name)) firstNames.set(entry.name, entry.hostName.label);
+    labels.set(entry.name, (labels.get(entry.name) ?? new Set<string>()).add(entry.hostName.label));
   }
   return [members.name, ...kept].flatMap((name) => {
-    const former = firstNames.get(name);
     const current = members.hostNames.nameOf(name);
-    if (former === undefined || former === current) return [];
+    const formerNames = [...(labels.get(name) ?? [])].filter((label) => label !== current).sort();
     const peer = formatPeerName(name);
-    return `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`;
+    return formerNames.map(
+      (former) =>
+        `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`,
+    );
   });
 }
 

@@ -311,6 +311,17 @@ test('the preview of a rotation lists renamed hosts', async () => {
   assert.match(aftermath.join(), /db was renamed to public; .*'weave rename \S+:01 db'/);
 });
 
+test('the preview of a rotation lists a rename whose records arrive in reverse order', async () => {
+  const rig = new MemberRig();
+  const stolen = rig.addAdmin(2);
+  stolen.admit(identityOf(3), { isAdmin: false, tokenId: null, label: 'db' });
+  stolen.rename(nameOf(3), 'public');
+  for (const record of [...stolen.store.records.values()].reverse())
+    rig.members.receive([record], 'gossip');
+  const { aftermath } = await preview(rig, { remove: [peerOf(2)] });
+  assert.match(aftermath.join(), /db was renamed to public; .*'weave rename \S+:03 db'/);
+});
+
 test('removing an offline worker that went back to Weave Net 2 rotates the password', async () => {
   const rig = new MemberRig();
   rig.addWorker(2);
