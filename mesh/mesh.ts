@@ -706,10 +706,11 @@ export class Mesh {
    *
    * If a removed peer is currently offline, this router announces that the peer has left. Other
    * hosts then stop dialling the peer, unless it is one of their own configured peers.
+   * @param keepsNeighbours Whether to announce nothing, and keep redialling former neighbours.
    */
-  forget(texts: readonly string[], nowMs: number): void {
+  forget(texts: readonly string[], nowMs: number, keepsNeighbours = false): void {
     this.#nowMs = nowMs;
-    this.#neighbours.forget(texts, nowMs);
+    this.#neighbours.forget(texts, nowMs, keepsNeighbours);
   }
 
   /**

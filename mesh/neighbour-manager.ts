@@ -149,8 +149,9 @@ export class NeighbourManager {
    * Removes configured peers. If such a peer is not in the topology, this router also announces
    * that the peer has left the network.
    */
-  forget(texts: readonly string[], nowMs: number): void {
-    for (const peer of this.dialer.forget(texts, nowMs)) this.#dismiss(peer, 'left');
+  forget(texts: readonly string[], nowMs: number, keepsNeighbours = false): void {
+    for (const peer of this.dialer.forget(texts, nowMs, keepsNeighbours))
+      this.#dismiss(peer, 'left');
     this.saveTargets();
   }
 

@@ -133,9 +133,9 @@ export class MeshRunner {
     this.#deliverInput(() => mesh.connect(items, replace, clock.nowMs()));
   }
 
-  forget(texts: readonly string[]): void {
+  forget(texts: readonly string[], keepsNeighbours = false): void {
     const { mesh, clock } = this.#deps;
-    this.#deliverInput(() => mesh.forget(texts, clock.nowMs()));
+    this.#deliverInput(() => mesh.forget(texts, clock.nowMs(), keepsNeighbours));
   }
 
   /** Implements `weave forget`. See `Mesh.forgetMutually`. */

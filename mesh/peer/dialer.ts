@@ -308,11 +308,11 @@ export class Dialer {
    * Removes configured peers by name or address, and leaves existing connections open. Returns the
    * former neighbours at those addresses that are no longer in the topology.
    */
-  forget(texts: readonly string[], nowMs: number): PeerName[] {
+  forget(texts: readonly string[], nowMs: number, keepsNeighbours = false): PeerName[] {
     const absent: PeerName[] = [];
     for (const text of texts.map(normalizeTargetAddress)) {
       // The end of a neighbour's LAN announcements does not mean that it has left the network.
-      if (!text.startsWith(LAN_TARGET_PREFIX))
+      if (!keepsNeighbours && !text.startsWith(LAN_TARGET_PREFIX))
         absent.push(...this.#knownNeighbours.forgetByAddress(this.matchTarget(text).matches));
       for (const peer of this.#configuredPeers.find(text)) this.#deleteConfiguredPeer(peer.text);
     }

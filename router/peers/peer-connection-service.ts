@@ -205,7 +205,8 @@ export class PeerConnectionService {
     const added = peers.filter((peer) => !before.includes(peer));
     if (removed.length > 0) {
       this.hostnameResolver.forget(removed);
-      this.runner.forget(removed);
+      // As at startup, an empty list keeps the neighbours, which may be the only way back.
+      this.runner.forget(removed, peers.length === 0);
     }
     if (added.length > 0) this.runner.connect(await this.hostnameResolver.add(added), false);
     store.update({ configuredTargets: [...peers] });

@@ -1,6 +1,8 @@
 /** Tests which connection targets the router saves for its next start. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { parseIp } from '../../../../lib/core/ip.js';
+import { TcpTransport } from '../../../../mesh/io/tcp-transport.js';
 import { PeerCommands } from '../../../../router/peers/peer-commands.js';
 import {
   PeerConnectionService,
@@ -27,6 +29,7 @@ function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host
   });
   const service = new PeerConnectionService({ ...context, dataPlane, changeIdentity() {} });
   const { runner: mesh, hostnameResolver } = service;
+  t.mock.method(TcpTransport.prototype, 'dial', () => {});
   t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
   const commands = new PeerCommands({ ...context, peers: service }, dataPlane.sleeve);
   return { service, state, commands, mesh };
@@ -57,4 +60,20 @@ test('a router that stops before it dials keeps its targets', async (t) => {
   const { state, mesh } = setup(t);
   await mesh.stop();
   assert.deepEqual(state.targets, ['host2', 'host3']);
+});
+
+test('a reload keeps an offline neighbour, as a restart does, unless it names other peers', async (t) => {
+  const peers = ['192.0.2.2'];
+  const neighbours = [{ name: '00:00:00:00:00:02', address: '192.0.2.2:6783' }];
+  for (const [reloaded, expected] of [
+    [[], neighbours],
+    [['host3'], []],
+  ] as const) {
+    const { service, state, mesh } = setup(t, { configuredTargets: peers, neighbours }, peers);
+    mesh.connect([{ text: '192.0.2.2', ips: [parseIp('192.0.2.2')], port: null }], false);
+    await service.setPeers(reloaded);
+    const { targets } = service.status();
+    await mesh.stop();
+    assert.deepEqual([targets, state.neighbours], [reloaded, expected]);
+  }
 });
