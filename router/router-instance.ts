@@ -269,15 +269,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await docker?.servePlugin();
   startRenumbering(context, { docker, cni });
 
-  const systemd = new SystemdNotifier(
-    {
-      socketPath: base.processEnv['NOTIFY_SOCKET'],
-      watchdogMicros: base.processEnv['WATCHDOG_USEC'],
-    },
-    { log: env.log, dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs() },
-  );
+  const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
-  scope.add('service manager', () => systemd.notifyStopping());
   await peers.initialDialsStarted;
   lifecycle.checkIdentity();
 

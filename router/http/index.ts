@@ -1,21 +1,9 @@
-/**
- * The entry point of the router's HTTP API. The server code is imported only when the API is
- * started, so that loading it does not delay the first connections to peers.
- */
-import type { Env } from '../../lib/core/env.js';
 import type { Route } from '../../lib/core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import type { Scope } from '../../lib/core/scope.js';
-import type { RouterConfig } from '../options/router-config.js';
+import type { RouterContext } from '../context.js';
 import { lookUpClientUid } from './access-control.js';
 import { ApiRejectionCounters } from './rejection-counters.js';
 import type { ApiServer } from './server.js';
-
-export interface RouterHttpApiContext {
-  readonly config: RouterConfig;
-  readonly env: Env;
-  readonly scope: Scope;
-}
 
 export interface RouterHttpApi {
   readonly rejectionCounters: ApiRejectionCounters;
@@ -28,7 +16,7 @@ export interface RouterHttpApi {
   start(routes: readonly Route[]): Promise<void>;
 }
 
-export function createRouterHttpApi({ config, env, scope }: RouterHttpApiContext): RouterHttpApi {
+export function createRouterHttpApi({ config, env, scope }: RouterContext): RouterHttpApi {
   const { log } = env;
   const rejectionCounters = new ApiRejectionCounters();
   let server: ApiServer | null = null;

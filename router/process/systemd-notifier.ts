@@ -4,8 +4,9 @@
  * progress.
  * Source: sd_notify(3), sd_watchdog_enabled(3).
  */
+
+import type { BaseContext } from '../../lib/api/router-context.js';
 import { errorCode } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
 import { sdNotify } from '../../lib/sys/sd-notify.js';
 import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.js';
 
@@ -15,38 +16,24 @@ import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.js';
  */
 const ALIVE = 'WATCHDOG=1';
 
-export interface SystemdNotifierOptions {
-  /** The value of NOTIFY_SOCKET. It is undefined or empty if there is no service manager. */
-  readonly socketPath: string | undefined;
-  /**
-   * The value of the WATCHDOG_USEC environment variable: systemd's watchdog timeout in
-   * microseconds.
-   */
-  readonly watchdogMicros: string | undefined;
-}
-
-export interface SystemdNotifierDeps {
-  readonly log: Logger;
-  readonly dataPlaneLoopAgeMs: () => number;
-}
-
 export class SystemdNotifier {
-  readonly #options: SystemdNotifierOptions;
-  readonly #deps: SystemdNotifierDeps;
-  #watchdogTimer: NodeJS.Timeout | null = null;
+  readonly #context: BaseContext;
+  readonly #dataPlane: { loopAgeMs(): number };
+  #watchdogTimer: NodeJS.Timeout | undefined;
   #isReplaced = false;
 
-  constructor(options: SystemdNotifierOptions, deps: SystemdNotifierDeps) {
-    this.#options = options;
-    this.#deps = deps;
+  constructor(context: BaseContext, dataPlane: { loopAgeMs(): number }) {
+    this.#context = context;
+    this.#dataPlane = dataPlane;
+    context.scope.add('service manager', () => this.notifyStopping());
   }
 
   notifyReady(status: string): void {
     this.#notify(`READY=1\n${ALIVE}\nSTATUS=${status.replaceAll('\n', ' ')}`);
-    const periodMs = Number(this.#options.watchdogMicros ?? 0) / 1000;
+    const periodMs = Number(this.#context.processEnv['WATCHDOG_USEC'] ?? 0) / 1000;
     if (!(periodMs > 0)) return;
     this.#watchdogTimer = setInterval(() => {
-      if (this.#deps.dataPlaneLoopAgeMs() < DATA_PLANE_STALL_TIMEOUT_MS) this.#notify(ALIVE);
+      if (this.#dataPlane.loopAgeMs() < DATA_PLANE_STALL_TIMEOUT_MS) this.#notify(ALIVE);
     }, periodMs / 2);
     this.#watchdogTimer.unref();
   }
@@ -65,7 +52,7 @@ export class SystemdNotifier {
    */
   notifyReplacedBy(pid: number): void {
     this.#notify(`${ALIVE}\nMAINPID=${pid}`);
-    this.#stopWatchdog();
+    clearInterval(this.#watchdogTimer);
     this.#isReplaced = true;
   }
 
@@ -76,27 +63,24 @@ export class SystemdNotifier {
    */
   notifyRestarting(): void {
     this.#notify(ALIVE);
-    this.#stopWatchdog();
+    clearInterval(this.#watchdogTimer);
     this.#isReplaced = true;
   }
 
   notifyStopping(): void {
-    this.#stopWatchdog();
+    clearInterval(this.#watchdogTimer);
     if (!this.#isReplaced) this.#notify('STOPPING=1');
   }
 
-  #stopWatchdog(): void {
-    if (this.#watchdogTimer !== null) clearInterval(this.#watchdogTimer);
-    this.#watchdogTimer = null;
-  }
-
   #notify(state: string): void {
-    const { socketPath } = this.#options;
+    const socketPath = this.#context.processEnv['NOTIFY_SOCKET'];
     if (socketPath === undefined || socketPath === '') return;
     try {
       sdNotify(socketPath, state);
     } catch (error) {
-      this.#deps.log.warn('failed to notify the service manager', { code: errorCode(error) });
+      this.#context.env.log.warn('failed to notify the service manager', {
+        code: errorCode(error),
+      });
     }
   }
 }

@@ -1,7 +1,6 @@
 /** Tests sd_notify messages to systemd. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { silentLogger } from '../../../../lib/core/log.js';
 import { libc } from '../../../../lib/sys/libc.js';
 import { NativeMemory } from '../../../../lib/sys/native-memory.js';
 import { sdNotify } from '../../../../lib/sys/sd-notify.js';
@@ -12,6 +11,7 @@ import {
   SOCK_NONBLOCK,
 } from '../../../../lib/sys/socket-options.js';
 import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
+import { testContext } from '../../../support/context.js';
 
 /**
  * Binds an abstract socket. Returns a function that reads the next message, or an empty string if
@@ -38,15 +38,15 @@ test('sdNotify sends to an abstract socket and fails if nothing is listening', (
 });
 
 test('the router pings the systemd watchdog on take-over, on restart and when it becomes ready', (t) => {
-  const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
-  const next = listen(t, options.socketPath);
+  const processEnv = { NOTIFY_SOCKET: `@weave-watchdog-${process.pid}`, WATCHDOG_USEC: '30000000' };
+  const next = listen(t, processEnv.NOTIFY_SOCKET);
   const steps: ((manager: SystemdNotifier) => void)[] = [
     (manager) => manager.notifyReplacedBy(2),
     (manager) => manager.notifyRestarting(),
     (manager) => manager.notifyReady('up'),
   ];
   for (const step of steps) {
-    step(new SystemdNotifier(options, { log: silentLogger, dataPlaneLoopAgeMs: () => 0 }));
+    step(new SystemdNotifier(testContext({ processEnv }), { loopAgeMs: () => 0 }));
     assert.match(next(), /^WATCHDOG=1$/m);
   }
 });

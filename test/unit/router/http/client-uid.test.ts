@@ -10,7 +10,7 @@ import { lookUpClientUid } from '../../../../router/http/access-control.js';
 import { createRouterHttpApi } from '../../../../router/http/index.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import { ApiServer, type ApiServerDeps } from '../../../../router/http/server.js';
-import { testEnv } from '../../../support/env.js';
+import { testContext } from '../../../support/context.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { loadRouterConfig } from '../../../support/load-router-config.js';
 import { requireRealRoot, requireTool } from '../../../support/requirements.js';
@@ -95,7 +95,7 @@ test('only --http-changes=any lets unprivileged users make API changes', async (
     };
     const scope = new Scope(log);
     t.after(() => scope.stop());
-    const api = createRouterHttpApi({ config, env: testEnv({ log }), scope });
+    const api = createRouterHttpApi(testContext({ config, env: { log }, scope }));
     await api.start(new FakeRouter().routes());
     return await request(NOBODY, '127.0.0.1', port, 'POST');
   };

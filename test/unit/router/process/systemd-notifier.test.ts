@@ -3,20 +3,27 @@ import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
+import { testContext } from '../../../support/context.js';
 
 test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {
   const warnings: string[] = [];
   const log = { ...silentLogger, warn: (text: string) => warnings.push(text) };
   const none = new SystemdNotifier(
-    { socketPath: undefined, watchdogMicros: undefined },
-    { log, dataPlaneLoopAgeMs: () => 0 },
+    testContext({
+      env: { log },
+      processEnv: { NOTIFY_SOCKET: undefined, WATCHDOG_USEC: undefined },
+    }),
+    { loopAgeMs: () => 0 },
   );
   none.notifyReady('peer');
   none.notifyStopping();
   assert.deepEqual(warnings, []);
   const wrong = new SystemdNotifier(
-    { socketPath: '/nonexistent/notify', watchdogMicros: undefined },
-    { log, dataPlaneLoopAgeMs: () => 0 },
+    testContext({
+      env: { log },
+      processEnv: { NOTIFY_SOCKET: '/nonexistent/notify', WATCHDOG_USEC: undefined },
+    }),
+    { loopAgeMs: () => 0 },
   );
   wrong.notifyReady('peer');
   assert.equal(warnings.length, 1);
@@ -35,8 +42,11 @@ test('the router pings the systemd watchdog twice per watchdog interval, and sto
     },
   };
   const service = new SystemdNotifier(
-    { socketPath: '/nonexistent/notify', watchdogMicros: '2000000' },
-    { log, dataPlaneLoopAgeMs: () => ageMs },
+    testContext({
+      env: { log },
+      processEnv: { NOTIFY_SOCKET: '/nonexistent/notify', WATCHDOG_USEC: '2000000' },
+    }),
+    { loopAgeMs: () => ageMs },
   );
   service.notifyReady('peer');
   assert.equal(failures, 1);
