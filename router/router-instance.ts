@@ -18,11 +18,7 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { createMulticastFeature } from '../features/multicast/index.js';
-import {
-  assertNoSavedRules,
-  createRuleEnforcement,
-  startAllowRulesFeature,
-} from '../features/rules/index.js';
+import { assertNoSavedRules, RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import { StateFileName } from '../lib/api/host-resource-names.js';
@@ -91,7 +87,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
-  const enforcement = add('rule enforcement', createRuleEnforcement(config, hostContext));
+  const enforcement = new RuleEnforcement(hostContext);
 
   const dataPlane = add(
     'forwarding',
@@ -142,30 +138,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   const docker = await startDocker(context, context.linger);
 
-  const identities = context.names && {
-    names: context.names,
-    workloads: context.workloads.registry,
-    containers: context.containers,
-    containerEvents: context.workloads,
-    vms: context.vms,
-    nickname: () => context.mesh.topology.self.nickname,
-    hasLostNames: (id: string, port: string) =>
-      workloads.hasUnknownNames(id) || (docker?.hasLostLease(port, id) ?? false),
-  };
-  const { directory } = gateway.lans;
-  const rules = add(
-    'allow rules',
-    startAllowRulesFeature({
-      ...meshContext,
-      isGatewayFor: (peer, address) => directory.isGatewayFor(peer, address),
-      listOffers: () => directory.listOffers(),
-      listRoutedNetworks: () => gateway.lans.plan.routedNetworks,
-      allocationRange: config.ipam?.universe ?? null,
-      identities,
-      enforcement,
-      hasRemoteNames: context.isSynced,
-    }),
-  );
+  const rules = startRules({ ...context, lans: gateway.lans, docker }, enforcement);
   context.register({ routes: createGatewayRoutes(gateway, rules) });
 
   const membership = startMembership(context, { rules });

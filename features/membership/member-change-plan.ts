@@ -57,7 +57,7 @@ export type MemberChangeContext = MemberContext & {
   readonly rules: {
     /** Returns a warning for each name of a rule's target that ends with the given hosts. */
     describeRemoval(hosts: ReadonlySet<PeerName>): readonly string[];
-  };
+  } | null;
 };
 
 export interface MemberChangePlan {
@@ -201,7 +201,7 @@ export function planChange(
       revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, context, directory),
       unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
-        ...context.rules.describeRemoval(removedNames),
+        ...(context.rules?.describeRemoval(removedNames) ?? []),
         ...(rotates ? describeRenames(context, keptNames) : []),
         ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
       ],

@@ -3,13 +3,22 @@
  * change.
  */
 
-import { isWeaveBridgePort, isWorkloadBridgePort } from '../../host/linux/interface-names.js';
+import {
+  isVmBridgePort,
+  isWeaveBridgePort,
+  isWorkloadBridgePort,
+} from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
 import { isContainerId } from '../../lib/core/container-types.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
+import { parseMac } from '../../lib/core/mac.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
+import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import type { AllowRuleCompilerInput, BridgePort } from './compile-nft-tables.js';
+import type { EnforcementContext, RulesContext, WithDns } from './context.js';
+import type { LocalNameTracker } from './local-name-tracker.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 
 /**
@@ -19,33 +28,9 @@ import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
  */
 const NAME_TIMEOUT_MS = 30_000;
 
-export interface BridgePortIdentitySources {
-  /** The interfaces that are attached to the bridge. */
-  readonly links: readonly LinkState[];
-  /**
-   * Maps the interface name of each bridge port to the ID of the workload that is attached to it.
-   */
-  readonly workloadIds: ReadonlyMap<string, string>;
-  readonly addressesOf: (id: string, port: string) => readonly Ip[];
-  readonly hasLostNames: (id: string, port: string) => boolean;
-  /** The interface indexes of the ports of VMs whose names were lost. */
-  readonly lostVmPorts: readonly number[];
-  readonly vms: readonly WorkloadAttachmentInfo[];
-  readonly portOf: (mac: string) => number | null;
-  readonly isLocal: (origin: number) => boolean;
-  /** Returns the former names that still protect the workload on a bridge port. */
-  readonly workloadLabelsOf: (port: WorkloadPort) => readonly string[];
-  /** Returns the names by which rules select the VM with the given MAC address. */
-  readonly vmLabelsOf: (mac: string) => readonly string[];
-}
-
-export interface WorkloadPort {
-  /** The workload's ID, or an empty string if it is unknown. */
-  readonly id: string;
-  readonly index: number;
-}
-
 export class BridgePortTracker {
+  readonly #context: EnforcementContext;
+  readonly #localNames: LocalNameTracker;
   /**
    * The time at which each bridge port was first seen, keyed by ifindex. A new port is blocked for
    * up to NAME_TIMEOUT_MS after this time. Once the workload's DNS names are known, the time is set
@@ -62,7 +47,13 @@ export class BridgePortTracker {
    * Creates the tracker. `present` lists the bridge ports that already exist. Unlike ports that
    * appear later, they are not blocked while their workloads' DNS names are being registered.
    */
-  constructor(present: readonly LinkState[]) {
+  constructor(
+    context: EnforcementContext,
+    localNames: LocalNameTracker,
+    present: readonly LinkState[],
+  ) {
+    this.#context = context;
+    this.#localNames = localNames;
     this.#firstSeenAtMs = new Map(present.map(({ index }) => [index, -Infinity]));
   }
 
@@ -70,20 +61,23 @@ export class BridgePortTracker {
    * Records that a workload's DNS names have been registered, so that its bridge ports can be
    * unblocked.
    */
-  handleWorkloadNamed(
-    id: string,
-    { links, workloadIds: idsByPort }: Pick<BridgePortIdentitySources, 'links' | 'workloadIds'>,
-  ): void {
+  handleWorkloadNamed(id: string, links: readonly LinkState[], network: RulesContext | null): void {
+    const idsByPort = network?.workloads.registry.ports();
     const workloadLinks = links.filter((link) => workloadId(link, idsByPort) === id);
     for (const { index } of workloadLinks) this.#firstSeenAtMs.set(index, -Infinity);
   }
 
+  /** @param network The source of all names, or null while the router is starting. */
   identifyPorts(
-    sources: BridgePortIdentitySources,
+    links: readonly LinkState[],
+    network: WithDns<RulesContext> | null,
     evaluator: RuleEvaluator,
-    nowMs: number,
   ): Pick<AllowRuleCompilerInput, 'ports' | 'vms'> {
-    const { links, workloadIds: idsByPort, addressesOf } = sources;
+    const { host, hostDeps, store, env } = this.#context;
+    const nowMs = env.clock.nowMs();
+    const registry = network?.workloads.registry;
+    const idsByPort = registry?.ports();
+    const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     this.#firstSeenAtMs = new Map(
       links.map(({ index }) => [index, this.#firstSeenAtMs.get(index) ?? nowMs]),
     );
@@ -98,37 +92,40 @@ export class BridgePortTracker {
           (alias.startsWith(CNI_ATTACHMENT_ID_PREFIX) && link.up) ||
           nowMs - (this.#firstSeenAtMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
         const id = workloadId(link, idsByPort);
-        const labels = sources.workloadLabelsOf({ id, index });
+        const addresses = new Set([
+          ...evaluator.addressesOf([...(network?.names.table.entriesOfContainer(id) ?? [])]),
+          ...toAddresses(
+            hostDeps.ipv6Mapping.withDerivedStrings(registry?.getSpec(id)?.cidrs ?? []),
+          ),
+          ...(pods.get(name) ?? []),
+        ]);
         return {
           index,
           kind: isNamed ? 'workload' : 'new',
-          addresses: addressesOf(id, name),
-          labels,
-          hasLostNames: sources.hasLostNames(id, name),
+          addresses: [...addresses],
+          labels: this.#localNames.formerNamesOf({ id, index }),
+          hasLostNames:
+            network?.hasUnknownNames(id) || (network?.docker?.hasLostLease(name, id) ?? false),
         };
       });
     const foreign = links.filter(({ name }) => !isWeaveBridgePort(name));
-    const vms = this.#identifyVms(sources, foreign, evaluator);
+    const vms = network === null ? [] : this.#identifyVms(network, foreign, evaluator);
     const others = foreign.map(({ index }): BridgePort => {
       const portVms = vms.filter(({ port }) => port === index);
       const addresses = portVms.flatMap((vm) => vm.addresses);
       const labels = portVms.flatMap((vm) => vm.labels);
       const isShared = portVms.length > 1;
-      const hasLostNames = sources.lostVmPorts.includes(index);
+      const hasLostNames = store.state.lostVmPorts.includes(index);
       return { index, kind: 'foreign', addresses, labels, isVm: true, isShared, hasLostNames };
     });
     return { ports: [...workloads, ...others], vms };
   }
 
-  #identifyVms(
-    sources: BridgePortIdentitySources,
-    foreign: readonly LinkState[],
-    evaluator: RuleEvaluator,
-  ) {
-    const { vms, vmLabelsOf, isLocal } = sources;
+  #identifyVms(network: RulesContext, foreign: readonly LinkState[], evaluator: RuleEvaluator) {
+    const vms = network.vms?.list() ?? [];
     if (vms.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
-      [this.#nicPorts.get(nicMac), sources.portOf(nicMac) ?? undefined].find((at) =>
+      [this.#nicPorts.get(nicMac), network.vms?.portOf(parseMac(nicMac)) ?? undefined].find((at) =>
         foreign.some(({ index }) => index === at),
       );
     this.#nicPorts = new Map(vms.map(({ mac }) => [mac, portOf(mac)]));
@@ -137,11 +134,11 @@ export class BridgePortTracker {
     // and get the access that the rules grant to that workload.
     const remoteSources = evaluator.rules
       .flatMap(({ from }) => evaluator.entriesOf(from))
-      .filter((entry) => !isDnsNameChosenByVm(entry) && !isLocal(entry.origin));
+      .filter((entry) => !isDnsNameChosenByVm(entry) && entry.origin !== network.localPeer);
     const taken = new Set(evaluator.addressesOf(remoteSources));
     return vms.map(({ mac, cidrs }) => ({
       port: this.#nicPorts.get(mac),
-      labels: vmLabelsOf(mac),
+      labels: this.#localNames.vmLabelsOf(vmIdForMac(parseMac(mac))),
       isVm: true,
       addresses: cidrs
         .map((cidr) => parseCidr(cidr).address)
@@ -157,5 +154,50 @@ export class BridgePortTracker {
  */
 export const workloadId = (
   { name, alias }: LinkState,
-  idsByPort: BridgePortIdentitySources['workloadIds'],
-): string => idsByPort.get(name) ?? (isContainerId(alias) ? alias : '');
+  idsByPort: ReadonlyMap<string, string> | undefined,
+): string => idsByPort?.get(name) ?? (isContainerId(alias) ? alias : '');
+
+/** Returns the addresses in a workload's CIDRs, and skips its requests for a subnet. */
+export const toAddresses = (cidrs: readonly string[]): Ip[] =>
+  cidrs.flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
+
+const listVmPorts = ({
+  config: { bridge },
+  hostDeps: { ip, netns },
+}: EnforcementContext): LinkState[] =>
+  ip
+    .links(netns.host)
+    .filter((link) => link.master === bridge && !isWeaveBridgePort(link.name))
+    .filter(isVmBridgePort);
+
+/**
+ * Records the ports of the VMs that were running when this host lost its saved rules. The names
+ * that made them targets were saved in the same file, and only a VM's next DHCP request restores
+ * its name. Until then, or until the VM stops, its port is closed unless a rule still selects it.
+ */
+export function recordLostVmNames(context: EnforcementContext): void {
+  context.store.update({ lostVmPorts: listVmPorts(context).map(({ index }) => index) });
+}
+
+/** Forgets the ports whose VMs have stopped or renewed their leases, and returns the others. */
+export function updateLostVmNames(
+  context: EnforcementContext,
+  vms: RulesContext['vms'],
+): LinkState[] {
+  const { store } = context;
+  const { lostVmPorts } = store.state;
+  // After a reboot, a saved index can belong to any interface.
+  const ports = (lostVmPorts.length === 0 ? [] : listVmPorts(context)).filter(
+    ({ index, carrier }) => lostVmPorts.includes(index) && carrier && !vms?.hasLeasesOn(index),
+  );
+  if (ports.length < lostVmPorts.length)
+    store.update({ lostVmPorts: ports.map(({ index }) => index) });
+  return ports;
+}
+
+export const describeLostVmName = ({ name }: LinkState): Problem =>
+  WORKLOAD_SETTINGS_LOST.create(
+    `VM port ${name}`,
+    `the name of the VM on port ${name} is missing from the router's saved state, so access rules may block it`,
+    "repeat any 'weave dns-add' command for the VM; then renew its DHCP lease, or shut it down and start it again",
+  );

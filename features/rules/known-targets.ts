@@ -4,81 +4,100 @@
  */
 
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { isContainerId } from '../../lib/core/container-types.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { type Cidr, getAddressBitLength, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import { adviseProjectRules, indexProjects, type ProjectsByName } from './project-rule-advice.js';
+import { getHostIdentity, type RulesContext, type WithDns } from './context.js';
 import { stripDnsDomain } from './rule.js';
 import type { RuleEnforcement } from './rule-enforcement.js';
-import {
-  type EnforcerDeps,
-  getLocalHostIdentityForRules,
-  type LocalIdentitySources,
-} from './rule-enforcer.js';
+import type { RuleFaultExchange } from './rule-faults.js';
+import type { RuleSource } from './rule-source.js';
 import { isHostAbsent, isStaticEntry } from './target-record-trust.js';
-import type { KnownTargets } from './unmatched-rules.js';
 
-export interface KnownTargetsDeps extends EnforcerDeps {
-  readonly mesh: Mesh;
+/** The context of the commands and diagnostics, which exist only in a network with a password. */
+export interface CommandContext extends RulesContext {
   readonly authority: PolicyAuthority;
   readonly enforcement: RuleEnforcement;
-  /** Returns the LANs that each gateway offers, in CIDR notation. */
-  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
-  /** The IPAM range, or null if IPAM is disabled. */
-  readonly allocationRange: Cidr | null;
+  readonly source: RuleSource;
+  readonly faults: RuleFaultExchange;
 }
 
-/** Each list is computed on first use and then kept, so create a new object for each request. */
-export function createKnownTargets(
-  deps: KnownTargetsDeps,
-  identities: LocalIdentitySources,
-): KnownTargets {
-  let names: ReadonlySet<string> | undefined;
-  let networks: readonly Cidr[] | undefined;
-  let projects: ProjectsByName | undefined;
-  let idle: ReadonlyMap<string, PeerName> | undefined;
-  let absent: ReadonlyMap<string, PeerName> | undefined;
-  const absentHosts = () => (absent ??= listAbsentMembers(deps));
-  return {
-    absentHosts: () => [...absentHosts().keys()].sort(),
-    isLocalNamespace: (name) => identities.workloads.isAttached(name),
-    findLastHost: (endpoint) => {
-      idle ??= listIdleNames(identities);
-      const host =
-        absentHosts().get(endpoint) ??
-        deps.enforcement.names.lastHostOf(endpoint) ??
-        idle.get(endpoint);
-      if (host === undefined) return null;
-      return { name: deps.authority.nicknameOf(host), isAbsent: isHostAbsent(deps.mesh, host) };
-    },
-    names: () => (names ??= listKnownNames(deps, identities)),
-    networks: () => (networks ??= listKnownNetworks(deps, identities)),
-    adviseProjectRules: (rule, missing, existing) => {
-      const { table, domain } = identities.names;
-      projects ??= indexProjects(table.all(), domain);
-      return adviseProjectRules(rule, missing, projects, existing, domain);
-    },
-  };
-}
+/**
+ * What a rule's target can match, in addition to DNS records. The lists can be long, so each is
+ * computed on first use and then kept. Create a new object for each request.
+ */
+export class KnownTargets {
+  readonly domain: string;
+  readonly ruleNames: RuleEnforcement['names'];
+  readonly #context: WithDns<CommandContext>;
+  #names?: ReadonlySet<string>;
+  #networks?: readonly Cidr[];
+  #projects?: ReadonlyMap<string, ReadonlySet<string>>;
+  #idle?: ReadonlyMap<string, PeerName>;
+  #absent?: ReadonlyMap<string, PeerName>;
 
-/** Returns the members that are absent, by host name. */
-const listAbsentMembers = ({ authority, mesh }: KnownTargetsDeps): Map<string, PeerName> =>
-  new Map(
-    authority.members
-      .list()
-      .flatMap(({ name }) =>
-        isHostAbsent(mesh, name) ? [[authority.nicknameOf(name), name]] : [],
-      ),
-  );
+  constructor(context: WithDns<CommandContext>) {
+    this.#context = context;
+    this.domain = context.names.domain;
+    this.ruleNames = context.enforcement.names;
+  }
+
+  /** Returns all hosts' names, and the targets that match this host, its workloads or its VMs. */
+  names(): ReadonlySet<string> {
+    this.#names ??= listKnownNames(this.#context);
+    return this.#names;
+  }
+
+  /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
+  networks(): readonly Cidr[] {
+    this.#networks ??= listKnownNetworks(this.#context);
+    return this.#networks;
+  }
+
+  /** Returns the Compose projects in which a name exists, such as `shop` for `db` in `db.shop`. */
+  projectsOf(name: string): string[] {
+    this.#projects ??= indexProjects(this.#context.names.table.all(), this.domain);
+    return [...(this.#projects.get(name) ?? [])].sort();
+  }
+
+  /** Returns the members that are unreachable, by host name. */
+  absentHosts(): ReadonlyMap<string, PeerName> {
+    const { authority, mesh } = this.#context;
+    this.#absent ??= new Map(
+      authority.members
+        .list()
+        .flatMap(({ name }) =>
+          isHostAbsent(mesh, name) ? [[authority.nicknameOf(name), name]] : [],
+        ),
+    );
+    return this.#absent;
+  }
+
+  /** Returns the host that last had a name or network, or null if it has never been seen. */
+  findLastHost(endpoint: string): { name: string; isAbsent: boolean } | null {
+    const { authority, mesh } = this.#context;
+    this.#idle ??= listIdleNames(this.#context);
+    const host =
+      this.absentHosts().get(endpoint) ??
+      this.ruleNames.lastHostOf(endpoint) ??
+      this.#idle.get(endpoint);
+    if (host === undefined) return null;
+    return { name: authority.nicknameOf(host), isAbsent: isHostAbsent(mesh, host) };
+  }
+
+  /** Returns whether a namespace of this name is attached on this host. */
+  isLocalNamespace(name: string): boolean {
+    return this.#context.workloads.registry.isAttached(name);
+  }
+}
 
 /**
  * Returns the host of each stopped or unreachable workload, by name. This covers the workloads that
  * disappeared before a rule mentioned them.
  */
-function listIdleNames({ names, containers }: LocalIdentitySources): Map<string, PeerName> {
+function listIdleNames({ names, containers }: WithDns<RulesContext>): Map<string, PeerName> {
   const hosts = new Map<string, PeerName>();
   for (const entry of names.table.droppedPeerEntries) {
     if (!isStaticEntry(entry))
@@ -91,36 +110,38 @@ function listIdleNames({ names, containers }: LocalIdentitySources): Map<string,
   return hosts;
 }
 
-function listKnownNames(deps: KnownTargetsDeps, identities: LocalIdentitySources): Set<string> {
-  const { mesh, enforcement } = deps;
+function listKnownNames(context: CommandContext): Set<string> {
+  const { mesh, enforcement } = context;
   const hosts = mesh.listPeers().map(({ nickname }) => toDnsLabel(nickname));
   const local = enforcement.enforcer?.describePorts();
-  const self = getLocalHostIdentityForRules(deps, identities);
+  const self = getHostIdentity(context);
   const selected = [self, ...(local?.ports ?? [])].flatMap(
     (identity) => local?.evaluator.targetsOf(identity) ?? [],
   );
   return new Set([...hosts.filter((name) => name !== null), ...selected]);
 }
 
-function listKnownNetworks(deps: KnownTargetsDeps, identities: LocalIdentitySources): Cidr[] {
-  const { allocationRange, listOffers, host, hostDeps } = deps;
-  const named = [...identities.names.table.all()]
+function listKnownNetworks({ config, names, lans, host, hostDeps }: WithDns<RulesContext>): Cidr[] {
+  const named = [...names.table.all()]
     .filter(isLiveNameEntry)
     .flatMap(({ data }) => parseIpOrNull(data) ?? [])
     .map((address) => ({ address, prefixLength: getAddressBitLength(address) }));
   const subnets = [
     ...host.exposures().map(({ cidr }) => cidr),
-    ...[...listOffers().values()].flat(),
+    ...[...lans.directory.listOffers().values()].flat(),
   ];
-  const networks = [allocationRange ?? [], subnets.map(parseCidr)].flat();
+  const networks = [config.ipam?.universe ?? [], subnets.map(parseCidr)].flat();
   return [...networks.flatMap((network) => hostDeps.ipv6Mapping.withDerived([network])), ...named];
 }
 
-/** Returns the DNS entries that hold the IPv4 addresses of hosts. */
-export const listHostEntries = ({ names }: LocalIdentitySources): DnsNameEntry[] =>
-  [...names.table.all()].filter(
-    (entry) =>
-      entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID &&
-      entry.type === 'A' &&
-      isLiveNameEntry(entry),
-  );
+function indexProjects(entries: Iterable<DnsNameEntry>, domain: string) {
+  const index = new Map<string, Set<string>>();
+  for (const entry of entries) {
+    if (!isLiveNameEntry(entry) || !isContainerId(entry.containerId)) continue;
+    if (!entry.hostname.toLowerCase().endsWith(`.${domain}`)) continue;
+    const [, name, project] = /^(.+)\.([^.]+)$/.exec(stripDnsDomain(entry.hostname, domain)) ?? [];
+    if (name !== undefined && project !== undefined)
+      index.set(name, (index.get(name) ?? new Set()).add(project));
+  }
+  return index;
+}

@@ -21,7 +21,6 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { longSuffixOf } from '../../workloads/names/vm-name-registrar.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
-import type { WorkloadPort } from './bridge-port-tracker.js';
 import { isNamedEndpoint, stripDnsDomain } from './rule.js';
 import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './rule-name-notices.js';
@@ -30,6 +29,12 @@ import type { PublisherCheck } from './target-record-trust.js';
 
 /** Maximum number of stopped containers, and of deleted VMs, whose names are remembered. */
 const MAX_ABSENT = 500;
+
+interface WorkloadPort {
+  /** The workload's ID, or an empty string if it is unknown. */
+  readonly id: string;
+  readonly index: number;
+}
 
 export interface LocalNameHolders {
   readonly host: { readonly label: string; readonly addresses: readonly Ip[] };

@@ -1,5 +1,7 @@
 /** Changes and exports the access rules for `weave allow`, and predicts the effect of a change. */
 
+import type { NetnsManager } from '../../host/linux/host-deps.js';
+import { runInsideNetns } from '../../host/linux/run-inside-netns.js';
 import type {
   AllowRuleChangeEffect,
   AllowRuleChangeReply,
@@ -8,27 +10,27 @@ import type {
   RuleFileRequest,
 } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
+import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
-import { listIncomingTcpConnections } from './incoming-tcp-connections.js';
-import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
+import { getHostIdentity, listHostEntries, type WithDns } from './context.js';
+import { type CommandContext, KnownTargets } from './known-targets.js';
 import {
   type AllowRule,
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   formatAllowRule,
   formatCanonicalRule,
+  formatRuleFile,
+  formatRuleFileLine,
   MAX_RULES,
   parseAndSortRules,
   parseRule,
+  parseRuleFile,
 } from './rule.js';
-import { getLocalHostIdentityForRules, type LocalIdentitySources } from './rule-enforcer.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
-import type { RuleFaultExchange } from './rule-fault-exchange.js';
 import { createRuleFault } from './rule-faults.js';
-import { formatRuleFile, formatRuleFileLine, parseRuleFile } from './rule-file.js';
-import type { RuleChange, RuleSource } from './rule-source.js';
-import type { AllowRulesState } from './state.js';
+import type { RuleChange } from './rule-source.js';
 import {
   assertTargetInOverlay,
   findUnmatchedEnds,
@@ -36,18 +38,11 @@ import {
   isTargetMatched,
 } from './unmatched-rules.js';
 
-export interface RuleCommandsDeps extends KnownTargetsDeps {
-  readonly store: Pick<StoredState<AllowRulesState>, 'flush' | 'saveError'>;
-  readonly source: RuleSource;
-  readonly faults: Pick<RuleFaultExchange, 'update'>;
-  readonly identities: LocalIdentitySources;
-}
-
 export class RuleCommands {
-  readonly #deps: RuleCommandsDeps;
+  readonly #context: WithDns<CommandContext>;
 
-  constructor(deps: RuleCommandsDeps) {
-    this.#deps = deps;
+  constructor(context: WithDns<CommandContext>) {
+    this.#context = context;
   }
 
   /**
@@ -61,12 +56,12 @@ export class RuleCommands {
     action,
     isDryRun = false,
   }: AllowRuleChangeRequest): Promise<AllowRuleChangeReply> {
-    const { identities, source } = this.#deps;
+    const { enforcement, source } = this.#context;
     source.check();
     const rule =
       action === 'add' ? this.#createRuleParser()(from, to) : this.#parseRuleToRemove(from, to);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
-    const others = this.#deps.enforcement.rules.filter(
+    const others = enforcement.rules.filter(
       (other) => formatAllowRule(other) !== formatAllowRule(rule),
     );
     if (source.isNeeded(change) && change.isActive && others.length >= MAX_RULES) {
@@ -78,13 +73,13 @@ export class RuleCommands {
     const changes = source.isNeeded(change) ? [change] : [];
     if (!isDryRun) await this.#commit(changes);
     const evaluator = this.#createEvaluator();
-    const known = createKnownTargets(this.#deps, identities);
+    const known = new KnownTargets(this.#context);
     return {
       ...effect,
       ...this.#describeChanges(changes),
       target: rule.to,
-      rules: this.#deps.enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
-      unmatched: findUnmatchedEnds(rule, evaluator, known, this.#deps.enforcement.names),
+      rules: enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
+      unmatched: findUnmatchedEnds(rule, evaluator, known),
     };
   }
 
@@ -93,7 +88,7 @@ export class RuleCommands {
    * @throws {RequestError} If the file is invalid, or for the same reasons as `change`.
    */
   async applyFile({ text, mode }: RuleFileRequest): Promise<RuleFileReply> {
-    const { identities, source, authority } = this.#deps;
+    const { enforcement, source, authority } = this.#context;
     source.check();
     this.#assertAllRulesParsed();
     const rules = parseRuleFile(text, this.#createRuleParser());
@@ -101,20 +96,14 @@ export class RuleCommands {
     const effect = await this.#predictEffect(rules);
     const changes = source.diff(new Set(rules.map(formatCanonicalRule)));
     const targets = new Set(rules.map(({ to }) => to));
-    const opened = new Set(
-      this.#deps.enforcement.rules.flatMap(({ to }) => (targets.has(to) ? [] : to)),
-    );
+    const opened = new Set(enforcement.rules.flatMap(({ to }) => (targets.has(to) ? [] : to)));
     if (mode === 'apply') await this.#commit(changes);
     return {
       ...effect,
       ...this.#describeChanges(changes),
       opened: [...opened],
       count: rules.length,
-      unmatched: findUnmatchedRules(
-        this.#createEvaluator(rules),
-        createKnownTargets(this.#deps, identities),
-        this.#deps.enforcement.names,
-      ),
+      unmatched: findUnmatchedRules(this.#createEvaluator(rules), new KnownTargets(this.#context)),
     };
   }
 
@@ -124,34 +113,33 @@ export class RuleCommands {
    */
   exportFile(): string {
     this.#assertAllRulesParsed();
-    return formatRuleFile(this.#deps.enforcement.rules, this.#deps.identities.names.domain);
+    return formatRuleFile(this.#context.enforcement.rules, this.#context.names.domain);
   }
 
   #describeChanges(changes: readonly RuleChange[]): Pick<RuleFileReply, 'added' | 'removed'> {
     const linesOf = (isActive: boolean): string[] =>
       parseAndSortRules(
         changes.flatMap((change) => (change.isActive === isActive ? change.text : [])),
-      ).map((rule) => formatRuleFileLine(rule, this.#deps.identities.names.domain));
+      ).map((rule) => formatRuleFileLine(rule, this.#context.names.domain));
     return { added: linesOf(true), removed: linesOf(false) };
   }
 
   #assertAllRulesParsed(): void {
-    if (!this.#deps.source.hasUnparsableRules) return;
+    if (!this.#context.source.hasUnparsableRules) return;
     throw new RequestError('rules-too-new', createRuleFault('version').text, 409);
   }
 
   /** Also accepts `nobody any`, which stands for unreadable rules and cannot be added. */
   #parseRuleToRemove(from: string, to: string): AllowRule {
     if (from === DENY_ALL_SOURCE_KEYWORD && to === EVERY_TARGET) return { from, to, ports: null };
-    return parseRule(from, to, this.#deps.identities.names.domain);
+    return parseRule(from, to, this.#context.names.domain);
   }
 
   /** Returns a function that parses the rules to be added, and refuses external targets. */
   #createRuleParser(): (from: string, to: string) => AllowRule {
-    const { identities } = this.#deps;
-    const { domain } = identities.names;
+    const { domain } = this.#context.names;
     const evaluator = this.#createEvaluator();
-    const known = createKnownTargets(this.#deps, identities);
+    const known = new KnownTargets(this.#context);
     const isKnown = (to: string): boolean =>
       evaluator.targets.includes(to) ||
       isTargetMatched(to, evaluator, known) ||
@@ -168,7 +156,7 @@ export class RuleCommands {
    * completes an earlier call that failed.
    */
   async #commit(changes: readonly RuleChange[]): Promise<void> {
-    const { store, source, authority, enforcement, faults } = this.#deps;
+    const { store, source, authority, enforcement, faults } = this.#context;
     if (changes.length > 0) source.set(changes);
     await Promise.all([enforcement.settle(), store.flush(), authority.flush()]);
     await enforcement.check();
@@ -184,7 +172,7 @@ export class RuleCommands {
    * `restrictedHosts` lists the hosts that would accept less traffic than before.
    */
   async #predictEffect(rules: readonly AllowRule[]): Promise<AllowRuleChangeEffect> {
-    const { host, hostDeps, identities, authority } = this.#deps;
+    const { host, hostDeps, mesh, localPeer, authority } = this.#context;
     const before = this.#createEvaluator();
     const after = this.#createEvaluator(rules);
     const kept = new Set(rules.map(formatCanonicalRule));
@@ -197,8 +185,7 @@ export class RuleCommands {
       const isStricter = targets.length === 0 || removed.some(({ to }) => targets.includes(to));
       return isStricter && after.targetsOf(identity).length > 0;
     };
-    const { table } = identities.names;
-    const self = getLocalHostIdentityForRules(this.#deps, identities);
+    const self = getHostIdentity(this.#context);
     const blockedConnections = (path: string | null, identity: AllowRuleIdentity): string[] =>
       (isNarrowed(identity) ? listIncomingTcpConnections(path, hostDeps.netns) : [])
         .filter(({ from, to }) => from !== to)
@@ -220,17 +207,19 @@ export class RuleCommands {
     );
     // An absent host has no DNS entries, but will apply the rules for its name when it returns.
     const addresses = new Map(
-      listHostEntries(identities).map(({ origin, data }) => [origin, [data as Ip]]),
+      listHostEntries(this.#context).map(({ origin, data }) => [origin, [data as Ip]]),
     );
     const others = [...new Set(authority.members.list().map(({ name }) => name))]
-      .filter((peer) => peer !== table.localPeer)
+      .filter((peer) => peer !== localPeer)
       .filter((peer) =>
         isNarrowed({ addresses: addresses.get(peer) ?? [], labels: [authority.nicknameOf(peer)] }),
       )
       .map(authority.nicknameOf)
       .sort()
       .map((name) => ({ name, isThisHost: false }));
-    const thisHost = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
+    const thisHost = isNarrowed(self)
+      ? [{ name: mesh.topology.self.nickname, isThisHost: true }]
+      : [];
     return {
       isSigned: authority.members.isAdmin,
       deniedConnections: [
@@ -241,7 +230,28 @@ export class RuleCommands {
   }
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
-  #createEvaluator(rules = this.#deps.enforcement.rules): RuleEvaluator {
-    return this.#deps.enforcement.names.createEvaluator(rules, 'predict');
+  #createEvaluator(rules = this.#context.enforcement.rules): RuleEvaluator {
+    return this.#context.enforcement.names.createEvaluator(rules, 'predict');
   }
+}
+
+/**
+ * Returns the established connections to listening ports in a network namespace.
+ * @param path The namespace's path, or null for the host's namespace.
+ */
+function listIncomingTcpConnections(
+  path: string | null,
+  netns: NetnsManager,
+): { from: Ip; to: Ip; port: number }[] {
+  const target = { ...netns.host, path: path ?? netns.host.path };
+  // The namespace disappears when its workload exits.
+  const sockets = readOrNull(() => runInsideNetns(target, () => readSockets('tcp'))) ?? [];
+  const listeningPorts = new Set(
+    sockets.flatMap(({ state, localPort }) => (state === SocketState.listening ? localPort : [])),
+  );
+  return sockets
+    .filter(
+      ({ state, localPort }) => state === SocketState.established && listeningPorts.has(localPort),
+    )
+    .map((socket) => ({ from: socket.remoteIp(), to: socket.localIp(), port: socket.localPort }));
 }

@@ -7,20 +7,17 @@ import type {
   AllowRulesReport,
   RuleTargetProbeResult,
 } from '../../lib/api/allow-and-route-endpoints.js';
-import type { PolicyExplanationReply } from '../../lib/api/network-policy-endpoints.js';
-import { parsePort } from '../../lib/api/network-policy-endpoints.js';
+import { type PolicyExplanationReply, parsePort } from '../../lib/api/network-policy-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
-import { createKnownTargets, type KnownTargetsDeps, listHostEntries } from './known-targets.js';
+import { getHostIdentity, hasDns, listHostEntries } from './context.js';
+import { type CommandContext, KnownTargets } from './known-targets.js';
 import { formatAllowRule, isNamedEndpoint } from './rule.js';
-import { getLocalHostIdentityForRules, type LocalIdentitySources } from './rule-enforcer.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
-import type { RuleFaultExchange } from './rule-fault-exchange.js';
 import { createRuleFault } from './rule-faults.js';
-import type { RuleSource } from './rule-source.js';
 import {
   chooseProbeSources,
   listLanTargets,
@@ -29,37 +26,25 @@ import {
 } from './target-probe.js';
 import { findUnmatchedRules } from './unmatched-rules.js';
 
-export interface RuleDiagnosticsDeps extends KnownTargetsDeps {
-  readonly source: Pick<RuleSource, 'hasUnparsableRules' | 'describeOrigins'>;
-  readonly faults: Pick<RuleFaultExchange, 'listUnenforcingHosts'>;
-  /** Null if DNS is disabled. */
-  readonly identities: LocalIdentitySources | null;
-  readonly hasRemoteNames: () => boolean;
-}
-
 export class RuleDiagnostics {
-  readonly #deps: RuleDiagnosticsDeps;
+  readonly #context: CommandContext;
   readonly #probeQueue = new SerialQueue();
 
-  constructor(deps: RuleDiagnosticsDeps) {
-    this.#deps = deps;
+  constructor(context: CommandContext) {
+    this.#context = context;
   }
 
   /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): AllowRulesReport | null {
-    const { enforcement, source, faults, identities, hasRemoteNames, env } = this.#deps;
+    const { enforcement, source, faults, isSynced, env } = this.#context;
     if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
-    const isComplete = identities !== null && hasRemoteNames();
     return {
       rules: enforcement.rules.map(formatAllowRule),
       origins: source.describeOrigins(),
-      unmatched: isComplete
-        ? findUnmatchedRules(
-            this.#createEvaluator(),
-            createKnownTargets(this.#deps, identities),
-            enforcement.names,
-          )
-        : [],
+      unmatched:
+        hasDns(this.#context) && isSynced()
+          ? findUnmatchedRules(this.#createEvaluator(), new KnownTargets(this.#context))
+          : [],
       unenforced: faults.listUnenforcingHosts(),
       nameWarnings: enforcement.names.listWarnings(),
       denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
@@ -72,38 +57,33 @@ export class RuleDiagnostics {
    */
   probeTargets(): Promise<RuleTargetProbeResult[]> {
     return this.#probeQueue.run('', async () => {
-      const { enforcement, identities, mesh, listOffers, host, hostDeps, env } = this.#deps;
+      const { config, enforcement, localPeer, lans, host, hostDeps } = this.#context;
       const { enforcer } = enforcement;
-      if (enforcer === null || identities === null) return [];
-      const { bridge, dnsPort } = enforcement.options;
+      if (enforcer === null) return [];
       const { ports, evaluator } = enforcer.describePorts();
       // A port without carrier, such as that of a stopped VM, receives no frames at all.
       const links = hostDeps.ip.links(hostDeps.netns.host);
       const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
-      const self = getLocalHostIdentityForRules(this.#deps, identities);
-      const lans = (listOffers().get(mesh.topology.self.name) ?? []).map(parseCidr);
+      const self = getHostIdentity(this.#context);
+      const offered = (lans.directory.listOffers().get(localPeer) ?? []).map(parseCidr);
       const targets = [
         { ...self, portIndex: null },
-        ...listLanTargets(lans, evaluator),
+        ...listLanTargets(offered, evaluator),
         ...ports.flatMap((port) =>
           running.has(port.index) ? { ...port, portIndex: port.index } : [],
         ),
       ];
       const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
       const sources = chooseProbeSources(exposed, hostDeps.ipv6Mapping);
-      const probes = planTargetProbes(targets, evaluator, sources, [dnsPort]);
-      return await runTargetProbes(probes, bridge, hostDeps, () => env.clock.nowMs());
+      const probes = planTargetProbes(targets, evaluator, sources, config.dns?.listen.clientPort);
+      return await runTargetProbes(probes, this.#context);
     });
   }
 
   /** Returns a warning for each target name that would end if the given hosts were removed. */
   describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
     if (hosts.size === 0) return [];
-    const {
-      options: { exemption },
-      rules,
-      names,
-    } = this.#deps.enforcement;
+    const { exemption, rules, names } = this.#context.enforcement;
     const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
     if (exemption !== null && usesNames) {
       return [
@@ -120,20 +100,20 @@ export class RuleDiagnostics {
    * @throws {RequestError} If an endpoint or the port is invalid.
    */
   explain(from: string, to: string, port: string): PolicyExplanationReply | null {
-    const { identities, enforcement, faults } = this.#deps;
-    if (identities === null) return null;
+    const { config, names, enforcement, faults } = this.#context;
+    if (names === null) return null;
     // Report the result as unknown if a newer version of Weave Net has published a rule that this
     // version cannot parse. That rule might allow or block the connection.
-    if (this.#deps.source.hasUnparsableRules)
+    if (this.#context.source.hasUnparsableRules)
       return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
     if (enforcement.rules.length === 0) return null;
     const evaluator = this.#createEvaluator();
-    const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
+    const [source, target] = [from, to].map((end) => this.#addressOf(end)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
     if (number === null)
       return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
-    const isDns = number === enforcement.options.dnsPort && ['TCP', 'UDP'].includes(protocol);
-    if (isDns && listHostEntries(identities).some(({ data }) => data === target))
+    const isDns = number === config.dns?.listen.clientPort && ['TCP', 'UDP'].includes(protocol);
+    if (isDns && listHostEntries(this.#context).some(({ data }) => data === target))
       return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
     const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed } = evaluator.evaluate(
@@ -156,19 +136,19 @@ export class RuleDiagnostics {
 
   /** Returns whether the rules are known to block this host's pings to an address. */
   blocksPing(address: Ip): boolean {
-    const { identities, source, mesh } = this.#deps;
-    if (identities === null || source.hasUnparsableRules) return false;
-    const own = listHostEntries(identities).find(
-      ({ origin }) => origin === mesh.topology.self.name,
-    );
+    const { source, localPeer } = this.#context;
+    if (source.hasUnparsableRules) return false;
+    const own = listHostEntries(this.#context).find(({ origin }) => origin === localPeer);
     if (own === undefined) return false;
     const evaluator = this.#createEvaluator();
     const ping = { from: own.data as Ip, protocol: 'ICMP', port: 0 } as const;
     return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
   }
 
-  #addressOf(end: string, identities: LocalIdentitySources): Ip {
-    const host = listHostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
+  #addressOf(end: string): Ip {
+    const host = listHostEntries(this.#context).find(
+      ({ origin }) => formatPeerName(origin) === end,
+    );
     const address = parseIpOrNull(host?.data ?? end);
     if (address !== null) return address;
     throw new RequestError(
@@ -179,7 +159,7 @@ export class RuleDiagnostics {
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
   #createEvaluator(): RuleEvaluator {
-    const { names, rules } = this.#deps.enforcement;
+    const { names, rules } = this.#context.enforcement;
     return names.createEvaluator(rules, 'predict');
   }
 }

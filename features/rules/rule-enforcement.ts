@@ -5,68 +5,29 @@
 
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import type { RoutedNetwork } from '../../host/routes/routed-network.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
-import { recordLostVmNames, updateLostVmNames } from './lost-vm-names.js';
+import { type EnforcementContext, hasDns, type RulesContext } from './context.js';
 import { DenialCounter } from './metrics.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
-import {
-  AllowRuleEnforcer,
-  type EnforcerDeps,
-  type EnforcerOptions,
-  type LocalIdentitySources,
-} from './rule-enforcer.js';
+import { AllowRuleEnforcer } from './rule-enforcer.js';
 import type { RuleFault } from './rule-faults.js';
+import { createRuleFault } from './rule-faults.js';
 import { RuleNameTracker } from './rule-name-tracker.js';
 import { listSavedRules } from './rule-source.js';
-import type { AllowRulesState } from './state.js';
 
 const MAX_TEXT_CHARS = 300;
 
-export interface RuleEnforcementOptions extends EnforcerOptions {
-  /**
-   * The reason why this host is exempt from enforcing allow rules, such as `Kubernetes node`. Null
-   * if the host is not exempt.
-   */
-  readonly exemption: RuleFault | null;
-}
-
-export interface RuleEnforcementDeps extends EnforcerDeps {
-  readonly store: StoredState<AllowRulesState>;
-}
-
-/** The services that become available after enforcement has started. */
-export interface EnforcementNetwork {
-  /** Null if DNS is disabled, or if the network has no password and therefore no rules. */
-  readonly identities: LocalIdentitySources | null;
-  /** Returns the routed networks and their gateways. */
-  readonly listRoutedNetworks: () => readonly RoutedNetwork[];
-  /**
-   * Reports whether the DNS name table is complete enough to evaluate rules. That is the case once
-   * the DNS records of other hosts have arrived, or if there are no such records to wait for.
-   */
-  readonly hasRemoteNames: () => boolean;
-  readonly mesh: Pick<Mesh, 'hasPeerWithoutGossip'>;
-}
-
 export class RuleEnforcement {
-  readonly options: RuleEnforcementOptions;
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
   /** The ports of the VMs whose names were lost, as of the last `check`. */
   lostVmPorts: readonly LinkState[] = [];
-  readonly #deps: RuleEnforcementDeps;
+  readonly #context: EnforcementContext;
   #rules: readonly AllowRule[] = [];
   /** Until `connect` is called, no names are known. */
-  #network: EnforcementNetwork = {
-    identities: null,
-    listRoutedNetworks: () => [],
-    hasRemoteNames: () => false,
-    mesh: { hasPeerWithoutGossip: () => false },
-  };
+  #network: RulesContext | null = null;
   #enforcer: AllowRuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
   #enforcerSync: Promise<void> = Promise.resolve();
@@ -74,13 +35,17 @@ export class RuleEnforcement {
   #isStopped = false;
   #stopWatch: (() => Promise<void>) | null = null;
 
-  constructor(options: RuleEnforcementOptions, deps: RuleEnforcementDeps) {
-    this.options = options;
-    this.#deps = deps;
-    this.names = new RuleNameTracker({
-      store: deps.store,
-      ipv6Mapping: () => deps.hostDeps.ipv6Mapping,
-    });
+  constructor(context: EnforcementContext) {
+    this.#context = context;
+    this.names = new RuleNameTracker(context);
+    context.scope.add('rule enforcement', () => this.stop());
+  }
+
+  /** The reason why this host enforces no allow rules, or null if it enforces them. */
+  get exemption(): RuleFault | null {
+    const { expectNpc, kubernetes, dns } = this.#context.config;
+    if (expectNpc || kubernetes !== null) return createRuleFault('kubernetes');
+    return dns === null ? createRuleFault('no-dns') : null;
   }
 
   /** The saved rules that this version can parse, sorted. */
@@ -88,8 +53,8 @@ export class RuleEnforcement {
     return this.#rules;
   }
 
-  /** The state of the running enforcer, or null if there are no rules or this host is exempt. */
-  get enforcer(): Pick<AllowRuleEnforcer, 'fault' | 'blockedFlows' | 'describePorts'> | null {
+  /** The running enforcer, or null if there are no rules or this host is exempt. */
+  get enforcer(): AllowRuleEnforcer | null {
     return this.#enforcer;
   }
 
@@ -99,7 +64,7 @@ export class RuleEnforcement {
    * all workloads is blocked until `connect` is called.
    */
   async start(): Promise<void> {
-    const { store, hostDeps } = this.#deps;
+    const { store, hostDeps } = this.#context;
     const { nft, netns } = hostDeps;
     const isRuleTable = ({ table }: { table: string }): boolean =>
       table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
@@ -112,21 +77,21 @@ export class RuleEnforcement {
     const isFresh = !this.#hasTables;
     this.#rules = parseAndSortRules(listSavedRules(store.state));
     // Tables without saved rules show that `state.json` was lost.
-    if (!isFresh && this.#rules.length === 0) recordLostVmNames(this.options.bridge, this.#deps);
+    if (!isFresh && this.#rules.length === 0) recordLostVmNames(this.#context);
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
 
   /** Subscribes to changes in the DNS name table. Call this before the mesh starts. */
-  connect(network: EnforcementNetwork): void {
+  connect(network: RulesContext): void {
     this.#network = network;
-    if (network.identities === null) return;
-    const { names, containerEvents } = network.identities;
+    const { names, workloads, authority } = network;
+    if (names === null || authority === null) return;
     names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
     names.onNamed = (id) => this.admitWorkload(id);
     names.onRemove = (filter) => this.names.handleRemove(filter);
     names.pinnedVmLabel = (id) => this.names.localNames.pinnedVmLabel(id);
-    containerEvents.subscribe({
+    workloads.subscribe({
       handleContainer: ({ kind, id }) => {
         if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
       },
@@ -135,7 +100,8 @@ export class RuleEnforcement {
 
   /** Schedules a rebuild of the tables, because the rules or the meaning of a name changed. */
   rebuild(): void {
-    this.#enforcer?.update(this.#rules, this.#network.identities);
+    const network = this.#network;
+    this.#enforcer?.update(this.#rules, network?.authority && hasDns(network) ? network : null);
   }
 
   /** Waits until the kernel has accepted or rejected the current rules. */
@@ -147,10 +113,9 @@ export class RuleEnforcement {
   /** Retries what failed, and polls for changes to the host. Call this twice a second. */
   async check(): Promise<void> {
     if (this.#enforcer === null) await this.#syncEnforcer();
-    if (this.#network.hasRemoteNames()) this.#enforcer?.enforce();
+    if (this.#network?.isSynced()) this.#enforcer?.enforce();
     this.#enforcer?.check();
-    const vms = this.#network.identities?.vms ?? null;
-    this.lostVmPorts = updateLostVmNames(this.options.bridge, vms, this.#deps);
+    this.lostVmPorts = updateLostVmNames(this.#context, this.#network?.vms ?? null);
   }
 
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
@@ -172,8 +137,7 @@ export class RuleEnforcement {
 
   /** Applies the rules in `state.json`. Call this whenever they change. */
   applySavedRules(): void {
-    const { store } = this.#deps;
-    const { log } = this.#deps.env;
+    const { store, env } = this.#context;
     const before = new Set(this.#rules.map(formatAllowRule));
     this.#rules = parseAndSortRules(listSavedRules(store.state));
     const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
@@ -181,7 +145,7 @@ export class RuleEnforcement {
       truncateText(all.join(', '), MAX_TEXT_CHARS),
     );
     if (addedText || removedText)
-      log.info('allow rules changed', { added: addedText, removed: removedText });
+      env.log.info('allow rules changed', { added: addedText, removed: removedText });
     // An error can be ignored here, because the periodic `check` tries again.
     this.#syncEnforcer().catch(() => {});
   }
@@ -191,23 +155,18 @@ export class RuleEnforcement {
    * previous router's tables must keep filtering until the rules have returned from the network.
    */
   get #mayDeleteTables(): boolean {
-    if (this.#enforcer !== null || this.options.exemption !== null) return true;
-    return this.#network.hasRemoteNames();
+    if (this.#enforcer !== null || this.exemption !== null) return true;
+    return this.#network?.isSynced() ?? false;
   }
 
   #syncEnforcer(): Promise<void> {
-    const { host, hostDeps } = this.#deps;
-    const { exemption, bridge } = this.options;
+    const { config, host, hostDeps } = this.#context;
+    const { exemption } = this;
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
         this.#enforcer ??= new AllowRuleEnforcer(
-          this.options,
-          {
-            ...this.#deps,
-            listRoutedNetworks: () => this.#network.listRoutedNetworks(),
-            hasPeerWithoutGossip: () => this.#network.mesh.hasPeerWithoutGossip(),
-          },
+          this.#context,
           this.#rules,
           this.names,
           this.denials,
@@ -221,7 +180,7 @@ export class RuleEnforcement {
         await last?.stop();
         this.names.clear();
         await host.nftTables.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
-        const filter = { setBridge: bridge, filtersPackets: false };
+        const filter = { setBridge: config.bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;
       }

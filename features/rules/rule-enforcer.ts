@@ -16,37 +16,34 @@ import { NFLOG_CAPTURE_BYTES } from '../../host/filter/parse-flow.js';
 import { listLanBridges } from '../../host/firewall/isolation-rules.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import type { RoutedNetwork } from '../../host/routes/routed-network.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
-import type { ContainerDirectory } from '../../workloads/containers/container-directory.js';
-import type { NameService } from '../../workloads/names/name-service.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { listBridgePortNames } from '../../workloads/registry/bridge-port-names.js';
-import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
-import type { VmService } from '../../workloads/vms/vm-service.js';
 import { BlockedFlowHistory } from './blocked-flow-history.js';
-import { BridgePortTracker, workloadId } from './bridge-port-tracker.js';
+import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.js';
 import {
   ALLOW_RULE_NFT_TABLE_REFS,
   type BridgePort,
   compileAllowTables,
 } from './compile-nft-tables.js';
+import {
+  type EnforcementContext,
+  getHostIdentity,
+  listHostAddresses,
+  type RulesContext,
+  type WithDns,
+} from './context.js';
 import type { DenialCounter } from './metrics.js';
-import { NameChangeBatcher } from './name-change-batcher.js';
 import { type AllowRule, isNamedEndpoint } from './rule.js';
-import type { AllowRuleIdentity, DnsNameLookup, RuleEvaluator } from './rule-evaluator.js';
+import type { RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
-import type { AllowRulesState } from './state.js';
+import { isStaticEntry } from './target-record-trust.js';
 
 /**
  * How long to wait after a change before rebuilding the nftables rules. The delay batches changes,
@@ -59,43 +56,15 @@ const DEBOUNCE_MS = 10;
  */
 const MAX_IDLE_CHECKS = 10;
 const MAX_SEEN_SOURCES = 8192;
-
-export interface EnforcerOptions {
-  readonly bridge: string;
-  /** The port to which workloads send DNS queries, or null if DNS is disabled. */
-  readonly dnsPort: number | null;
-}
-
-export interface EnforcerDeps {
-  readonly host: HostNetwork;
-  readonly hostDeps: HostDeps;
-  readonly env: Env;
-}
-
-interface EnforcerSources {
-  readonly store: StoredState<AllowRulesState>;
-  readonly listRoutedNetworks: () => readonly RoutedNetwork[];
-  /** Returns whether a peer receives frames from this host, but no changes to names. */
-  readonly hasPeerWithoutGossip: () => boolean;
-}
-
-/** The services that provide the names and addresses of this host and of its workloads and VMs. */
-export interface LocalIdentitySources {
-  readonly names: DnsNameLookup &
-    Pick<NameService, 'table' | 'onNamed' | 'onRemove' | 'pinnedVmLabel'>;
-  readonly workloads: WorkloadRegistryRunner['registry'];
-  readonly containers: Pick<ContainerDirectory, 'list'>;
-  readonly containerEvents: Pick<WorkloadRegistryRunner, 'subscribe'>;
-  readonly vms: Pick<VmService, 'list' | 'portOf' | 'hasLeasesOn'> | null;
-  readonly nickname: () => string;
-  /** Returns whether the names of the workload on a bridge port were lost or refused. */
-  readonly hasLostNames: (id: string, port: string) => boolean;
-}
+/**
+ * The batching threshold. Rule updates are deferred if more than this many new DNS names have
+ * arrived in the current or the previous interval.
+ */
+const MAX_PROMPT_NAMES = 100;
 
 export class AllowRuleEnforcer {
   readonly blockedFlows: BlockedFlowHistory;
-  readonly #options: EnforcerOptions;
-  readonly #deps: EnforcerDeps & EnforcerSources;
+  readonly #context: EnforcementContext;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #portTracker: BridgePortTracker;
@@ -108,7 +77,7 @@ export class AllowRuleEnforcer {
    * the router is starting. During that time, the nftables rules block new connections to all local
    * workloads and VMs.
    */
-  #identities: LocalIdentitySources | null = null;
+  #network: WithDns<RulesContext> | null = null;
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
@@ -120,22 +89,20 @@ export class AllowRuleEnforcer {
   #hasLabels = true;
 
   constructor(
-    options: EnforcerOptions,
-    deps: EnforcerDeps & EnforcerSources,
+    context: EnforcementContext,
     rules: readonly AllowRule[],
     ruleNames: RuleNameTracker,
     denials: DenialCounter,
   ) {
-    const { host, hostDeps, env } = deps;
+    const { config, host, hostDeps, env } = context;
     const { clock, log } = env;
     this.blockedFlows = new BlockedFlowHistory(denials);
-    this.#options = options;
-    this.#deps = deps;
+    this.#context = context;
     this.#rules = rules;
     this.#ruleNames = ruleNames;
-    this.#portTracker = new BridgePortTracker(this.#links());
+    this.#portTracker = new BridgePortTracker(context, ruleNames.localNames, this.#links());
     this.#conntrackFlusher = new ConntrackFlusher(env);
-    this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
+    this.#netfilter = new BridgeNetfilter(config.bridge, hostDeps);
     this.#netfilter.check();
     this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
@@ -144,12 +111,11 @@ export class AllowRuleEnforcer {
       onLost: () => {},
     });
     this.#dropReader.poll();
-    const compile = (): readonly NftTableSpec[] => this.#compile();
     this.#managedTables = host.nftTables.manage({
       tables: ALLOW_RULE_NFT_TABLE_REFS,
       debounceMs: DEBOUNCE_MS,
       rules: {
-        compile,
+        compile: () => this.#compile(),
         ...NFT_TABLE_RENDERER,
         adaptToError: (error) => this.#disableLabels(error),
       },
@@ -190,9 +156,9 @@ export class AllowRuleEnforcer {
     this.#managedTables.handleSynced();
   }
 
-  update(rules: readonly AllowRule[], identities: LocalIdentitySources | null): void {
+  update(rules: readonly AllowRule[], network: WithDns<RulesContext> | null): void {
     this.#rules = rules;
-    this.#identities = identities;
+    this.#network = network;
     this.#managedTables.handleChange();
   }
 
@@ -201,8 +167,8 @@ export class AllowRuleEnforcer {
    * @param added The new entry, or null if an entry was deleted.
    */
   handleNameChange(added: DnsNameEntry | null): void {
-    const localPeer = this.#identities?.names.table.localPeer ?? null;
-    if (!this.#nameChanges.shouldPostpone(added, localPeer)) this.#managedTables.handleChange();
+    if (!this.#nameChanges.shouldPostpone(added, this.#context.localPeer))
+      this.#managedTables.handleChange();
   }
 
   /**
@@ -215,8 +181,7 @@ export class AllowRuleEnforcer {
 
   /** Unblocks a workload's bridge port after its DNS names have been registered. */
   async admitWorkload(id: string): Promise<void> {
-    const idsByPort = this.#identities?.workloads.ports() ?? new Map();
-    this.#portTracker.handleWorkloadNamed(id, { links: this.#links(), workloadIds: idsByPort });
+    this.#portTracker.handleWorkloadNamed(id, this.#links(), this.#network);
     // Wait for the updated rules to reach the kernel, unless the router is still starting. At
     // startup, applying the rules may itself depend on this call returning, so waiting could
     // deadlock.
@@ -229,11 +194,11 @@ export class AllowRuleEnforcer {
     this.#dropReader.poll();
     this.#netfilter.check();
     const snapshot = JSON.stringify([
-      listBridgePortNames(this.#options.bridge),
-      this.hostIdentity(),
+      listBridgePortNames(this.#context.config.bridge),
+      this.#network && getHostIdentity(this.#network),
       this.fault?.text,
-      this.#deps.listRoutedNetworks(),
-      this.#deps.hasPeerWithoutGossip(),
+      this.#network?.lans.plan.routedNetworks,
+      this.#network?.mesh.hasPeerWithoutGossip(),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -249,10 +214,6 @@ export class AllowRuleEnforcer {
     this.#conntrackFlusher.close();
   }
 
-  hostIdentity(): AllowRuleIdentity | null {
-    return this.#identities && getLocalHostIdentityForRules(this.#deps, this.#identities);
-  }
-
   /** Returns the bridge ports of local workloads and VMs, and the evaluator for their rules. */
   describePorts(): { ports: readonly BridgePort[]; evaluator: RuleEvaluator } {
     return { ports: this.#lastPorts, evaluator: this.#createEvaluator() };
@@ -266,17 +227,17 @@ export class AllowRuleEnforcer {
   #disableLabels(error: unknown): boolean {
     if (!this.#hasLabels || !/not supported/i.test(errorText(error))) return false;
     this.#hasLabels = false;
-    this.#deps.env.log.warn('conntrack labels are unavailable; using the conntrack mark instead');
+    this.#context.env.log.warn(
+      'conntrack labels are unavailable; using the conntrack mark instead',
+    );
     return true;
   }
 
   /** Saves the names that currently protect this host, its workloads and its VMs. */
-  #updateNames(identities: LocalIdentitySources, links: readonly LinkState[]): void {
-    const { workloads, vms } = identities;
-    const idsByPort = workloads.ports();
-    const toAddresses = (cidrs: readonly string[]): Ip[] =>
-      cidrs.flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
-    const { addresses, labels } = getLocalHostIdentityForRules(this.#deps, identities);
+  #updateNames(network: WithDns<RulesContext>, links: readonly LinkState[]): void {
+    const { registry } = network.workloads;
+    const idsByPort = registry.ports();
+    const { addresses, labels } = getHostIdentity(network);
     this.#ruleNames.update(this.#rules, {
       host: { label: labels[0] ?? '', addresses },
       workloads: links
@@ -289,14 +250,14 @@ export class AllowRuleEnforcer {
             id,
             index,
             addresses: [
-              ...toAddresses(workloads.getSpec(id)?.cidrs ?? []),
+              ...toAddresses(registry.getSpec(id)?.cidrs ?? []),
               ...(port?.addresses ?? []),
             ],
-            isRunning: port?.kind === 'workload' && !workloads.isResting(id),
+            isRunning: port?.kind === 'workload' && !registry.isResting(id),
           };
         }),
-      isDetached: (id) => workloads.isDetached(id),
-      vms: (vms?.list() ?? []).map(({ mac, target, cidrs }) => ({
+      isDetached: (id) => registry.isDetached(id),
+      vms: (network.vms?.list() ?? []).map(({ mac, target, cidrs }) => ({
         id: vmIdForMac(parseMac(mac)),
         label: target === mac ? null : target,
         addresses: toAddresses(cidrs),
@@ -310,12 +271,12 @@ export class AllowRuleEnforcer {
    */
   #links(all = this.#allLinks()): LinkState[] {
     return all.filter(
-      (link) => link.master === this.#options.bridge || isDetachedWorkloadPort(link),
+      (link) => link.master === this.#context.config.bridge || isDetachedWorkloadPort(link),
     );
   }
 
   #allLinks(): readonly LinkState[] {
-    const { ip, netns } = this.#deps.hostDeps;
+    const { ip, netns } = this.#context.hostDeps;
     return ip.links(netns.host);
   }
 
@@ -325,50 +286,21 @@ export class AllowRuleEnforcer {
       for (const address of evaluator.trustedAddresses(name))
         this.#seenSources.set(`${name} ${address}`, { name, address });
     }
-    if (!this.#deps.hasPeerWithoutGossip()) return [];
+    if (!this.#network?.mesh.hasPeerWithoutGossip()) return [];
     return [...this.#seenSources.values()]
       .filter(({ name, address }) => !evaluator.has(name, address))
       .map(({ address }) => address);
   }
 
   #compile(): readonly NftTableSpec[] {
-    const { host, hostDeps, env } = this.#deps;
-    const identities = this.#identities;
+    const { config, host, env } = this.#context;
+    const network = this.#network;
     const allLinks = this.#allLinks();
     const links = this.#links(allLinks);
-    if (identities !== null) this.#updateNames(identities, links);
+    if (network !== null) this.#updateNames(network, links);
     const evaluator = this.#createEvaluator();
     this.blockedFlows.handleNames(evaluator, env.clock.nowMs());
-    const self = this.hostIdentity();
-    const { localNames } = this.#ruleNames;
-    const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
-    const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
-    const requestedAddresses = (id: string): Ip[] =>
-      hostDeps.ipv6Mapping
-        .withDerivedStrings(identities?.workloads.getSpec(id)?.cidrs ?? [])
-        .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
-    const found = this.#portTracker.identifyPorts(
-      {
-        links,
-        workloadIds: identities?.workloads.ports() ?? new Map(),
-        addressesOf: (id, port) => [
-          ...new Set([
-            ...evaluator.addressesOf(entriesOf(id)),
-            ...requestedAddresses(id),
-            ...(pods.get(port) ?? []),
-          ]),
-        ],
-        hasLostNames: identities?.hasLostNames ?? (() => false),
-        lostVmPorts: this.#deps.store.state.lostVmPorts,
-        vms: identities?.vms?.list() ?? [],
-        portOf: (mac) => identities?.vms?.portOf(parseMac(mac)) ?? null,
-        workloadLabelsOf: (port) => localNames.formerNamesOf(port),
-        vmLabelsOf: (mac) => localNames.vmLabelsOf(vmIdForMac(parseMac(mac))),
-        isLocal: (origin) => origin === identities?.names.table.localPeer,
-      },
-      evaluator,
-      env.clock.nowMs(),
-    );
+    const found = this.#portTracker.identifyPorts(links, network, evaluator);
     // Flush the conntrack entries of removed bridge ports, so that the next workload with the same
     // address does not inherit open connections.
     const present = new Set(found.ports.map(({ index }) => index));
@@ -378,35 +310,59 @@ export class AllowRuleEnforcer {
     if (removedAddresses.length > 0) this.#conntrackFlusher.flush(new Set(removedAddresses));
     this.#lastPorts = found.ports;
     const overlay = host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
-    const hasBridgeConntrack = this.#netfilter.problem === null;
+    const hostAddresses = listHostAddresses(this.#context);
     return compileAllowTables(evaluator, {
-      ...this.#options,
+      bridge: config.bridge,
+      dnsPort: config.dns?.listen.clientPort ?? null,
       ...found,
-      hostIdentity: self && { ...self, labels: localNames.hostLabels },
-      hostAddresses: listHostAddresses(this.#deps),
+      hostIdentity: network && {
+        addresses: hostAddresses,
+        labels: this.#ruleNames.localNames.hostLabels,
+      },
+      hostAddresses,
       lanBridgeIndexes: listLanBridges(allLinks, []),
       formerSources: this.#trackSources(evaluator),
-      hasBridgeConntrack,
-      routes: this.#deps.listRoutedNetworks(),
+      hasBridgeConntrack: this.#netfilter.problem === null,
+      routes: network?.lans.plan.routedNetworks ?? [],
       hasConntrackLabels: this.#hasLabels,
-      isOverlayAddress: (address) => overlay.some((network) => cidrContains(network, address)),
+      isOverlayAddress: (address) => overlay.some((subnet) => cidrContains(subnet, address)),
       formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),
     });
   }
 }
 
 /**
- * Returns the addresses and the name by which allow rules can match this host. The name is derived
- * from the host's nickname, so it matches even before it has been registered in DNS.
+ * Batches DNS name changes, so that the nftables access rules are not rebuilt for each one. A
+ * router that joins a large network learns thousands of names in a short time.
+ *
+ * Only new names of remote hosts and workloads are deferred until the next periodic check, so at
+ * worst their traffic is allowed slightly late. Deletions, local names and names from
+ * `weave dns-add` can restrict access, so they are always applied immediately.
  */
-export function getLocalHostIdentityForRules(
-  deps: EnforcerDeps,
-  { nickname }: LocalIdentitySources,
-): AllowRuleIdentity {
-  return { addresses: listHostAddresses(deps), labels: [toDnsLabel(nickname()) ?? ''] };
-}
+export class NameChangeBatcher {
+  #currentCount = 0;
+  #previousCount = 0;
 
-function listHostAddresses({ host, hostDeps }: EnforcerDeps): Ip[] {
-  const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  return hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
+  /**
+   * Records a DNS name change. Returns true if the rule update should be deferred until the end of
+   * the interval.
+   * @param added The new entry, or null if an entry was deleted.
+   */
+  shouldPostpone(added: DnsNameEntry | null, localPeer: PeerName): boolean {
+    if (added === null || added.origin === localPeer || isStaticEntry(added)) return false;
+    this.#currentCount++;
+    return this.#isFlooded;
+  }
+
+  /** Starts a new batching interval. Returns true if there are deferred DNS changes to apply. */
+  endInterval(): boolean {
+    const hasPostponed = this.#isFlooded && this.#currentCount > 0;
+    this.#previousCount = this.#currentCount;
+    this.#currentCount = 0;
+    return hasPostponed;
+  }
+
+  get #isFlooded(): boolean {
+    return Math.max(this.#currentCount, this.#previousCount) > MAX_PROMPT_NAMES;
+  }
 }

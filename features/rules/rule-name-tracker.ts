@@ -22,7 +22,6 @@ import {
   HOST_DNS_PSEUDO_CONTAINER_ID,
 } from '../../lib/core/container-types.js';
 import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   formatProblem,
@@ -30,8 +29,8 @@ import {
   type Problem,
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
+import type { EnforcementContext } from './context.js';
 import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
 import { RULE_NAME_KEPT } from './problems.js';
 import { type AllowRule, isNamedEndpoint, parseEndpointCidr, stripDnsDomain } from './rule.js';
@@ -50,7 +49,6 @@ import {
 } from './rule-name-notices.js';
 import { SourceNameOwners } from './source-name-owners.js';
 import {
-  type AllowRulesState,
   EMPTY_RULE_NAMES,
   type FormerName,
   type RuleNamesState,
@@ -76,11 +74,6 @@ const MAX_WARNINGS = 20;
 const FIRST_SAVED_RANK = OWN_NAME_RANK + 1;
 const UNSAVED_RANK = Number.MAX_SAFE_INTEGER;
 
-export interface RuleNamesDeps {
-  readonly store: Pick<StoredState<Pick<AllowRulesState, 'ruleNames'>>, 'state' | 'update'>;
-  readonly ipv6Mapping: () => Ipv4ToIpv6Mapping;
-}
-
 export interface RuleNamesNetwork {
   readonly names: DnsNameLookup & { readonly table: DnsNameTable };
   readonly publishers: PublisherCheck;
@@ -93,7 +86,7 @@ export interface RuleNamesNetwork {
 }
 
 export class RuleNameTracker {
-  readonly #deps: RuleNamesDeps;
+  readonly #context: EnforcementContext;
   /**
    * Access to the DNS table and the mesh, or null until `connect` is called. Until then, names in
    * rules are resolved only from the DNS records saved on disk.
@@ -105,8 +98,8 @@ export class RuleNameTracker {
   #publishedRecords: readonly string[] = [];
   #warnings: readonly Problem[] = [];
 
-  constructor(deps: RuleNamesDeps) {
-    this.#deps = deps;
+  constructor(context: EnforcementContext) {
+    this.#context = context;
   }
 
   /**
@@ -114,7 +107,7 @@ export class RuleNameTracker {
    * this object is created.
    */
   get #state(): ReturnType<typeof load> {
-    this.#loadedState ??= load(this.#deps.store.state.ruleNames);
+    this.#loadedState ??= load(this.#context.store.state.ruleNames);
     return this.#loadedState;
   }
 
@@ -344,7 +337,7 @@ export class RuleNameTracker {
   }
 
   #evaluate(rules: readonly AllowRule[], policy: DnsRecordTrustPolicy): RuleEvaluator {
-    return new RuleEvaluator(rules, this.#names, this.#deps.ipv6Mapping(), policy);
+    return new RuleEvaluator(rules, this.#names, this.#context.hostDeps.ipv6Mapping, policy);
   }
 
   #createPolicy(): DnsRecordTrustPolicy {
@@ -572,7 +565,7 @@ export class RuleNameTracker {
   }
 
   #save(): void {
-    const { store } = this.#deps;
+    const { store } = this.#context;
     const { records, deletions, local, sources, lastHosts } = this.#state;
     const ruleNames = {
       records: [...records.list()],

@@ -3,10 +3,9 @@
  * with the CA key.
  */
 
-import type { Env } from '../../lib/core/env.js';
+import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
@@ -15,15 +14,16 @@ import {
   type SavedPolicy,
 } from '../../mesh/members/enforced-policies.js';
 import { RECORD_UNREADABLE } from '../../mesh/problems.js';
+import type { FeatureContext } from '../../workloads/context.js';
 import { RULE_UNSIGNED } from './problems.js';
 import {
   EVERY_TARGET,
   formatAllowRule,
   formatCanonicalRule,
+  formatRuleFileLine,
   parseCanonicalRule,
   toEnforcedRule,
 } from './rule.js';
-import { formatRuleFileLine } from './rule-file.js';
 import type { AllowRulesState } from './state.js';
 
 export interface RuleChange {
@@ -32,109 +32,111 @@ export interface RuleChange {
   readonly isActive: boolean;
 }
 
-export interface RuleSource {
+const toEnforcedText = (entry: SavedPolicy): string => formatCanonicalRule(toEnforcedRule(entry));
+
+const listEnforced = ({ entries }: { readonly entries: readonly SavedPolicy[] }): Set<string> =>
+  new Set(entries.filter(isEnforcedPolicy).map(toEnforcedText));
+
+/** Returns the saved access rules that this host must enforce, in canonical text form. */
+export const listSavedRules = ({ signedRules }: AllowRulesState) => listEnforced(signedRules);
+
+export class RuleSource {
+  readonly #authority: PolicyAuthority;
+  readonly #policies: EnforcedPolicies;
+
+  /** @param onChange Called after the rules in `state.json` have changed. */
+  constructor(
+    { store, env, names }: FeatureContext<unknown, AllowRulesState>,
+    authority: PolicyAuthority,
+    onChange: () => void,
+  ) {
+    const domain = names?.domain ?? ROOT_DOMAIN;
+    this.#authority = authority;
+    this.#policies = new EnforcedPolicies(store.state.signedRules, createRuleFormat(domain), {
+      ...authority,
+      log: env.log,
+      onChange: (state) => {
+        store.update({ signedRules: state });
+        onChange();
+      },
+    });
+    env.health.watch(() => this.#policies.warnings);
+  }
+
+  /** Finds the entries that a change affects. An unreadable rule is removed as it is listed. */
+  #find({ text, isActive }: RuleChange): SavedPolicy[] {
+    const same = this.#policies.entries.filter((entry) => entry.text === text);
+    if (isActive || same.length > 0) return same;
+    return [...this.#policies.unreadable].filter((entry) => toEnforcedText(entry) === text);
+  }
+
   /** Whether the network has an active rule that this version of Weave Net cannot parse. */
-  readonly hasUnparsableRules: boolean;
+  get hasUnparsableRules(): boolean {
+    return this.#policies.unreadable.size > 0;
+  }
+
   /** Processes pending changes to the access rules. Call this periodically. */
-  check(): void;
+  check(): void {
+    this.#policies.update();
+  }
+
   /**
    * Returns whether a change is still needed, which it is not if the network has already made it.
    * @throws {RequestError} With code `not-admin`, or `rule-unknown` if a rule to remove has not
    *   existed since the last password rotation. A typo must not pass for a removal.
    */
-  isNeeded(change: RuleChange): boolean;
+  isNeeded({ text, isActive }: RuleChange): boolean {
+    const { status, hasUnknownFields = false } = this.#find({ text, isActive })[0] ?? {};
+    // Changing a rule requires an admin host, with one exception: a worker may discard an
+    // unsigned rule that exists only in its local state.
+    if (isActive || status === undefined || status === 'signed') this.#authority.assertAdmin();
+    if (isActive) return status !== 'signed' || hasUnknownFields;
+    if (status !== undefined) return true;
+    if (this.#authority.members.policies('rule').some((policy) => policy.text === text))
+      return false;
+    throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
+  }
+
   /** Adds and removes rules in one step. Check each change with `isNeeded` first. */
-  set(changes: readonly RuleChange[]): void;
+  set(requested: readonly RuleChange[]): void {
+    const changes = requested.flatMap((change) =>
+      change.isActive ? change : this.#find(change).map(({ text }) => ({ ...change, text })),
+    );
+    if (this.#authority.members.isAdmin || changes.some(({ isActive }) => isActive))
+      this.#policies.signChanges(changes);
+    else this.#policies.discard(changes.map(({ text }) => text));
+  }
+
   /**
    * Returns the additions and removals needed to replace the network's rules with `wanted`, which
    * is a set of rules in canonical text form.
    */
-  diff(wanted: ReadonlySet<string>): RuleChange[];
+  diff(wanted: ReadonlySet<string>): RuleChange[] {
+    // A wanted rule that only this host enforces is added too, so that all hosts receive it.
+    const signed = new Set(
+      this.#policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
+    );
+    const added = [...wanted].filter((text) => !signed.has(text));
+    const removed = [...listEnforced(this.#policies)].filter((text) => !wanted.has(text));
+    return [
+      ...added.map((text) => ({ text, isActive: true })),
+      ...removed.map((text) => ({ text, isActive: false })),
+    ];
+  }
+
   /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
-  describeOrigins(): Record<string, string>;
-}
-
-export interface RuleSourceDeps {
-  readonly authority: PolicyAuthority;
-  readonly store: Pick<StoredState<AllowRulesState>, 'state' | 'update'>;
-  readonly env: Pick<Env, 'health' | 'log'>;
-  /** The network's DNS domain, with which advice spells out names. */
-  readonly domain: string;
-  /** Called after the rules in `store` have changed. */
-  readonly onChange: () => void;
-}
-
-const toEnforcedText = (entry: SavedPolicy): string => formatCanonicalRule(toEnforcedRule(entry));
-
-/** Returns the saved access rules that this host must enforce, in canonical text form. */
-export const listSavedRules = ({ signedRules }: AllowRulesState): Set<string> =>
-  new Set(signedRules.entries.filter(isEnforcedPolicy).map(toEnforcedText));
-
-export function createRuleSource(deps: RuleSourceDeps): RuleSource {
-  const { authority, store, env, domain, onChange } = deps;
-  const { members } = authority;
-  const policies = new EnforcedPolicies(store.state.signedRules, createRuleFormat(domain), {
-    ...authority,
-    log: env.log,
-    onChange: (state) => {
-      store.update({ signedRules: state });
-      onChange();
-    },
-  });
-  env.health.watch(() => policies.warnings);
-  /** Finds the entries that a change affects. An unreadable rule is removed as it is listed. */
-  const find = ({ text, isActive }: RuleChange): SavedPolicy[] => {
-    const same = policies.entries.filter((entry) => entry.text === text);
-    if (isActive || same.length > 0) return same;
-    return [...policies.unreadable].filter((entry) => toEnforcedText(entry) === text);
-  };
-  return {
-    get hasUnparsableRules() {
-      return policies.unreadable.size > 0;
-    },
-    check: () => policies.update(),
-    isNeeded: ({ text, isActive }) => {
-      const { status, hasUnknownFields = false } = find({ text, isActive })[0] ?? {};
-      // Changing a rule requires an admin host, with one exception: a worker may discard an
-      // unsigned rule that exists only in its local state.
-      if (isActive || status === undefined || status === 'signed') authority.assertAdmin();
-      if (isActive) return status !== 'signed' || hasUnknownFields;
-      if (status !== undefined) return true;
-      if (members.policies('rule').some((policy) => policy.text === text)) return false;
-      throw unknownRuleError();
-    },
-    set: (requested) => {
-      const changes = requested.flatMap((change) =>
-        change.isActive ? change : find(change).map(({ text }) => ({ ...change, text })),
-      );
-      if (members.isAdmin || changes.some(({ isActive }) => isActive))
-        policies.signChanges(changes);
-      else policies.discard(changes.map(({ text }) => text));
-    },
-    diff: (wanted) => {
-      // A wanted rule that only this host enforces is added too, so that all hosts receive it.
-      const signed = new Set(
-        policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
-      );
-      const added = [...wanted].filter((text) => !signed.has(text));
-      const removed = [...listSavedRules(store.state)].filter((text) => !wanted.has(text));
-      return [
-        ...added.map((text) => ({ text, isActive: true })),
-        ...removed.map((text) => ({ text, isActive: false })),
-      ];
-    },
-    describeOrigins: () =>
-      Object.fromEntries(
-        policies.entries
-          .filter(isEnforcedPolicy)
-          .map((entry) => [
-            formatAllowRule(toEnforcedRule(entry)),
-            entry.status === 'signed'
-              ? `${policies.unreadable.has(entry) ? "in place of a newer version's rule, " : ''}added by ${authority.nicknameOf(entry.author as PeerName)}`
-              : "unsigned, but still enforced by this host; see 'weave status'",
-          ]),
-      ),
-  };
+  describeOrigins(): Record<string, string> {
+    return Object.fromEntries(
+      this.#policies.entries
+        .filter(isEnforcedPolicy)
+        .map((entry) => [
+          formatAllowRule(toEnforcedRule(entry)),
+          entry.status === 'signed'
+            ? `${this.#policies.unreadable.has(entry) ? "in place of a newer version's rule, " : ''}added by ${this.#authority.nicknameOf(entry.author as PeerName)}`
+            : "unsigned, but still enforced by this host; see 'weave status'",
+        ]),
+    );
+  }
 }
 
 const createRuleFormat = (domain: string): PolicyFormat => ({
@@ -166,6 +168,3 @@ const createRuleFormat = (domain: string): PolicyFormat => ({
     return RULE_UNSIGNED.create(`rules/${shown}`, problem, restore + discard);
   },
 });
-
-const unknownRuleError = (): RequestError =>
-  new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");

@@ -2,7 +2,6 @@
  * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
  * form.
  */
-
 import type { Protocol } from '../../host/filter/filter-rule.js';
 import { isUnicastNetwork } from '../../lib/core/cidr-validation.js';
 import { parseHostName, ROOT_DOMAIN } from '../../lib/core/domain-name.js';
@@ -17,6 +16,7 @@ import {
 } from '../../lib/core/ip.js';
 import {
   createValidatorFromParser,
+  escapeUnprintable,
   truncateForErrorMessage,
 } from '../../lib/core/truncate-and-escape.js';
 import type { PolicyEntry } from '../../mesh/members/trust-record.js';
@@ -30,6 +30,8 @@ export const MAX_RULES = 1000;
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
  */
 const MAX_NAME_CHARS = 100;
+const RULE_FILE_HEADER = '# Access rules for Weave Net. Each line has the form: FROM TO[:PORT]';
+const MAX_REPORTED_ERRORS = 10;
 
 export interface AllowRule {
   /**
@@ -186,3 +188,77 @@ export function formatRuleArguments({ from, to, ports }: AllowRule): string {
 /** Formats a rule for display, such as `web -> db tcp/5432`. */
 export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>
   `${from} -> ${to}${ports === null ? '' : ` ${ports.protocol.toLowerCase()}/${formatPortRange(ports)}`}`;
+
+/**
+ * Returns the distinct rules in the file of `weave allow --file`. Each line holds the arguments of
+ * one `weave allow` command, and `#` starts a comment:
+ *
+ *   web     db:5432     # Only the web servers may use the database.
+ *   nobody  vault
+ *
+ * @param parse Parses the two fields of a line, and throws a `RequestError` if they are invalid.
+ * @throws {RequestError} With code `rule-invalid`. The message lists the invalid lines by number.
+ */
+export function parseRuleFile(
+  text: string,
+  parse: (from: string, to: string) => AllowRule,
+): AllowRule[] {
+  const rules = new Map<string, AllowRule>();
+  const errors: string[] = [];
+  for (const [index, line] of text.split(/\r\n|\r|\n/).entries()) {
+    const content = line.replace(/#.*/s, '').trim();
+    if (content === '') continue;
+    try {
+      const rule = parse(...splitFields(content));
+      rules.set(formatCanonicalRule(rule), rule);
+    } catch (error) {
+      if (!(error instanceof RequestError)) throw error;
+      errors.push(`  line ${index + 1}: ${escapeUnprintable(error.message)}`);
+    }
+  }
+  if (errors.length > 0) {
+    const omitted = errors.length - MAX_REPORTED_ERRORS;
+    const lines = [
+      'the rule file is invalid, so nothing was changed:',
+      ...errors.slice(0, MAX_REPORTED_ERRORS),
+      ...(omitted > 0 ? [`  and ${omitted} more`] : []),
+    ];
+    throw invalid(lines.join('\n'));
+  }
+  if (rules.size > MAX_RULES) {
+    throw invalid(`the file has ${rules.size} rules, but the limit is ${MAX_RULES}`);
+  }
+  return [...rules.values()];
+}
+
+/**
+ * Splits a line of the rule file into source and target. Single quotes around the target are
+ * removed, so that arguments can be pasted from a shell command.
+ */
+function splitFields(content: string): [from: string, to: string] {
+  const [, from, to] = /^(\S+)\s+(\S+)$/.exec(content) ?? [];
+  if (from !== undefined && to !== undefined) return [from, to.replace(/^'(.*)'$/, '$1')];
+  throw invalid(`expected FROM TO[:PORT], got "${truncateForErrorMessage(content)}"`);
+}
+
+/**
+ * Formats a rule as a line of the rule file, or as unquoted arguments of `weave allow`. The
+ * overlay's DNS domain is appended to names that contain a dot, so that they are not rejected as
+ * external hostnames while nothing has them.
+ * @param domain The network's DNS domain, which ends with a dot.
+ */
+export function formatRuleFileLine(rule: AllowRule, domain: string): string {
+  const qualify = (name: string): string =>
+    isDottedName(name) ? `${name}.${domain}`.replace(/\.+$/, '') : name;
+  const qualified = { ...rule, from: qualify(rule.from), to: qualify(rule.to) };
+  return formatRuleArguments(qualified).replaceAll("'", '');
+}
+
+export const formatRuleFile = (rules: readonly AllowRule[], domain: string): string =>
+  [RULE_FILE_HEADER, ...rules.map((rule) => formatRuleFileLine(rule, domain)), ''].join('\n');
+
+/**
+ * Returns whether a rule's source or target is a DNS name that contains a dot, such as `db.prod`.
+ */
+export const isDottedName = (endpoint: string): boolean =>
+  endpoint.includes('.') && !endpoint.includes('/');

@@ -11,6 +11,7 @@
  * for the target's port is kept. This works for any port, and does not need br_netfilter.
  */
 
+import type { HostContext } from '../../host/context.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import {
   buildFirewallProbePacket,
@@ -19,7 +20,6 @@ import {
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../host/firewall/probe-packet.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
 import type { RuleTargetProbeResult } from '../../lib/api/allow-and-route-endpoints.js';
 import {
   DOCKER_NFT_TABLE,
@@ -130,13 +130,13 @@ export function listLanTargets(lans: readonly Cidr[], evaluator: RuleEvaluator):
  * Chooses a connection that no rule allows, for each protected target and IP family. A port that is
  * open to other sources is preferred, because a service is likely to listen there.
  * @param sources The source addresses to try, in order of preference.
- * @param exemptPorts The ports that stay open regardless of the rules.
+ * @param dnsPort The port that stays open regardless of the rules.
  */
 export function planTargetProbes(
   targets: readonly LocalRuleTarget[],
   evaluator: RuleEvaluator,
   sources: readonly Ip[],
-  exemptPorts: readonly (number | null)[],
+  dnsPort: number | undefined,
 ): TargetProbe[] {
   return targets.flatMap((identity) => {
     const { addresses, portIndex } = identity;
@@ -145,9 +145,7 @@ export function planTargetProbes(
     const rulePorts = evaluator.rules.flatMap(({ to, ports }) =>
       ports !== null && names.includes(to) ? ports.first : [],
     );
-    const ports = [...new Set([...rulePorts, ...OTHER_PORTS])].filter(
-      (port) => !exemptPorts.includes(port),
-    );
+    const ports = [...new Set([...rulePorts, ...OTHER_PORTS])].filter((port) => port !== dnsPort);
     const onePerFamily = new Map(
       addresses.toReversed().map((address) => [ipFamily(address), address]),
     );
@@ -169,21 +167,20 @@ export function planTargetProbes(
  */
 export async function runTargetProbes(
   probes: readonly TargetProbe[],
-  bridgeName: string,
-  { ip, nft, netns, packetTracer }: HostDeps,
-  nowMs: () => number,
+  { config, hostDeps, env }: HostContext,
 ): Promise<RuleTargetProbeResult[]> {
   if (probes.length === 0) return [];
+  const { ip, nft, netns, packetTracer } = hostDeps;
   const links = ip.links(netns.host).filter(({ up }) => up);
-  const bridge = links.find(({ name }) => name === bridgeName);
+  const bridge = links.find(({ name }) => name === config.bridge);
   const uplink = links.find(
     ({ name, master, carrier }) =>
-      master === bridgeName && carrier && name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX),
+      master === config.bridge && carrier && name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX),
   );
-  const deadlineMs = nowMs() + TIME_LIMIT_MS;
+  const deadlineMs = env.clock.nowMs() + TIME_LIMIT_MS;
   const send = async (probe: TargetProbe, at: number) => {
     const device = probe.portIndex === null ? bridge : uplink;
-    if (device === undefined || nowMs() > deadlineMs) return 'unknown';
+    if (device === undefined || env.clock.nowMs() > deadlineMs) return 'unknown';
     const flow = { ...probe, fromPort: sourcePortOf(probe, at), toPort: probe.port };
     const bytes = buildProbeFrame(
       probe.portIndex === null ? device.mac : UNKNOWN_MAC,

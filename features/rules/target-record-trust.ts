@@ -20,6 +20,7 @@ import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../l
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
+import type { RulesContext } from './context.js';
 import { stripDnsDomain } from './rule.js';
 import type { SavedRecord, StaticRecord } from './state.js';
 
@@ -40,27 +41,24 @@ export interface PublisherCheck {
 }
 
 /** Returns whether a host is unreachable, but has not left the network. */
-export const isHostAbsent = (mesh: Pick<Mesh, 'canReach' | 'peerState'>, host: PeerName): boolean =>
+export const isHostAbsent = (mesh: Mesh, host: PeerName): boolean =>
   !mesh.canReach(host) && !['left', 'removed'].includes(mesh.peerState(host));
 
-export function createPublisherCheck(network: {
-  readonly mesh: Pick<Mesh, 'isRemoved' | 'topology' | 'canReach' | 'peerState'>;
-  readonly authority: Pick<PolicyAuthority, 'members'>;
-  readonly isGatewayFor: (host: PeerName, address: Ip) => boolean;
-  readonly listOffers: () => ReadonlyMap<PeerName, readonly string[]>;
-}): PublisherCheck {
-  const { mesh, authority, isGatewayFor, listOffers } = network;
+export function createPublisherCheck(
+  { mesh, lans: { directory } }: RulesContext,
+  { members }: PolicyAuthority,
+): PublisherCheck {
   return {
     self: mesh.topology.self.name,
     hasRole: (origin, address) =>
-      authority.members.hasAdminCertificate(origin) ||
-      (address !== null && isGatewayFor(origin, address)),
+      members.hasAdminCertificate(origin) ||
+      (address !== null && directory.isGatewayFor(origin, address)),
     gatewaysOf: (address) =>
-      [...listOffers()]
+      [...directory.listOffers()]
         .filter(([, lans]) => lans.some((lan) => cidrContains(parseCidr(lan), address)))
         .map(([host]) => host)
-        .filter((host) => isGatewayFor(host, address)),
-    keyIdOf: (origin) => authority.members.store.acceptedKeyOf(origin)?.keyId ?? null,
+        .filter((host) => directory.isGatewayFor(host, address)),
+    keyIdOf: (origin) => members.store.acceptedKeyOf(origin)?.keyId ?? null,
     isRemoved: (origin, keyId) => mesh.isRemoved(origin, keyId),
     isAbsent: (host) => isHostAbsent(mesh, host),
   };

@@ -3,42 +3,25 @@
  * target that has never been seen is often a typo, which leaves the intended workload unprotected,
  * or an attempt to write an egress rule. A stopped or unreachable target still needs its rule.
  */
+
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrsOverlap } from '../../lib/core/ip.js';
+import { cidrsOverlap } from '../../lib/core/ip.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
-import { type AllowRule, EVERY_TARGET, formatAllowRule, isNamedEndpoint } from './rule.js';
+import type { KnownTargets } from './known-targets.js';
+import {
+  type AllowRule,
+  EVERY_TARGET,
+  formatAllowRule,
+  formatCanonicalRule,
+  formatRuleFileLine,
+  isDottedName,
+  isNamedEndpoint,
+} from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
-import { isDottedName } from './rule-file.js';
-import type { RuleNameTracker } from './rule-name-tracker.js';
 
 const MAX_NAMED_HOSTS = 3;
-
-/**
- * The names and networks that a rule's target can match, in addition to DNS records. These lists
- * can be long in a large network, so they are computed lazily.
- */
-export interface KnownTargets {
-  /**
-   * Returns the names that are known to refer to something: the name of every host in the network,
-   * and every rule target that matches this host or one of its workloads or VMs.
-   */
-  readonly names: () => ReadonlySet<string>;
-  /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
-  readonly networks: () => readonly Cidr[];
-  /** Returns the host that last had a name or network, or null if it has never been seen. */
-  readonly findLastHost: (endpoint: string) => { name: string; isAbsent: boolean } | null;
-  /** Returns whether a namespace of this name is attached on this host. */
-  readonly isLocalNamespace: (name: string) => boolean;
-  /** Returns the names of the members that are unreachable. */
-  readonly absentHosts: () => readonly string[];
-  /** Returns advice for a rule whose `missing` names exist within a Compose project, or null. */
-  readonly adviseProjectRules: (
-    rule: AllowRule,
-    missing: readonly string[],
-    existing: readonly AllowRule[],
-  ) => string | null;
-}
+const MAX_SUGGESTED_RULES = 3;
 
 export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
   if (isNamedEndpoint(to) && evaluator.targetEntriesOf(to).length > 0) return true;
@@ -48,23 +31,20 @@ export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: Kno
     .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));
 }
 
-type UntrustedTargets = Pick<RuleNameTracker, 'explainUntrustedTarget'>;
 type Explanation = Pick<UnmatchedRule, 'cause' | 'reason' | 'fix'>;
 
 /** Lists each rule that matches nothing once. If both ends are unmatched, the target counts. */
 export const findUnmatchedRules = (
   evaluator: RuleEvaluator,
   known: KnownTargets,
-  tracker: UntrustedTargets,
 ): UnmatchedRule[] =>
-  evaluator.rules.flatMap((rule) => findUnmatchedEnds(rule, evaluator, known, tracker).slice(-1));
+  evaluator.rules.flatMap((rule) => findUnmatchedEnds(rule, evaluator, known).slice(-1));
 
 /** Explains the ends of a rule that match nothing, starting with its source. */
 export function findUnmatchedEnds(
   rule: AllowRule,
   evaluator: RuleEvaluator,
   known: KnownTargets,
-  tracker: UntrustedTargets,
 ): UnmatchedRule[] {
   const { from, to } = rule;
   const text = formatAllowRule(rule);
@@ -75,12 +55,13 @@ export function findUnmatchedEnds(
   }
   if (!isTargetMatched(to, evaluator, known)) {
     const untrusted = isNamedEndpoint(to)
-      ? (tracker.explainUntrustedTarget(to, evaluator) ?? explainUnnamedNamespace(to, known))
+      ? (known.ruleNames.explainUntrustedTarget(to, evaluator) ??
+        explainUnnamedNamespace(to, known))
       : null;
     ends.push({ rule: text, side: 'target', endpoint: to, ...explain(to, untrusted, known) });
   }
   const unseen = ends.flatMap(({ cause, endpoint }) => (cause === 'unseen' ? endpoint : []));
-  const fix = unseen.length === 0 ? null : known.adviseProjectRules(rule, unseen, evaluator.rules);
+  const fix = unseen.length === 0 ? null : adviseProjectRules(rule, unseen, evaluator.rules, known);
   return ends.map((end) => (end.cause === 'unseen' && fix !== null ? { ...end, fix } : end));
 }
 
@@ -99,7 +80,7 @@ function explain(
   }
   if (untrusted !== null) return { cause: 'untrusted', ...untrusted };
   if (host !== null) return { cause: 'stopped', reason: `${endpoint} has stopped on ${host.name}` };
-  const absent = joinLabels(known.absentHosts(), MAX_NAMED_HOSTS);
+  const absent = joinLabels([...known.absentHosts().keys()].sort(), MAX_NAMED_HOSTS);
   const reason = isNamedEndpoint(endpoint)
     ? `a workload or host called ${endpoint} has never been seen`
     : `${endpoint} is outside the overlay and its routes`;
@@ -145,4 +126,45 @@ export function assertTargetInOverlay(
     'rule-invalid',
     `${to} is not a workload or host in this network. Rules restrict incoming traffic only, so they cannot limit where a workload connects to. To protect a workload that will get this name later, write ${qualified}`,
   );
+}
+
+/**
+ * Recognises a rule that names a Compose service without its project, such as `db` for `db.shop`.
+ * Such a rule matches nothing, so it leaves the service open or its client locked out.
+ * Returns advice with the rules that the user may have meant, or null if there is none to add.
+ * @param missing The rule's source, its target or both, if they match nothing.
+ * @param existing The rules that are already in force.
+ */
+function adviseProjectRules(
+  rule: AllowRule,
+  missing: readonly string[],
+  existing: readonly AllowRule[],
+  known: KnownTargets,
+): string | null {
+  const projectsOf = (name: string): string[] =>
+    missing.includes(name) ? known.projectsOf(name) : [];
+  const candidates = [projectsOf(rule.to), projectsOf(rule.from)].find(({ length }) => length > 0);
+  if (candidates === undefined) return null;
+  // If a project has both ends of the rule, then that project is meant.
+  const hasBothEnds = (project: string): boolean =>
+    [rule.from, rule.to].every(
+      (name) => name.endsWith(`.${project}`) || projectsOf(name).includes(project),
+    );
+  const qualify = (name: string, preferred: string): string => {
+    const projects = projectsOf(name);
+    if (projects.includes(preferred)) return `${name}.${preferred}`;
+    return projects.length === 1 ? `${name}.${projects[0]}` : name;
+  };
+  const present = new Set(existing.map(formatCanonicalRule));
+  const commands = (candidates.some(hasBothEnds) ? candidates.filter(hasBothEnds) : candidates)
+    .map((project) => ({
+      ...rule,
+      from: qualify(rule.from, project),
+      to: qualify(rule.to, project),
+    }))
+    .filter((meant) => !present.has(formatCanonicalRule(meant)))
+    .slice(0, MAX_SUGGESTED_RULES)
+    .map((meant) => `'weave allow ${formatRuleFileLine(meant, known.domain)}'`);
+  if (commands.length === 0) return null;
+  return `a Compose service is named with its project, so use ${commands.join(' or ')} instead, and then delete this rule`;
 }

@@ -59,7 +59,7 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
 
 /** Body of `POST /rules/file`. */
 export interface RuleFileRequest {
-  /** The content of the file. See features/rules/rule-file.ts. */
+  /** The content of the file. See features/rules/rule.ts. */
   readonly text: string;
   /**
    * `check` and `preview` both report the difference without applying it. Only `check` is allowed

@@ -1,4 +1,5 @@
 /** Tests whose records take effect, and that nothing from a removed host stays in effect. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsNameTable } from '../../dns/name-table.js';
@@ -7,10 +8,10 @@ import { RuleNameTracker } from '../../features/rules/rule-name-tracker.js';
 import { EMPTY_RULE_NAMES } from '../../features/rules/state.js';
 import { createPublisherCheck, toNameEntry } from '../../features/rules/target-record-trust.js';
 import type { Ip } from '../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import { MemoryState } from '../support/policy-authority.js';
+import { authorityOf, MemoryState } from '../support/policy-authority.js';
+import { rulesContext } from '../support/rules-context.js';
 import { type MemberNode, MembersWorld } from './world/members-world.js';
 import { SeededRandom } from './world/seeded-random.js';
 
@@ -32,18 +33,10 @@ function start() {
     const domain = 'weave.local.';
     const rules = [parseRule('web', 'db')];
     if (origin) table.merge([toNameEntry({ name: 'db', data: ADDRESS, origin }, domain)], true);
-    const names = new RuleNameTracker({
-      store,
-      ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
-    });
+    const names = new RuleNameTracker(rulesContext({ store }));
     names.connect({
       names: { table, domain },
-      publishers: createPublisherCheck({
-        mesh,
-        authority: { members },
-        isGatewayFor: () => false,
-        listOffers: () => new Map(),
-      }),
+      publishers: createPublisherCheck(rulesContext({ mesh }), authorityOf(members)),
       records: { publish: () => {}, subscribe: () => {} },
       nicknameOf: String,
       onChange: () => {},

@@ -8,11 +8,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RuleDiagnostics } from '../../features/rules/rule-diagnostics.js';
-import {
-  createRuleSource,
-  listSavedRules,
-  type RuleSource,
-} from '../../features/rules/rule-source.js';
+import { listSavedRules, RuleSource } from '../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../features/rules/state.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { silentLogger } from '../../lib/core/log.js';
@@ -21,6 +17,7 @@ import type { NetworkMembership } from '../../mesh/members/network-membership.js
 import { testEnv } from '../support/env.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../support/policy-authority.js';
 import { problemLines } from '../support/problems.js';
+import { rulesContext } from '../support/rules-context.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
@@ -68,13 +65,11 @@ class Host {
     const authority = authorityOf(this.members, () => mesh.isMembershipSynced());
     const onChange = (): void => void this.history.add(this.rules);
     this.history.clear();
-    this.source = createRuleSource({
+    this.source = new RuleSource(
+      rulesContext({ store: this.store, env: this.env }),
       authority,
-      store: this.store,
-      env: this.env,
-      domain: 'weave.local.',
       onChange,
-    });
+    );
     onChange();
     this.node.connect(peers.map(({ node }) => node));
   }
@@ -213,8 +208,9 @@ scenario(
     const text = 'web [b] on Mondays';
     h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive: true }]));
     run(5);
-    const deps = { source: h2.source, identities: {}, enforcement: { rules: [] } };
-    const diagnostics = new RuleDiagnostics(deps as never);
+    const diagnostics = new RuleDiagnostics(
+      rulesContext({ source: h2.source, enforcement: { rules: [] } }),
+    );
     const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
     assert.deepEqual(diagnostics.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });
   },

@@ -89,8 +89,8 @@ export class LanRouteService {
   /**
    * Changes this host's offer, its choice to use a route, or a gateway's approval. On an admin,
    * adding or removing an offer also changes the approval for this host.
-   * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the change
-   *   needs an admin.
+   * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the
+   *   change needs an admin.
    */
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
     const { store, authority } = this.#context;

@@ -13,8 +13,12 @@ import {
   createMemberApiRoutes,
 } from '../../../features/membership/http-routes.js';
 import { createAllowRuleRoutes } from '../../../features/rules/http-routes.js';
-import { formatAllowRule, parseRule } from '../../../features/rules/rule.js';
-import { formatRuleFileLine, parseRuleFile } from '../../../features/rules/rule-file.js';
+import {
+  formatAllowRule,
+  formatRuleFileLine,
+  parseRule,
+  parseRuleFile,
+} from '../../../features/rules/rule.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
 import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.js';
 import type { RunningSettings } from '../../../lib/api/settings-endpoint.js';

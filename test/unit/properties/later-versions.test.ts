@@ -9,7 +9,7 @@ import {
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../features/gateway/state.js';
 import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';
-import { createRuleSource, listSavedRules } from '../../../features/rules/rule-source.js';
+import { listSavedRules, RuleSource } from '../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../features/rules/state.js';
 import { ByteWriter, concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
 import { SigningKey } from '../../../lib/core/crypto/host-key.js';
@@ -27,6 +27,7 @@ import {
   POLICY_PASSWORD,
 } from '../../support/policy-authority.js';
 import { problemLines } from '../../support/problems.js';
+import { rulesContext } from '../../support/rules-context.js';
 
 const CA = new SigningKey(networkPassword(POLICY_PASSWORD).caSeed);
 const [RULE, ROUTE] = [3, 4];
@@ -48,7 +49,7 @@ function openRules(members: NetworkMembership, saved: unknown = {}) {
   const store = new MemoryState(allowRulesStateSchema.parse(saved));
   const env = testEnv();
   const authority = authorityOf(members, () => false);
-  const source = createRuleSource({ authority, store, env, domain: 'weave.local.', onChange() {} });
+  const source = new RuleSource(rulesContext({ store, env }), authority, () => {});
   const enforced = (): string[] => {
     source.check();
     return [...listSavedRules(store.state)];

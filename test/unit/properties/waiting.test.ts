@@ -32,6 +32,7 @@ import { PeerHostnameResolver } from '../../../router/peers/peer-hostname-resolv
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { SimNetwork } from '../../sim/world/sim-network.js';
 import type { SimNode } from '../../sim/world/sim-node.js';
+import { testContext } from '../../support/context.js';
 import { testEnv } from '../../support/env.js';
 import { hostNetworkContext } from '../../support/fakes/host-store.js';
 import { withFakeNftables } from '../../support/fakes/nftables.js';
@@ -239,13 +240,12 @@ const WAITS: Readonly<Record<string, Wait>> = {
       const update = (change: object): void => void Object.assign(state, change);
       const store = { state, update, flush: async () => {}, saveError: null };
       const enforcement = new RuleEnforcement(
-        { bridge: 'weave', dnsPort: null, exemption: null },
-        {
+        testContext({
           host: new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS)),
           hostDeps,
           env: world.env,
           store,
-        },
+        }),
       );
       await enforcement.start();
       const sources = { own: 0, other: 0 };

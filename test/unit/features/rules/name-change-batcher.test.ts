@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
-import { NameChangeBatcher } from '../../../../features/rules/name-change-batcher.js';
+import { NameChangeBatcher } from '../../../../features/rules/rule-enforcer.js';
 import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/container-types.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 

@@ -1,35 +1,31 @@
 /** Tests the explanations and the advice about access rules. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { parseRule } from '../../../../features/rules/rule.js';
-import {
-  RuleDiagnostics,
-  type RuleDiagnosticsDeps,
-} from '../../../../features/rules/rule-diagnostics.js';
+import { RuleDiagnostics } from '../../../../features/rules/rule-diagnostics.js';
 import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
-import { createRuleSource } from '../../../../features/rules/rule-source.js';
+import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
+import { toNameEntry } from '../../../../features/rules/target-record-trust.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/container-types.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { testEnv } from '../../../support/env.js';
 import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.js';
+import { rulesContext } from '../../../support/rules-context.js';
 
 const createStore = () => new MemoryState(allowRulesStateSchema.parse({}));
 
 test('a named port gets no verdict, because access rules know only port numbers', () => {
-  const names = new RuleNameTracker({
-    store: createStore(),
-    ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
-  });
-  const diagnostics = new RuleDiagnostics({
-    enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')], options: { dnsPort: 53 } },
-    identities: { names: { table: new DnsNameTable() } },
-    source: { hasUnparsableRules: false },
-    faults: { listUnenforcingHosts: () => [] },
-  } as unknown as RuleDiagnosticsDeps);
+  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
+  const diagnostics = new RuleDiagnostics(
+    rulesContext({
+      enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')] },
+    }),
+  );
   const verdictFor = (port: string) => diagnostics.explain('10.32.0.1', '10.32.0.5', port)?.allowed;
   assert.deepEqual(['80', '81', 'http'].map(verdictFor), [true, false, null]);
 });
@@ -38,13 +34,7 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
   const store = createStore();
   const env = testEnv();
   const start = (admin: NetworkMembership) =>
-    createRuleSource({
-      authority: authorityOf(admin),
-      store,
-      env,
-      domain: 'weave.local.',
-      onChange: () => {},
-    });
+    new RuleSource(rulesContext({ store, env }), authorityOf(admin), () => {});
   start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
   start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
   assert.deepEqual(env.health.list()[0]?.fix?.text.match(/'[^']*'/g), [
@@ -53,18 +43,20 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
 });
 
 test("a protected host's DNS port is explained as open, but a workload's is not", () => {
-  const names = new RuleNameTracker({
-    store: createStore(),
-    ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
-  });
+  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
   const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
-  const entry = { origin: 1, containerId, type: 'A', data: '10.32.0.5', tombstone: 0 };
-  const diagnostics = new RuleDiagnostics({
-    enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')], options: { dnsPort: 53 } },
-    identities: { names: { table: { all: () => [entry] } } },
-    source: { hasUnparsableRules: false },
-    faults: { listUnenforcingHosts: () => [] },
-  } as unknown as RuleDiagnosticsDeps);
+  const table = new DnsNameTable();
+  const entry = toNameEntry(
+    { name: 'host1', data: '10.32.0.5', origin: 1 as PeerName },
+    'weave.local.',
+  );
+  table.merge([{ ...entry, containerId }], true);
+  const diagnostics = new RuleDiagnostics(
+    rulesContext({
+      enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')] },
+      names: { table },
+    }),
+  );
   const isAllowed = (to: string, port: string) =>
     diagnostics.explain('10.32.0.1', to, port)?.allowed;
   assert.equal(isAllowed('10.32.0.5', '53/udp'), true);

@@ -1,8 +1,12 @@
 /** Tests the file format of `weave allow --file`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatAllowRule, parseRule } from '../../../../features/rules/rule.js';
-import { formatRuleFile, parseRuleFile } from '../../../../features/rules/rule-file.js';
+import {
+  formatAllowRule,
+  formatRuleFile,
+  parseRule,
+  parseRuleFile,
+} from '../../../../features/rules/rule.js';
 import { assertTargetInOverlay } from '../../../../features/rules/unmatched-rules.js';
 
 const DOMAIN = 'weave.local.';

@@ -1,4 +1,5 @@
 /** Tests what the names in the rules stand for as names change, disappear and change hands. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
@@ -8,24 +9,25 @@ import {
   ALLOW_RULE_NFT_TABLE_REFS,
   SPOOFED_LOG_PREFIX,
 } from '../../../../features/rules/compile-nft-tables.js';
-import { createKnownTargets } from '../../../../features/rules/known-targets.js';
+import type { RulesContext } from '../../../../features/rules/context.js';
+import { KnownTargets } from '../../../../features/rules/known-targets.js';
 import type { LocalNameHolders } from '../../../../features/rules/local-name-tracker.js';
 import { DenialCounter } from '../../../../features/rules/metrics.js';
 import { formatCanonicalRule, parseRule } from '../../../../features/rules/rule.js';
 import { RuleDiagnostics } from '../../../../features/rules/rule-diagnostics.js';
 import { RuleEnforcement } from '../../../../features/rules/rule-enforcement.js';
-import { createRuleFault } from '../../../../features/rules/rule-faults.js';
 import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../features/rules/state.js';
 import { findUnmatchedRules, isTargetMatched } from '../../../../features/rules/unmatched-rules.js';
 import { nameSuffixOf } from '../../../../lib/core/domain-name.js';
 import type { Ip } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../../lib/core/problem.js';
 import { findRuleProblems } from '../../../../lib/health/rules/find-rule-problems.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
+import { type Fake, fake, testContext } from '../../../support/context.js';
 import { MemoryState } from '../../../support/policy-authority.js';
+import { rulesContext } from '../../../support/rules-context.js';
 
 const SELF = 1 as PeerName;
 const ADMIN = 2 as PeerName;
@@ -62,10 +64,7 @@ class Router {
     this.self = self;
     this.table = new DnsNameTable(self);
     this.store = new MemoryState({ ruleNames });
-    this.names = new RuleNameTracker({
-      store: this.store,
-      ipv6Mapping: () => new Ipv4ToIpv6Mapping(null),
-    });
+    this.names = new RuleNameTracker(rulesContext({ store: this.store }));
     this.names.connect({
       names: { table: this.table, domain },
       publishers: {
@@ -264,13 +263,12 @@ test('the preview of a removal says that a host that enforces no rules cannot li
   const text = formatCanonicalRule(parseRule('web', 'db'));
   const signedRules = { caKey: null, entries: [{ text, author: 1, version: 1, status: 'signed' }] };
   const store = new MemoryState(allowRulesStateSchema.parse({ signedRules }));
-  const hostDeps = { nft: { watch: () => null, listChains: () => [] }, netns: {} };
+  const hostDeps = { nft: { watch: () => async () => {}, listChains: () => [] }, netns: {} };
   const enforcement = new RuleEnforcement(
-    { bridge: 'weave', dnsPort: null, exemption: createRuleFault('kubernetes') },
-    { store, hostDeps, env: {} } as never,
+    testContext({ config: { expectNpc: true }, store, hostDeps }),
   );
   await enforcement.start();
-  const diagnostics = new RuleDiagnostics({ enforcement } as never);
+  const diagnostics = new RuleDiagnostics(rulesContext({ enforcement }));
   assert.match(diagnostics.describeRemoval(new Set([ADMIN])).join(), /cannot list the names/);
   assert.deepEqual(diagnostics.describeRemoval(new Set()), []);
 });
@@ -279,11 +277,10 @@ test("a router that starts without saved rules keeps the previous router's table
   const scripts: string[] = [];
   const listChains = () => [{ table: ALLOW_RULE_NFT_TABLE_REFS[0].name }];
   const ip = { change: () => {}, links: () => [] };
-  const hostDeps = { nft: { watch: () => null, listChains }, ip, netns: {} };
-  const host = { filter: { apply: (script: string) => scripts.push(script) } };
+  const hostDeps = { nft: { watch: () => async () => {}, listChains }, ip, netns: {} };
+  const host = { nftTables: { apply: async (script: string) => void scripts.push(script) } };
   const store = new MemoryState(allowRulesStateSchema.parse({}));
-  const options = { bridge: 'weave', dnsPort: null, exemption: null };
-  await new RuleEnforcement(options, { store, host, hostDeps, env: {} } as never).start();
+  await new RuleEnforcement(testContext({ store, host, hostDeps })).start();
   assert.deepEqual(scripts, []);
 });
 
@@ -512,34 +509,34 @@ test('a protected VM that did not get its name is reported until the name resolv
   assert.equal(warnings(), '');
 });
 
-function knownTargetsOf(router: Router, containers: readonly object[] = []) {
+type Containers = Fake<ReturnType<RulesContext['containers']['list']>>;
+
+function knownTargetsOf(router: Router, containers: Containers = []) {
   const mesh = {
     canReach: (host: PeerName) => !router.absent.has(host),
-    peerState: () => 'missing',
+    peerState: () => 'missing' as const,
+    listPeers: () => [],
+    topology: { self: { nickname: 'host1' } },
   };
   const members = { list: () => [ADMIN, WORKER].map((name) => ({ name })) };
   const authority = { members, nicknameOf: (host: PeerName) => `host${host}` };
-  const identities = {
-    names: { table: router.table, domain },
-    containers: { list: () => containers },
-    workloads: { isAttached: () => false },
-  };
-  const deps = { mesh, authority, enforcement: { names: router.names } };
-  return {
-    ...createKnownTargets(deps as never, identities as never),
-    names: () => new Set<string>(),
-    networks: () => [],
-  };
+  return new KnownTargets(
+    rulesContext({
+      mesh,
+      authority,
+      names: { table: router.table, domain },
+      containers: { list: () => containers },
+      enforcement: { names: router.names },
+    }),
+  );
 }
 
 /** Returns what `weave allow` on a router reports about the target `db`. */
-function findUnmatchedDb(router: Router, containers: readonly object[] = []) {
+function findUnmatchedDb(router: Router, containers: Containers = []) {
   router.evaluator();
   const evaluator = router.names.createEvaluator(router.rules, 'predict');
   const known = knownTargetsOf(router, containers);
-  return findUnmatchedRules(evaluator, known, router.names).find(
-    ({ endpoint }) => endpoint === 'db',
-  );
+  return findUnmatchedRules(evaluator, known).find(({ endpoint }) => endpoint === 'db');
 }
 
 test('every host, including the publisher, reports a target name that its publisher may not give', () => {
@@ -581,7 +578,13 @@ test('a target is stopped, unreachable or never seen, also after a restart', () 
 });
 
 test('a container that stopped before its rule was added is not mistaken for a typo', () => {
-  const container = { name: 'DB', replica: null, origin: WORKER, health: 'stopped', isDown: false };
+  const container = {
+    name: 'DB',
+    replica: null,
+    origin: WORKER,
+    health: 'stopped' as const,
+    isDown: false,
+  };
   assert.equal(findUnmatchedDb(new Router(), [container])?.reason, 'db has stopped on host3');
 });
 
@@ -632,12 +635,9 @@ test("a host's pings count as blocked unless a rule allows it all protocols", ()
   const router = new Router();
   const { names, table } = router;
   const blocksPing = (...rules: typeof router.rules): boolean =>
-    new RuleDiagnostics({
-      enforcement: { names, rules },
-      identities: { names: { table } },
-      source: {},
-      mesh: { topology: { self: { name: SELF } } },
-    } as never).blocksPing(DB);
+    new RuleDiagnostics(
+      rulesContext({ enforcement: { names, rules }, names: { table } }),
+    ).blocksPing(DB);
   router.publish(SELF, 'host1', OTHER, HOST);
   assert.equal(blocksPing(), false);
   assert.equal(blocksPing(parseRule('any', `${DB}:1-1024`)), true);
@@ -666,16 +666,13 @@ test('the replicas of a Compose service are a source on whichever hosts they run
 test('a recreated container is protected, and leaves nothing behind once it is removed', () => {
   const router = new Router();
   router.rules = [parseRule('app.shop', 'db.shop')];
-  let handleContainer = (_event: object): void => assert.fail('not subscribed');
-  const containerEvents = {
-    subscribe: (listener: { handleContainer: typeof handleContainer }) => {
-      ({ handleContainer } = listener);
-    },
-  };
-  const options = { bridge: 'weave', dnsPort: null, exemption: null };
-  const enforcement = new RuleEnforcement(options, { store: router.store, env: {} } as never);
+  const listeners: Parameters<RulesContext['workloads']['subscribe']>[0][] = [];
+  const context = rulesContext({
+    workloads: { subscribe: (listener) => void listeners.push(listener) },
+  });
+  const enforcement = new RuleEnforcement(context);
   Object.assign(enforcement, { names: router.names });
-  enforcement.connect({ identities: { names: { table: {} }, containerEvents } } as never);
+  enforcement.connect(context);
   const savedIds = (): string[] => {
     router.evaluator();
     return router.store.state.ruleNames.workloads.map(([id]) => id);
@@ -688,9 +685,9 @@ test('a recreated container is protected, and leaves nothing behind once it is r
     assert.deepEqual(router.targetsAt(DB), ['db.shop']);
     router.publish(SELF, 'db.shop', DB, id, 1);
     router.subjects = { ...router.subjects, workloads: [] };
-    handleContainer({ kind: 'died', id });
+    listeners[0]?.handleContainer?.(fake({ kind: 'died', id }));
     assert.deepEqual(savedIds(), [id], 'a stopped container can start again');
-    handleContainer({ kind: 'destroyed', id });
+    listeners[0]?.handleContainer?.(fake({ kind: 'destroyed', id }));
     assert.deepEqual(savedIds(), []);
   }
 });
@@ -704,7 +701,7 @@ test('a rule that names a Compose service without its project is reported with t
     router.rules = lines.map((line) => parseRule(...(line.split(' ') as [string, string])));
     const known = knownTargetsOf(router);
     const evaluator = router.names.createEvaluator(router.rules, 'predict');
-    const [{ fix = '' } = {}] = findUnmatchedRules(evaluator, known, router.names);
+    const [{ fix = '' } = {}] = findUnmatchedRules(evaluator, known);
     return [...fix.matchAll(/'weave allow (.*?)'/g)].map(([, args = '']) =>
       args.replaceAll('.weave.local', '.'),
     );

@@ -27,7 +27,7 @@ import { compileAllowTables } from '../../../../features/rules/compile-nft-table
 import { parseRule } from '../../../../features/rules/rule.js';
 import { RuleCommands } from '../../../../features/rules/rule-commands.js';
 import { RuleDiagnostics } from '../../../../features/rules/rule-diagnostics.js';
-import { RuleFaultExchange } from '../../../../features/rules/rule-fault-exchange.js';
+import { RuleFaultExchange } from '../../../../features/rules/rule-faults.js';
 import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { createPublisherCheck } from '../../../../features/rules/target-record-trust.js';
@@ -55,6 +55,7 @@ import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-regi
 import { testContext } from '../../../support/context.js';
 import { fc } from '../../../support/fast-check.js';
 import { MemoryState } from '../../../support/policy-authority.js';
+import { rulesContext } from '../../../support/rules-context.js';
 import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.js';
 
 type RecordType = keyof typeof HOST_RECORD_TYPE;
@@ -232,24 +233,15 @@ const rules: Consumer = {
     names.register(`db.${DOMAIN}`, containerId(1), { type: 'A', data: DB });
     const port = { id: containerId(1), index: 7, addresses: [DB], labels: [], isRunning: true };
     const store = openState(disk, allowRulesStateSchema.parse({}));
-    const tracker = new RuleNameTracker({ store, ipv6Mapping: () => NO_IPV6 });
+    const tracker = new RuleNameTracker(rulesContext({ store }));
     const authority = authorityOf();
-    const deps = {
-      ...{ authority, mesh: replica.mesh, env: replica.env, allocationRange: null },
-      enforcement: { names: tracker, rules: RULES, enforcer: null, options: { exemption: null } },
-      identities: {
-        ...{ names, containers, nickname: () => 'host1' },
-        workloads: { isAttached: () => false },
-      },
+    const context = rulesContext({
+      ...{ authority, containers, mesh: replica.mesh, env: replica.env },
+      names: { table: names.table, domain: DOMAIN },
+      enforcement: { names: tracker, rules: RULES, enforcer: null, exemption: null },
       source: { describeOrigins: () => ({}), check: () => {}, diff: () => [] },
-      faults: { listUnenforcingHosts: () => [] },
-      host: { exposures: () => [], attachments: async () => [] },
-      hostDeps: { ipv6Mapping: NO_IPV6 },
-      listOffers: () => new Map(),
-      isGatewayFor: () => false,
-      hasRemoteNames: () => true,
-    };
-    const publishers = createPublisherCheck(deps as never);
+    });
+    const publishers = createPublisherCheck(context, context.authority);
     tracker.connect({
       ...authority,
       names,
@@ -257,7 +249,7 @@ const rules: Consumer = {
       records: replica.records,
       onChange: () => {},
     });
-    const diagnostics = new RuleDiagnostics(deps as never);
+    const diagnostics = new RuleDiagnostics(context);
     const compile = () =>
       compileAllowTables(tracker.createEvaluator(RULES, 'enforce'), {
         ...{ bridge: 'weave', dnsPort: 53, vms: [], routes: [], isOverlayAddress: () => true },
@@ -294,7 +286,7 @@ const rules: Consumer = {
         printer: tracker
           .createEvaluator(RULES, 'enforce')
           .targetsOf({ addresses: [PRINTER], labels: [] }),
-        preview: (await new RuleCommands(deps as never).applyFile({ text, mode: 'check' }))
+        preview: (await new RuleCommands(context).applyFile({ text, mode: 'check' }))
           .restrictedHosts,
       }),
     };
@@ -488,11 +480,7 @@ const ruleFaults: Consumer = {
   name: 'the hosts that do not enforce rules',
   records: recordsOf('ruleFault', () => fc.constantFrom('nftables', 'no-dns').map(encodeUtf8)),
   start({ mesh }) {
-    const exchange = new RuleFaultExchange({
-      mesh,
-      enforcement: { rules: [] },
-      source: {},
-    } as never);
+    const exchange = new RuleFaultExchange(testContext({ mesh }).mesh, () => null);
     return { observe: () => exchange.listUnenforcingHosts() };
   },
 };

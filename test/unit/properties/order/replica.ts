@@ -63,7 +63,7 @@ export class Replica {
     return {
       records: this.records,
       topology: {
-        self: { name: SELF },
+        self: { name: SELF, nickname: 'host1' },
         get peers() {
           return peers();
         },

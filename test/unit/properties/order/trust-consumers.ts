@@ -2,7 +2,7 @@
 
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../../features/gateway/state.js';
-import { createRuleSource } from '../../../../features/rules/rule-source.js';
+import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
@@ -18,6 +18,7 @@ import { testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../../support/policy-authority.js';
+import { rulesContext } from '../../../support/rules-context.js';
 
 const OBSERVER = 9 as PeerName;
 const WORKERS = [5, 6] as PeerName[];
@@ -103,7 +104,7 @@ export class TrustObserver {
 
   #start(members: NetworkMembership) {
     const deps = { authority: authorityOf(members), store: this.#store, env: testEnv() };
-    const rules = createRuleSource({ ...deps, domain: 'weave.local.', onChange: () => {} });
+    const rules = new RuleSource(rulesContext(deps), deps.authority, () => {});
     return { members, rules, approvals: new RouteApprovals(testContext(deps), deps.authority) };
   }
 

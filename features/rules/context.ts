@@ -1,0 +1,60 @@
+/** The contexts of the access rules, and what they say about the identities of hosts. */
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import type { HostContext } from '../../host/context.js';
+import type { RoutedNetwork } from '../../host/routes/routed-network.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import { type Ip, parseCidr } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { NameService } from '../../workloads/names/name-service.js';
+import type { AllowRuleIdentity } from './rule-evaluator.js';
+import type { AllowRulesState } from './state.js';
+
+/** What exists when enforcement starts, which is before the mesh and DNS do. */
+export type EnforcementContext = HostContext<unknown, AllowRulesState>;
+
+export interface RulesContext extends FeatureContext<unknown, AllowRulesState> {
+  /** The LAN routes of features/gateway. */
+  readonly lans: {
+    readonly plan: { readonly routedNetworks: readonly RoutedNetwork[] };
+    readonly directory: {
+      /** Returns whether a host is an approved gateway for the LAN that contains an address. */
+      isGatewayFor(host: PeerName, address: Ip): boolean;
+      /** Returns the LANs that each gateway offers, in CIDR notation. */
+      listOffers(): ReadonlyMap<PeerName, readonly string[]>;
+    };
+  };
+  readonly docker: { hasLostLease(port: string, workloadId: string): boolean } | null;
+  /** Returns whether a workload's names were lost or refused. */
+  hasUnknownNames(id: string): boolean;
+}
+
+export type WithDns<Context> = Context & { readonly names: NameService };
+
+export const hasDns = <Context extends RulesContext>(
+  context: Context,
+): context is WithDns<Context> => context.names !== null;
+
+/**
+ * Returns the addresses and the name by which allow rules can match this host. The name is derived
+ * from the host's nickname, so it matches even before it has been registered in DNS.
+ */
+export const getHostIdentity = (context: RulesContext): AllowRuleIdentity => ({
+  addresses: listHostAddresses(context),
+  labels: [toDnsLabel(context.mesh.topology.self.nickname) ?? ''],
+});
+
+export function listHostAddresses({ host, hostDeps }: EnforcementContext): Ip[] {
+  const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
+  return hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
+}
+
+/** Returns the DNS entries that hold the IPv4 addresses of hosts. */
+export const listHostEntries = ({ names }: RulesContext): DnsNameEntry[] =>
+  [...(names?.table.all() ?? [])].filter(
+    (entry) =>
+      entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID &&
+      entry.type === 'A' &&
+      isLiveNameEntry(entry),
+  );

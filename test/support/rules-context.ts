@@ -1,0 +1,23 @@
+/** Builds the context of the access rules for a host without addresses, LANs or IPv6. */
+import { DnsNameTable } from '../../dns/name-table.js';
+import type { WithDns } from '../../features/rules/context.js';
+import type { CommandContext } from '../../features/rules/known-targets.js';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
+import { type Fake, fake, testContext } from './context.js';
+
+type Context = WithDns<CommandContext>;
+
+export const rulesContext = (given: Fake<Context> = {}): Context => ({
+  ...fake<Context>({
+    ...testContext(),
+    authority: {},
+    names: { table: new DnsNameTable(), domain: 'weave.local.' },
+    host: { exposures: () => [], attachments: async () => [] },
+    hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
+    workloads: { registry: { isAttached: () => false } },
+    lans: { directory: { listOffers: () => new Map(), isGatewayFor: () => false } },
+    source: { hasUnparsableRules: false },
+    faults: { listUnenforcingHosts: () => [] },
+  }),
+  ...fake<Context>(given),
+});
