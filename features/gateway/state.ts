@@ -1,3 +1,4 @@
+/** The keys of LAN routes and exit nodes in `state.json`. */
 import * as z from 'zod';
 import { parsePeerName } from '../../lib/core/peer-name.js';
 import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';

@@ -1,3 +1,8 @@
+/**
+ * Probes the LANs that this host offers, to find out which other gateways are on them
+ * (lan-monitor.ts), which machines reply, and whether their return routes lead to this host.
+ */
+
 import { LAN_SENDERS_SET } from '../../../host/firewall/unmasqueraded-lan-rules.js';
 import type { LanProber } from '../../../host/linux/lan-prober.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
