@@ -35,7 +35,6 @@ import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpo
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
 import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { readMulticastGroup } from '../../../../lib/core/multicast-group.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { HostEndpoints } from '../../../../mesh/pair/host-endpoints.js';
@@ -64,7 +63,6 @@ const DOMAIN = 'weave.local.';
 const EXTERN = 'weave:extern';
 const DB = '10.32.1.1' as Ip;
 const PRINTER = '192.168.1.9' as Ip;
-const NO_IPV6 = new Ipv4ToIpv6Mapping(null);
 const publisher = fc.constantFrom(...PUBLISHERS);
 const containerId = (number: number): string => `${number}`.repeat(64);
 const json = (value: unknown): Uint8Array => encodeUtf8(JSON.stringify(value));
