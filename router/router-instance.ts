@@ -7,7 +7,7 @@
 
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
-import { createDashboard, subscribeToPeerRtts } from '../features/dashboard/index.js';
+import { Dashboard, RttExchange } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
@@ -17,13 +17,12 @@ import {
   createPolicyRoutes,
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
-import { createMulticastFeature } from '../features/multicast/index.js';
+import { startMulticast } from '../features/multicast/index.js';
 import { assertNoSavedRules, RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import { StateFileName } from '../lib/api/host-resource-names.js';
 import type { ResetReply } from '../lib/api/router-client.js';
-import type { RouterFeature } from '../lib/api/router-feature.js';
 import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
@@ -43,7 +42,7 @@ import { createMeshContext, startPeerCommands } from './peers/index.js';
 import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-host.js';
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
-import { startReporting } from './report/index.js';
+import { startReporting } from './report/reporter.js';
 import { formatResetCommand } from './state/check-state-files.js';
 import { RouterTakeOver } from './upgrade/take-over.js';
 
@@ -66,13 +65,7 @@ export type RouterInstance = Awaited<ReturnType<typeof startInstance>>;
  * @throws {WeaveError} With a message for the user.
  */
 export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
-  const { env, store, scope, kubernetes } = base;
-  const add = <F extends RouterFeature | null>(name: string, feature: F): F => {
-    if (feature === null) return feature;
-    base.register(feature);
-    scope.add(name, () => feature.stop?.());
-    return feature;
-  };
+  const { env, store, kubernetes } = base;
 
   // 1. Read the stored state and inspect the host, without changing either.
   const takeOver = new RouterTakeOver(base.config, env);
@@ -89,10 +82,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
   const enforcement = new RuleEnforcement(hostContext);
 
-  const dataPlane = add(
-    'forwarding',
-    await loadDataPlane(hostContext, { localPeer, host, onFatalError: base.exit }),
-  );
+  const dataPlane = await loadDataPlane(hostContext);
 
   const preload = async (): Promise<void> => {
     await preloadWorkloadModules(config);
@@ -118,23 +108,14 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const meshContext = createMeshContext(hostContext, { dataPlane, changeIdentity });
   const { peers } = meshContext;
 
-  const multicast = add(
-    'multicast groups',
-    createMulticastFeature(localPeer, {
-      ...meshContext,
-      dataPlane: dataPlane.sleeve,
-      dataPlaneStatus: dataPlane.status,
-      listWorkloads: () => workloads.attachments.listWorkloads(),
-      portSecurityReport: () => host.portSecurity.report(),
-    }),
-  );
-  const rttExchange = subscribeToPeerRtts(meshContext.mesh, env);
-
   const gateway = await startGateway(meshContext);
 
   const sections = [cniStoreSection, dockerStateSection];
   const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
   const context = { ...meshContext, ...workloads };
+
+  const multicast = startMulticast(context, { dataPlane });
+  const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
 
   const docker = await startDocker(context, context.linger);
 
@@ -169,23 +150,14 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   const api = createRouterHttpApi(context);
 
-  const reporting = add(
-    'reporting',
-    await startReporting(context, { ...base, dataPlane, peers, workloads, policies, api }),
-  );
-  if (policies !== null)
-    context.register({ routes: createPolicyRoutes(policies, reporting.findEndpoint) });
-  const dashboard = add(
-    'dashboard',
-    createDashboard({
-      ...context,
-      rttExchange,
-      report: reporting.reporter.report,
-      probeReadiness: () => reporting.reporter.health.checkReadiness(),
-      attachments: () => context.attachments.list(),
-      takeEvents: () => context.features.flatMap((feature) => feature.takeEvents?.() ?? []),
-    }),
-  );
+  const { reporter, findEndpoint } = await startReporting(context, {
+    dataPlane,
+    peers,
+    policies,
+    api,
+  });
+  if (policies !== null) context.register({ routes: createPolicyRoutes(policies, findEndpoint) });
+  const dashboard = new Dashboard(context, { reporter, rttExchange });
 
   const peerCommands = startPeerCommands(context, { dataPlane });
   startRejoining(context, { peerCommands, changeIdentity });
@@ -231,7 +203,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   peers.startHostChecks();
 
   startHostRepairs(hostContext, (hasLegacyContainers) =>
-    multicast.setReceiveAllGroups('workloads', hasLegacyContainers ? 'legacy-containers' : null),
+    multicast.setReceiveAllGroups(hasLegacyContainers ? 'legacy-containers' : null),
   );
   lifecycle.phase = 'ready';
 
@@ -249,7 +221,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   kubernetes?.start(context, {
     cni,
-    reporter: reporting.reporter,
+    reporter,
     peerCommands,
     rotator: membership,
   });

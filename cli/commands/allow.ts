@@ -9,8 +9,7 @@ import {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
-import { listOutOfSyncHosts } from '../../lib/health/absent-hosts.js';
-import { assessHostHealth } from '../../lib/health/host-health.js';
+import { assessHostHealth, listOutOfSyncHosts } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';

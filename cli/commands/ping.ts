@@ -9,12 +9,12 @@ import {
 } from '../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/absent-hosts.js';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
+import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/host-health.js';
 import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';

@@ -26,7 +26,7 @@ import {
   joinLines,
   printResult,
 } from '../command-interface.js';
-import { checkRoutes } from '../doctor/route-checks.js';
+import { checkRoutes } from '../doctor/data-sources.js';
 import { fetchReportAfterChange } from './allow.js';
 
 const NETWORK = required(

@@ -19,16 +19,16 @@ import {
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../../lib/core/ip.js';
 import { createSkippedCheck, type Problem } from '../../lib/core/problem.js';
 import {
-  describeAbsentHost,
-  describeAbsentHosts,
-  listAbsentHosts,
-  listOutOfSyncHosts,
-} from '../../lib/health/absent-hosts.js';
-import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
 } from '../../lib/health/find-endpoint.js';
+import {
+  describeAbsentHost,
+  describeAbsentHosts,
+  listAbsentHosts,
+  listOutOfSyncHosts,
+} from '../../lib/health/host-health.js';
 import { appendHostProblem } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';

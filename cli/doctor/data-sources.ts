@@ -3,14 +3,17 @@
  * Each function throws if its data is unavailable. The check is then reported as skipped, and
  * cannot pass by accident.
  */
-
-import { AllowRuleEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
+import {
+  AllowRuleEndpoints,
+  ExitNodeEndpoints,
+  ROUTE_CHECK_ENDPOINT,
+} from '../../lib/api/allow-and-route-endpoints.js';
 import { FirewallProbeEndpoints, type ProbePacket } from '../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
+import type { Problem } from '../../lib/core/problem.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import type { CommandContext } from '../command-interface.js';
-import { checkRoutes } from './route-checks.js';
 
 export function createDoctorDataSources({ host, router, printNote }: CommandContext) {
   return {
@@ -44,3 +47,15 @@ export function createDoctorDataSources({ host, router, printNote }: CommandCont
 }
 
 export type DoctorDataSources = ReturnType<typeof createDoctorDataSources>;
+
+/** Asks the router to probe the LAN routes and the exit node that this host uses. */
+export async function checkRoutes(
+  router: CommandContext['router'],
+  report: RouterStatusReport,
+): Promise<Problem[]> {
+  const [lans, exitNode] = await Promise.all([
+    report.WeaveNet?.lanRoutes ? router.call(ROUTE_CHECK_ENDPOINT, {}) : null,
+    report.WeaveNet?.exitNodes?.summary ? router.call(ExitNodeEndpoints.check, {}) : null,
+  ]);
+  return [...(lans?.checks ?? []), ...(exitNode?.checks ?? [])];
+}

@@ -1,8 +1,8 @@
-/**
- * The HTTP routes for the dashboard's static files and JSON data. The modules that implement them
- * are imported on first use.
- */
+/** The HTTP routes for the dashboard's static files and JSON data. */
+
+import { readFile } from 'node:fs/promises';
 import { ApiPath } from '../../lib/api/http-paths.js';
+import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
@@ -12,9 +12,9 @@ import {
   type Route,
   STATUS_LISTENER_ROUTE_OPTIONS,
 } from '../../lib/core/http/io/route-helpers.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
-import type { HistoryRecorder } from './history-recorder.js';
-import type { DashboardFileName } from './static-files.js';
+import { buildDashboardOverview } from '../../lib/health/build-overview.js';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [
@@ -29,27 +29,39 @@ const POLICY = [
   "frame-ancestors 'none'",
 ].join('; ');
 
-const FILES: readonly (readonly [path: string, file: DashboardFileName, type: string])[] = [
+const FILES: readonly (readonly [path: string, file: string, type: string])[] = [
   [ApiPath.page, 'index.html', 'text/html; charset=utf-8'],
   [ApiPath.pageScript, 'app.js', 'text/javascript; charset=utf-8'],
   [ApiPath.pageStyle, 'style.css', 'text/css; charset=utf-8'],
 ];
 
-/** The functions that provide the data for the dashboard's overview of the network. */
-export interface DashboardDataSources {
-  readonly report: () => Promise<RouterStatusReport>;
-  /** Runs the readiness probe, so that the next report includes its result. */
-  readonly probeReadiness: () => Promise<unknown>;
-  readonly attachments: () => Promise<readonly WorkloadAttachmentInfo[]>;
+export interface DashboardReporter {
+  report(): Promise<RouterStatusReport>;
+  readonly health: { checkReadiness(): Promise<unknown> };
 }
 
-export type DashboardHistorySource = Pick<HistoryRecorder, 'events' | 'history'>;
+export interface DashboardHistorySource {
+  readonly events: readonly NetworkEvent[];
+  readonly history: NetworkHistory;
+}
 
 export function createDashboardRoutes(
-  sources: DashboardDataSources,
+  reporter: DashboardReporter,
+  attachments: { list(): Promise<readonly WorkloadAttachmentInfo[]> },
   recorder: DashboardHistorySource,
 ): Route[] {
-  return [...overviewRoutes(sources, recorder), ...pageRoutes()];
+  const overview = singleFlight(async () => {
+    // Run the readiness probe first, so that the report includes its result.
+    await reporter.health.checkReadiness();
+    const [report, attached] = await Promise.all([reporter.report(), attachments.list()]);
+    return buildDashboardOverview(report, attached, recorder.events);
+  });
+  const history = singleFlight(async () => recorder.history);
+  return [
+    createGetRoute(OverviewEndpoints.overview, overview, STATUS_LISTENER_ROUTE_OPTIONS),
+    createGetRoute(OverviewEndpoints.history, history, STATUS_LISTENER_ROUTE_OPTIONS),
+    ...pageRoutes(),
+  ];
 }
 
 function pageRoutes(): Route[] {
@@ -58,8 +70,8 @@ function pageRoutes(): Route[] {
     path,
     listeners: ['status'],
     handle: async (_request, reply) => {
-      const { readDashboardFile } = await import('./static-files.js');
-      const text = await readDashboardFile(file);
+      const built = resolvePackageFile(import.meta.url, `dist/features/dashboard/browser/${file}`);
+      const text = await readFile(built, 'utf8');
       reply.setHeader('Content-Security-Policy', POLICY);
       reply.setHeader('Referrer-Policy', 'no-referrer');
       // Prevent browsers from showing a stale cached page after the router is upgraded.
@@ -67,19 +79,4 @@ function pageRoutes(): Route[] {
       return sendResponse(reply, 200, type, text);
     },
   }));
-}
-
-/** Returns the JSON routes that the dashboard, `weave top` and `weave events` use. */
-function overviewRoutes(sources: DashboardDataSources, recorder: DashboardHistorySource): Route[] {
-  const overview = singleFlight(async () => {
-    const { buildDashboardOverview } = await import('../../lib/health/build-overview.js');
-    await sources.probeReadiness();
-    const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
-    return buildDashboardOverview(report, attachments, recorder.events);
-  });
-  const history = singleFlight(async () => recorder.history);
-  return [
-    createGetRoute(OverviewEndpoints.overview, () => overview(), STATUS_LISTENER_ROUTE_OPTIONS),
-    createGetRoute(OverviewEndpoints.history, () => history(), STATUS_LISTENER_ROUTE_OPTIONS),
-  ];
 }

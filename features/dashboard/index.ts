@@ -1,32 +1,99 @@
 /**
- * The entry point of the dashboard. It serves the web page and records the history of the network.
- * It also serves the JSON overview of the network, which `weave top` and `weave events` use too.
+ * The entry point of the dashboard. It serves the web page, and the overview that `weave top` and
+ * `weave events` use too. It polls the network every ten seconds to record history and events.
  */
+
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
+import { formatEvent } from '../../lib/api/overview-format.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
-import type { Env } from '../../lib/core/env.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';
-import { createDashboardRoutes, type DashboardDataSources } from './http-routes.js';
+import { formatPeerName } from '../../lib/core/peer-name.js';
+import { buildNetworkSnapshot } from '../../lib/health/build-overview.js';
+import { LinkHistory } from '../../lib/health/link-history.js';
+import { NetworkEventLog } from '../../lib/health/network-event-log.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import { createDashboardRoutes, type DashboardReporter } from './http-routes.js';
 import { RttExchange } from './rtt-exchange.js';
+import type { DashboardState } from './state.js';
 
-export type { RttExchange };
+export { RttExchange };
 
-export interface DashboardDeps extends HistoryRecorderDeps, DashboardDataSources {}
-
-export interface Dashboard extends RouterFeature {
-  /** Starts recording the history. Call it once the router is ready. */
-  start(): void;
-}
-
+const INTERVAL_MS = 10_000;
 /**
- * Subscribes to the round-trip times that other peers publish. Call this function before the router
- * connects to any peer, so that no measurement is missed. Pass the result to `createDashboard`.
+ * A sample needs a status report, whose cost grows with the network. After each sample, the
+ * recorder therefore skips one interval for every HOSTS_PER_SKIP hosts. MAX_SKIPS ensures that
+ * every minute still gets a sample.
  */
-export function subscribeToPeerRtts(mesh: Pick<Mesh, 'records'>, { clock }: Env): RttExchange {
-  return new RttExchange(mesh.records, clock.nowMs());
+const HOSTS_PER_SKIP = 250;
+const MAX_SKIPS = 4;
+const EVENT_INTERVAL_MS = 1_000;
+
+type DashboardContext = FeatureContext<unknown, DashboardState> & {
+  readonly features: readonly RouterFeature[];
+};
+
+interface Sources {
+  readonly reporter: DashboardReporter;
+  /** It must exist before the router connects to any peer, so that it misses no measurement. */
+  readonly rttExchange: RttExchange;
 }
 
-export function createDashboard(deps: DashboardDeps): Dashboard {
-  const recorder = new HistoryRecorder(deps);
-  return { routes: createDashboardRoutes(deps, recorder), start: () => recorder.start() };
+export class Dashboard {
+  readonly #context: DashboardContext;
+  readonly #sources: Sources;
+  readonly #events: NetworkEventLog;
+  readonly #history = new LinkHistory();
+
+  constructor(context: DashboardContext, sources: Sources) {
+    const { store, mesh, env, attachments } = context;
+    this.#context = context;
+    this.#sources = sources;
+    this.#events = new NetworkEventLog(store.state.eventLog, env.clock.nowMs());
+    context.register({ routes: createDashboardRoutes(sources.reporter, attachments, this) });
+    mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
+  }
+
+  /** The events, newest first. */
+  get events(): readonly NetworkEvent[] {
+    return this.#events.list;
+  }
+
+  get history(): NetworkHistory {
+    return { hosts: this.#history.hosts, roundTrips: this.#sources.rttExchange.report() };
+  }
+
+  /** Starts recording the history. Call it once the router is ready. */
+  start(): void {
+    const { rttExchange, reporter } = this.#sources;
+    const { scheduler, clock } = this.#context.env;
+    scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
+      const events = this.#context.features.flatMap((feature) => feature.takeEvents?.() ?? []);
+      if (events.length === 0) return;
+      this.#events.append(events);
+      this.#logAndSave(events);
+    });
+    let skips = 0;
+    scheduler.every(INTERVAL_MS, 'the network', async () => {
+      if (skips-- > 0) return;
+      const status = await reporter.report();
+      await nextTurn();
+      const snapshot = buildNetworkSnapshot(status);
+      skips = Math.min(MAX_SKIPS, Math.floor(snapshot.hosts.length / HOSTS_PER_SKIP));
+      await nextTurn();
+      this.#history.addSample(snapshot, clock.nowMs());
+      const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
+        name === null || path === null ? [] : [[name, path.roundTripMs]],
+      );
+      rttExchange.publish(new Map(measured), clock.nowMs());
+      this.#logAndSave(this.#events.update(snapshot, clock.nowMs(), clock.wallMs()));
+    });
+  }
+
+  #logAndSave(newEvents: readonly NetworkEvent[]): void {
+    const { store, env } = this.#context;
+    for (const event of newEvents) env.log.info(formatEvent(event));
+    const eventLog = this.#events.snapshot;
+    if (!isDeepStrictEqual(eventLog, store.state.eventLog)) store.update({ eventLog });
+  }
 }

@@ -1,6 +1,6 @@
 /** The dashboard's section of `state.json`. */
 import * as z from 'zod';
-import { HEALTH_LEVELS, HOST_STATES } from '../../lib/api/host-state.js';
+import { HEALTH_LEVELS, HOST_STATES } from '../../lib/api/network-overview.js';
 
 const networkEvent = z.object({
   atSeconds: z.number(),

@@ -7,7 +7,7 @@
  * A record starts with the host's 64-bit process UID and a type byte. Integers are big-endian.
  * - Type 0 is followed by a 16-bit count of IPv4 groups, the IPv4 groups (4 bytes each), and the
  *   IPv6 groups (16 bytes each).
- * - Type 1 means that the host needs every group. It is followed by a code from flood-reasons.ts.
+ * - Type 1 means that the host needs every group. It is followed by a `MulticastFloodReason`.
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
@@ -21,8 +21,11 @@ import {
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { parseReasonCode } from '../../lib/core/untrusted-text.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
-import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
-import { MAX_MULTICAST_GROUPS } from './local-listeners.js';
+import {
+  MAX_MULTICAST_GROUPS,
+  MULTICAST_FLOOD_REASONS,
+  type MulticastFloodReason,
+} from './local-listeners.js';
 
 /**
  * The set of multicast groups that a host needs, or a code that explains why the host needs every
@@ -50,12 +53,14 @@ interface GroupRecord {
   readonly subscription: MulticastSubscription;
 }
 
+/**
+ * Called when a remote host's multicast subscriptions change. `needs` is null if the host's
+ * subscriptions are unknown, in which case it must be sent every group.
+ */
+type ChangeListener = (host: PeerName, needs: MulticastSubscription | null) => void;
+
 export class GroupSubscriptionTable {
-  /**
-   * Called when a remote host's multicast subscriptions change. `needs` is null if the host's
-   * subscriptions are unknown, in which case it must be sent every group.
-   */
-  onSubscriptionChanged: (host: PeerName, needs: MulticastSubscription | null) => void = () => {};
+  readonly #onChange: ChangeListener;
   readonly #deps: GroupSubscriptionTableDeps;
   /**
    * The latest list of multicast subscriptions that each host has published, even if the host has
@@ -69,7 +74,8 @@ export class GroupSubscriptionTable {
   readonly #activeSubscriptions = new Map<PeerName, MulticastSubscription>();
   #hostGroupPairCount = 0;
 
-  constructor(deps: GroupSubscriptionTableDeps) {
+  constructor(deps: GroupSubscriptionTableDeps, onChange: ChangeListener) {
+    this.#onChange = onChange;
     this.#deps = deps;
     deps.records.subscribe(HOST_RECORD_TYPE.groups, {
       decode: decodeMulticastSubscriptions,
@@ -121,7 +127,7 @@ export class GroupSubscriptionTable {
       this.#hostGroupPairCount += countOf(needs);
       this.#activeSubscriptions.set(host, needs);
     }
-    this.onSubscriptionChanged(host, this.subscriptionOf(host));
+    this.#onChange(host, this.subscriptionOf(host));
   }
 }
 

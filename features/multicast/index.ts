@@ -1,72 +1,113 @@
-/**
- * Entry point of the multicast feature, which sends a group's traffic only to the hosts that have
- * listeners for that group.
- */
-
-import type { RouterFeature } from '../../lib/api/router-feature.js';
-import type { PortSecurityReport } from '../../lib/api/status-report.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { cacheResult } from '../../lib/core/cache-result.js';
+import type { Env } from '../../lib/core/env.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
-import { buildMulticastReport } from './build-multicast-report.js';
-import { registerMulticastMetrics } from './metrics.js';
-import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { MulticastFloodReason } from './local-listeners.js';
+import { type MulticastAction, MulticastTable } from './multicast-table.js';
+import { buildMulticastReport, registerMulticastMetrics } from './status.js';
 
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;
 
-interface LocalWorkload {
-  readonly container: { readonly name: string | null } | null;
-  readonly target: string;
-  readonly mac: string;
-  readonly portName: string;
+interface DataPlane {
+  readonly sleeve: SleeveTransport;
+  /** Returns null if the data plane does not respond. */
+  status(): Promise<DataPlaneStatus | null>;
 }
 
-/**
- * Dependencies of the multicast feature. The functions declared here are called only to build a
- * status report, so they may rely on components that are created after this feature.
- */
-export interface MulticastDeps extends MulticastServiceDeps {
-  /** Returns the status of the data plane, or null if it does not respond. */
-  readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;
-  readonly listWorkloads: () => Promise<readonly LocalWorkload[]>;
-  /** Returns the drop counters of the bridge ports. */
-  readonly portSecurityReport: () => PortSecurityReport;
-}
-
-export interface MulticastFeature
-  extends RouterFeature,
-    Pick<MulticastService, 'setReceiveAllGroups'> {}
-
-/**
- * Creates the multicast feature. Call this before the mesh starts, so that no host's group
- * subscriptions are missed.
- */
-export function createMulticastFeature(localPeer: PeerName, deps: MulticastDeps): MulticastFeature {
-  const service = new MulticastService(localPeer, deps);
+/** Starts the feature. Call it before the mesh starts, so that no subscription is missed. */
+export function startMulticast(
+  context: FeatureContext,
+  { dataPlane }: { dataPlane: DataPlane },
+): MulticastService {
+  const { attachments, env, host, mesh } = context;
+  const service = new MulticastService(context, dataPlane.sleeve);
   const nameWorkloads = async () =>
-    (await deps.listWorkloads()).map(({ container, target, mac, portName }) => ({
+    (await attachments.listWorkloads()).map(({ container, target, mac, portName }) => ({
       name: container?.name ?? target,
       mac,
       portName,
     }));
-  const workloadNames = cacheResult(nameWorkloads, NAMES_VALID_MS, deps.env.clock);
-  const nicknameOf = (peer: PeerName): string => deps.mesh.topology.peers.get(peer)?.nickname ?? '';
-  return {
+  const workloadNames = cacheResult(nameWorkloads, NAMES_VALID_MS, env.clock);
+  const nicknameOf = (peer: PeerName): string => mesh.topology.peers.get(peer)?.nickname ?? '';
+  context.register({
+    registerMetrics: registerMulticastMetrics,
     report: async () => {
-      const streams = (await deps.dataPlaneStatus())?.streams ?? [];
-      const status = service.status();
+      const streams = (await dataPlane.status())?.streams ?? [];
+      const status = service.table.status();
       const hasSenders = streams.length > 0;
       const hasListeners = status.groups.some(({ listeners }) =>
         listeners.some((listener) => listener.workloads.length > 0),
       );
       const workloads = hasSenders || hasListeners ? await workloadNames() : [];
-      const ports = hasSenders ? deps.portSecurityReport() : null;
-      const section = buildMulticastReport({ status, workloads }, streams, ports, nicknameOf);
-      return { multicast: section };
+      const ports = hasSenders ? host.portSecurity.report() : null;
+      return { multicast: buildMulticastReport({ status, workloads }, streams, ports, nicknameOf) };
     },
-    registerMetrics: registerMulticastMetrics,
-    setReceiveAllGroups: (component, reason) => service.setReceiveAllGroups(component, reason),
-    stop: () => service.stop(),
-  };
+  });
+  return service;
+}
+
+class MulticastService {
+  readonly table: MulticastTable;
+  readonly #env: Env;
+  #timer: NodeJS.Timeout | undefined;
+  #isStopped = false;
+
+  constructor({ localPeer, mesh, env, scope }: FeatureContext, sleeve: SleeveTransport) {
+    const { peers } = mesh.topology;
+    this.#env = env;
+    this.table = new MulticastTable(
+      localPeer,
+      {
+        records: mesh.records,
+        hosts: () => peers.keys(),
+        uidOf: (host) => peers.get(host)?.uid ?? null,
+        onAction: (action) => perform(action, sleeve),
+      },
+      env.clock.nowMs(),
+    );
+    mesh.onPeersChanged(() => this.table.handlePeersChanged());
+    sleeve.onSnoopingEvent = (message) =>
+      this.#run((nowMs) => this.table.handleMessage(message, nowMs));
+    this.#setTimer();
+    scope.add('multicast groups', () => {
+      this.#isStopped = true;
+      clearTimeout(this.#timer);
+    });
+  }
+
+  /** See `MulticastTable.setReceiveAllGroups`. */
+  setReceiveAllGroups(reason: MulticastFloodReason | null): void {
+    this.#run((nowMs) => this.table.setReceiveAllGroups(reason, nowMs));
+  }
+
+  #run(input: (nowMs: number) => void): void {
+    input(this.#env.clock.nowMs());
+    this.#setTimer();
+  }
+
+  #setTimer(): void {
+    clearTimeout(this.#timer);
+    if (this.#isStopped) return;
+    const sleepMs = Math.max(0, this.table.nextTimeoutMs() - this.#env.clock.nowMs());
+    const handleTimeout = (): void => this.#run((nowMs) => this.table.handleTimeout(nowMs));
+    // Defer with setImmediate so that, after a process stall, queued reports are handled before the
+    // timeout.
+    this.#timer = setTimeout(() => setImmediate(handleTimeout), Math.ceil(sleepMs));
+  }
+}
+
+function perform(action: MulticastAction, sleeve: SleeveTransport): void {
+  switch (action.type) {
+    case 'ask':
+      sleeve.sendMulticastQuery(action.question);
+      return;
+    case 'needs':
+      sleeve.setGroups(action.host, action.macs);
+      return;
+    case 'hear-reports':
+      sleeve.setReportDelivery(action.isWanted);
+  }
 }

@@ -17,13 +17,16 @@ import {
 } from '../../lib/core/multicast-group.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/token-bucket.js';
-import { MULTICAST_FLOOD_REASONS, type MulticastFloodReason } from './flood-reasons.js';
 import {
   GroupSubscriptionTable,
   type GroupSubscriptionTableDeps,
   type MulticastSubscription,
 } from './group-subscriptions.js';
-import { LocalMulticastListenerTable } from './local-listeners.js';
+import {
+  LocalMulticastListenerTable,
+  MULTICAST_FLOOD_REASONS,
+  type MulticastFloodReason,
+} from './local-listeners.js';
 
 /**
  * How long to collect subscription changes before announcing them to other hosts. An application
@@ -71,20 +74,17 @@ interface MulticastGroupStatus {
 export interface MulticastTableDeps extends GroupSubscriptionTableDeps {
   /** Returns all hosts in the topology, including this host. */
   readonly hosts: () => Iterable<PeerName>;
+  /** Receives actions synchronously. */
+  readonly onAction: (action: MulticastAction) => void;
 }
 
 export class MulticastTable {
-  /** Receives actions synchronously. Must be set before any method is called. */
-  onAction: (action: MulticastAction) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
   readonly #localListeners: LocalMulticastListenerTable;
   readonly #subscriptions: GroupSubscriptionTable;
-  /**
-   * Requests from other components for this host to receive every multicast group. The key is the
-   * component's name and the value is its reason.
-   */
-  readonly #floodReasonByComponent = new Map<string, MulticastFloodReason>();
+  /** The reason given to `setReceiveAllGroups`. */
+  #requestedFloodReason: MulticastFloodReason | null = null;
   readonly #publishLimit: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
   /**
@@ -103,12 +103,11 @@ export class MulticastTable {
     this.#deps = deps;
     this.#localListeners = new LocalMulticastListenerTable(nowMs);
     this.#publishLimit = new TokenBucket(PUBLISH_LIMIT, nowMs);
-    this.#subscriptions = new GroupSubscriptionTable(deps);
-    this.#subscriptions.onSubscriptionChanged = (host, needs) => {
+    this.#subscriptions = new GroupSubscriptionTable(deps, (host, needs) => {
       const macs =
         needs === null || typeof needs === 'string' ? null : [...needs].map(multicastGroupToMac);
-      this.onAction({ type: 'needs', host, macs });
-    };
+      this.#deps.onAction({ type: 'needs', host, macs });
+    });
   }
 
   /** Handles an IGMP or MLD event from the local bridge. */
@@ -127,11 +126,10 @@ export class MulticastTable {
 
   /**
    * Requests that this host receive every multicast group, or withdraws the request if `reason` is
-   * null. Each component's request is tracked separately.
+   * null.
    */
-  setReceiveAllGroups(component: string, reason: MulticastFloodReason | null, nowMs: number): void {
-    if (reason === null) this.#floodReasonByComponent.delete(component);
-    else this.#floodReasonByComponent.set(component, reason);
+  setReceiveAllGroups(reason: MulticastFloodReason | null, nowMs: number): void {
+    this.#requestedFloodReason = reason;
     this.#schedulePublish(nowMs);
   }
 
@@ -178,7 +176,7 @@ export class MulticastTable {
   }
 
   get #localSubscription(): MulticastSubscription {
-    const [reason = this.#localListeners.incompleteReason] = this.#floodReasonByComponent.values();
+    const reason = this.#requestedFloodReason ?? this.#localListeners.incompleteReason;
     return reason ?? new Set(this.#localListeners.groups);
   }
 
@@ -194,12 +192,12 @@ export class MulticastTable {
     this.#schedulePublish(nowMs);
     let question = this.#localListeners.pollQuery();
     for (; question !== null; question = this.#localListeners.pollQuery()) {
-      this.onAction({ type: 'ask', question });
+      this.#deps.onAction({ type: 'ask', question });
     }
     const isWanted = this.#localListeners.hasRouter;
     if (isWanted === this.#deliversReports) return;
     this.#deliversReports = isWanted;
-    this.onAction({ type: 'hear-reports', isWanted });
+    this.#deps.onAction({ type: 'hear-reports', isWanted });
   }
 
   #publish(nowMs: number): void {

@@ -3,14 +3,41 @@
  * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
  * `hosts`.
  */
-
 import type { ContainerHealth } from '../core/container-types.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
-import type { Problem } from '../core/problem.js';
+import type { Problem, Severity } from '../core/problem.js';
 import type { PeerTraffic } from '../core/protocol-status.js';
 import type { AllowRulesReport } from './allow-and-route-endpoints.js';
-import type { HealthLevel, HostState } from './host-state.js';
 import type { FlowReport, MemberRole } from './status-report.js';
+
+export const HOST_STATES = [
+  /** The host that produced the report. */
+  'self',
+  'connected',
+  /** Connected without encryption. */
+  'unencrypted',
+  /** The direct link is missing or avoided. Other hosts relay the traffic. */
+  'relayed',
+  /** Connected, with high latency. */
+  'slow',
+  /** Connected, with packet loss. */
+  'lossy',
+  /** The first connection attempt is still in progress. */
+  'connecting',
+  /**
+   * The host's router is not running. If the router was shut down cleanly, this state is not
+   * treated as a fault during the first hour.
+   */
+  'stopped',
+  /** An ephemeral host that cannot be reached and will be removed. This is not a fault. */
+  'absent',
+  'unreachable',
+] as const;
+export type HostState = (typeof HOST_STATES)[number];
+
+/** The severities that a host can have, from best to worst. `ok` means that it has no problem. */
+export const HEALTH_LEVELS = ['ok', 'warning', 'fault'] as const satisfies Severity[];
+export type HealthLevel = (typeof HEALTH_LEVELS)[number];
 
 /**
  * The endpoints that the dashboard and `weave top` poll. They are read-only, so they are also

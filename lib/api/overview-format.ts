@@ -1,6 +1,8 @@
 /** Formatting helpers for the network status that `weave top` and the web dashboard display. */
-import type { HostState } from './host-state.js';
-import type { NetworkEvent, NetworkOverview } from './network-overview.js';
+
+import type { Fix } from '../core/problem.js';
+import type { HostState, NetworkEvent, NetworkOverview } from './network-overview.js';
+import type { MulticastStatusReport } from './status-report.js';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   self: 'this host',
@@ -82,3 +84,54 @@ export function formatBitRate(bitsPerSecond: number): string {
  */
 export const formatLatency = (ms: number): string =>
   `${ms.toFixed(ms < 10 ? 2 : ms < 100 ? 1 : 0)} ms`;
+
+type Group = MulticastStatusReport['groups'][number];
+
+/**
+ * Returns the table rows for status output, with the local senders and the receiving hosts of each
+ * group.
+ */
+export function buildMulticastStatusRows(multicast: MulticastStatusReport | undefined): {
+  readonly group: string;
+  readonly from: readonly string[];
+  readonly to: readonly string[];
+}[] {
+  const { groups = [], floodedHosts: everything = [] } = multicast ?? {};
+  const hostOf = ({ peer, nickname }: { readonly peer: string; readonly nickname: string }) =>
+    nickname || peer;
+  const isInUse = ({ senders, listeners }: Group): boolean =>
+    listeners.length > 0 || senders.some(({ framesPerSecond }) => framesPerSecond > 0);
+  const rows = groups.filter(isInUse).map(({ group, senders, listeners }) => ({
+    group,
+    from: senders.map((sender) => `${sender.workload}, ${sender.framesPerSecond} frames/s`),
+    to: listeners.map((host) =>
+      host.workloads.length === 0 ? hostOf(host) : `${hostOf(host)} (${host.workloads.join(', ')})`,
+    ),
+  }));
+  const reasons = [...new Set(everything.map(({ reason }) => reason))];
+  const floods = reasons.map((reason) => {
+    const hosts = everything.filter((host) => host.reason === reason).map(hostOf);
+    return `${hosts.join(', ')}: ${reason}`;
+  });
+  return floods.length === 0 ? rows : [...rows, { group: 'every group', from: [], to: floods }];
+}
+
+// Finds the shell commands in a problem's texts, so that the dashboard can offer to copy them. In
+// each result, prose is at the even indexes and commands are at the odd ones.
+
+/** Matches a command in single quotes, but not an apostrophe inside a word. */
+const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
+
+export const splitAtQuotedCommands = (text: string): string[] => text.split(QUOTED);
+
+export function splitFixAtCommands({ text, command }: Fix): string[] {
+  if (command === null) return text.startsWith('weave ') ? ['', text] : splitAtQuotedCommands(text);
+  // The command may contain quotes of its own, so it must not be split at them.
+  const start = text.indexOf(command);
+  if (start < 0) return [`${text}: `, command];
+  return [
+    ...splitAtQuotedCommands(text.slice(0, start).replace(/['"]$/, '')),
+    command,
+    ...splitAtQuotedCommands(text.slice(start + command.length).replace(/^['"]/, '')),
+  ];
+}

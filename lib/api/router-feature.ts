@@ -1,9 +1,8 @@
 /**
  * The interface between the daemon and a feature such as Docker support or `weave allow`.
  *
- * Each feature directory has an `index.ts` whose functions create the feature. router/router-instance.ts
- * calls them in start order. The HTTP server, the report and `/metrics` then loop over the results,
- * so they know nothing about any particular feature.
+ * A feature passes it to `context.register`. The HTTP server, the report and `/metrics` loop over
+ * what is registered, so they know nothing about any particular feature.
  */
 
 import type { Route } from '../core/http/io/route-helpers.js';
@@ -26,11 +25,6 @@ export interface RouterFeature {
    * Add every new source of events to test/unit/lib/health/event-sources.test.ts.
    */
   takeEvents?(): readonly NetworkEvent[];
-  /**
-   * Stops the feature. Features stop in the reverse order of their creation. This is also called
-   * after a failed start, so it must cope with a feature that has not started completely.
-   */
-  stop?(): Promise<void> | void;
 }
 
 /**

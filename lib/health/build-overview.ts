@@ -2,18 +2,19 @@
  * Builds the dashboard's overview from the router's report. The types are in
  * lib/api/network-overview.ts.
  */
-
 import { createMemberLabeler } from '../api/host-labels.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
-import { buildMulticastStatusRows } from '../api/multicast-status-rows.js';
 import {
+  type AccessRuleSummary,
   type FrameDropSummary,
   type HostStatusSummary,
+  type LanRouteSummary,
   MAX_HEALTHY_LINKS_IN_OVERVIEW,
   type NetworkOverview,
   OverviewLinkState,
   type PeerConnectionSummary,
 } from '../api/network-overview.js';
+import { buildMulticastStatusRows } from '../api/overview-format.js';
 import type {
   DataPlaneReport,
   PeerStatusReport,
@@ -35,9 +36,7 @@ import {
 } from './host-health.js';
 import type { Connection } from './list-connections.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
-import { problemsOf } from './problem-list.js';
-import { summarizeHealth } from './summarize-health.js';
-import { summarizeRoutes, summarizeRules } from './summarize-rules-and-routes.js';
+import { problemsOf, summarizeHealth } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -315,3 +314,25 @@ function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
     .filter(({ count }) => count > 0)
     .sort((a, b) => Number(a.isNormal) - Number(b.isNormal) || b.count - a.count);
 }
+
+function summarizeRules({ WeaveNet: extras }: RouterStatusReport): AccessRuleSummary[] {
+  const { rules = [], origins = {}, unmatched = [] } = extras?.rules ?? {};
+  const reasons = new Map(unmatched.map(({ rule, reason }) => [rule, reason]));
+  return rules.map((rule) => ({
+    rule,
+    origin: origins[rule] ?? '',
+    unmatchedReason: reasons.get(rule) ?? null,
+  }));
+}
+
+const summarizeRoutes = ({ WeaveNet: extras }: RouterStatusReport): LanRouteSummary[] =>
+  (extras?.routes ?? []).map(({ network, gateways, approvals, exceptions }) => ({
+    network,
+    gateways,
+    notes: [
+      ...approvals.flatMap(({ gateway, approvedBy }) =>
+        approvedBy === null ? `${gateway} is waiting for approval` : [],
+      ),
+      ...exceptions,
+    ],
+  }));

@@ -16,7 +16,7 @@ import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import { joinLabels } from '../core/truncate-and-escape.js';
-import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './absent-hosts.js';
+import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './host-health.js';
 import { isWorkloadId, listWorkloads, type Workload } from './list-workloads.js';
 
 const MAX_SUGGESTED_NAMES = 5;

@@ -2,9 +2,7 @@
  * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
  * the dashboard and the metrics all use this classification, so they always agree.
  */
-
-import type { HealthLevel, HostState } from '../api/host-state.js';
-import type { LinkSummary } from '../api/network-overview.js';
+import type { HealthLevel, HostState, LinkSummary } from '../api/network-overview.js';
 import type {
   ClusterNodeReport,
   ConnectionStatusReport,
@@ -15,6 +13,7 @@ import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem } from '../core/problem.js';
+import { joinLabels } from '../core/truncate-and-escape.js';
 import {
   adviseOnBlockedUdp,
   explainConnectionFault,
@@ -38,6 +37,8 @@ import {
   OVER_TCP,
   POOR_LINK,
 } from './problems.js';
+
+const MAX_NAMED_HOSTS = 3;
 
 interface HostAssessment {
   readonly state: HostState;
@@ -415,4 +416,55 @@ export function summarizeLink(connection: Connection, hasPassword: boolean): Lin
     roundTripMs: connection.roundTrip?.roundTripMs ?? null,
     lossPercent: lossPercentOf(connection),
   };
+}
+
+interface AbsentHost {
+  readonly peer: string;
+  readonly nickname: string;
+  /** Whether its router was shut down cleanly. */
+  readonly isStopped: boolean;
+}
+
+/** Lists the hosts that belong to the network, but that this host has no route to. */
+export function listAbsentHosts(report: RouterStatusReport): AbsentHost[] {
+  return assessHostHealth(report).flatMap(({ name, nickname, state }) => {
+    return name !== null && ABSENT_STATES.includes(state)
+      ? { peer: name, nickname, isStopped: state === 'stopped' }
+      : [];
+  });
+}
+
+/** Lists the hosts that cannot receive this host's changes to names and rules. */
+export const listOutOfSyncHosts = (report: RouterStatusReport): HostHealth[] =>
+  assessHostHealth(report).filter(
+    ({ name, state, problem }) =>
+      name !== null && (ABSENT_STATES.includes(state) || problem?.code === DIRECT_LINK_ONLY.code),
+  );
+
+export const describeAbsentHost = ({ nickname, isStopped }: AbsentHost): string =>
+  `${nickname}, ${isStopped ? 'whose router is not running' : 'which is unreachable'}`;
+
+/** Formats the subject and verb of a clause, such as `host2, host3 are unreachable`. */
+export function describeAbsentHosts(hosts: readonly AbsentHost[]): string {
+  const names = joinLabels(
+    hosts.map(({ nickname }) => nickname),
+    MAX_NAMED_HOSTS,
+  );
+  return `${names} ${hosts.length === 1 ? 'is' : 'are'} unreachable`;
+}
+
+/** Finds the absent host that last had a DNS name or an IPv4 address. */
+export function findOnAbsentHost(
+  nameOrAddress: string,
+  absent: readonly AbsentHost[],
+  { DNS: dns, WeaveNet: extras }: RouterStatusReport,
+): { readonly host: AbsentHost; readonly address: string } | null {
+  const wanted = nameOrAddress.toLowerCase();
+  const names = [wanted, `${wanted}.`, `${wanted}.${dns?.Domain}`];
+  for (const { hostname, address, origin } of extras?.dns?.lastSeen ?? []) {
+    if (address !== wanted && !names.includes(hostname.toLowerCase())) continue;
+    const host = absent.find(({ peer }) => peer === origin);
+    if (host !== undefined) return { host, address };
+  }
+  return null;
 }

@@ -1,6 +1,10 @@
 /** Records per-minute statistics of the connection to each host for the last hour. */
-import { HEALTH_LEVELS, type HealthLevel } from '../api/host-state.js';
-import type { HostConnectionHistory, PeerConnectionSummary } from '../api/network-overview.js';
+import {
+  HEALTH_LEVELS,
+  type HealthLevel,
+  type HostConnectionHistory,
+  type PeerConnectionSummary,
+} from '../api/network-overview.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;

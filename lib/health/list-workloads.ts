@@ -19,8 +19,7 @@ import {
   SHORT_CONTAINER_ID_LENGTH,
 } from '../core/container-types.js';
 import { parseIpOrNull, stripPrefixLength } from '../core/ip.js';
-import { listAbsentHosts } from './absent-hosts.js';
-import { compareNames } from './host-health.js';
+import { compareNames, listAbsentHosts } from './host-health.js';
 
 /** An A or AAAA record. The name is in lower case and has no final dot. */
 interface AddressRecord {

@@ -9,8 +9,7 @@
  * is logged only after two consecutive polls have seen it.
  */
 
-import type { HostState } from '../api/host-state.js';
-import type { HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
+import type { HostState, HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
 import { parseIpOrNull } from '../core/ip.js';
 import { MAX_PEERS } from '../core/limits.js';
 import { parseTargetHost } from '../core/peer-target-address.js';

@@ -3,19 +3,34 @@
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
+import type { NetworkOverview } from '../api/network-overview.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import {
   areaOf,
   compareSeverities,
+  identifyProblem,
   type Problem,
   removeDuplicateProblems,
 } from '../core/problem.js';
+import { joinLabels, truncateText } from '../core/truncate-and-escape.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { listConnections } from './list-connections.js';
-import { MULTICAST_DROPPED, NOT_A_MEMBER, NOT_READY } from './problems.js';
-import { findRuleProblems } from './rules/find-rule-problems.js';
+import {
+  MULTICAST_DROPPED,
+  NOT_A_MEMBER,
+  NOT_READY,
+  RULE_UNMATCHED,
+  RULES_NOT_ENFORCED,
+} from './problems.js';
 import { findRulesAcrossSubnets } from './shared-subnets.js';
+
+/** Maximum number of listed rules that protect nothing. `weave allow` lists all of them. */
+const MAX_UNMATCHED_RULES = 5;
+const MAX_HEADLINE_AREAS = 3;
+/** The headline names at most this many hosts, and shortens their nicknames to this length. */
+const MAX_HEADLINE_HOSTS = 2;
+const MAX_HEADLINE_NAME_CHARS = 32;
 
 /** The allocator's problems that are only symptoms if this host reaches no other host. */
 const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
@@ -83,7 +98,7 @@ export function appendHostProblem(
 }
 
 /** Returns whether there are other hosts, and none of them can be reached. */
-export const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
+const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
   others.some((host) => levelOf(host) === 'fault') &&
   others.every((host) => levelOf(host) === 'fault' || host.state === 'absent');
 
@@ -145,4 +160,98 @@ function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Proble
       "run 'weave status multicast' to see which hosts receive all groups, and why",
     );
   });
+}
+
+/**
+ * A target that was never seen or is untrusted is a problem, because the intended workload may be
+ * open. One that is stopped or unreachable is not, and an unmatched source opens nothing.
+ */
+export function findRuleProblems(report: RouterStatusReport): Problem[] {
+  const { unenforced: gaps = [], unmatched: ends = [] } = report.WeaveNet?.rules ?? {};
+  const unmatched = ends
+    .filter(({ side, cause }) => side === 'target' && (cause === 'unseen' || cause === 'untrusted'))
+    .map(({ rule, reason, fix }) => {
+      const text = `the rule ${rule} protects nothing, because ${reason}`;
+      return RULE_UNMATCHED.create(`rules/${rule}`, text, fix);
+    });
+  const total = `${unmatched.length} rules in total match nothing`;
+  return [
+    ...gaps.map((host) =>
+      RULES_NOT_ENFORCED.create(`rules/${host}`, `rules are not enforced on ${host}`),
+    ),
+    ...unmatched.slice(0, MAX_UNMATCHED_RULES),
+    ...(unmatched.length > MAX_UNMATCHED_RULES
+      ? [RULE_UNMATCHED.create('rules', total, 'weave allow')]
+      : []),
+  ];
+}
+
+/**
+ * Returns a short sentence that names the hosts with the most severe problem, and the areas of the
+ * other problems. Error messages appear only in the problem list.
+ * @param problems All problems, most severe first.
+ */
+export function summarizeHealth(
+  hosts: readonly HostHealth[],
+  problems: readonly Problem[],
+): NetworkOverview['summary'] {
+  const isReady = !problems.some(({ code }) => code === 'not-ready');
+  const ofHosts = new Set(
+    hosts.flatMap(({ problem }) => (problem === null ? [] : identifyProblem(problem))),
+  );
+  const others = problems.filter(
+    (problem) => problem.code !== 'not-ready' && !ofHosts.has(identifyProblem(problem)),
+  );
+  const areas = new Set(
+    others.map((problem) => (areaOf(problem) === HOST_AREA ? 'connections' : areaOf(problem))),
+  );
+  const suffix =
+    areas.size === 0
+      ? ''
+      : `; there are problems with ${joinLabels([...areas], MAX_HEADLINE_AREAS)}`;
+  return {
+    level: levelOf({ problem: problems[0] ?? null }),
+    text: `${summarizeHosts(hosts, isReady)}${suffix}`,
+  };
+}
+
+/** Formats a list of hosts, such as `host2 and host3` or `host2, host3 and 5 more`. */
+function nameHosts(hosts: readonly HostHealth[]): string {
+  const names = hosts
+    .slice(0, MAX_HEADLINE_HOSTS)
+    .map(({ nickname }) => truncateText(nickname, MAX_HEADLINE_NAME_CHARS));
+  const more = hosts.length - names.length;
+  return more === 0 ? names.join(' and ') : `${names.join(', ')} and ${more} more`;
+}
+
+function summarizeHosts(hosts: readonly HostHealth[], isReady: boolean): string {
+  const others = hosts.slice(1);
+  const self = nameHosts(hosts.slice(0, 1));
+  const unreachable = others.filter((host) => levelOf(host) === 'fault');
+  const degraded = others.filter((host) => levelOf(host) === 'warning');
+  const count = hosts.length;
+  if (isIsolated(hosts)) {
+    const whom = count === 2 ? nameHosts(others) : `any of the ${others.length} other hosts`;
+    return `${self} can't reach ${whom}`;
+  }
+  if (!isReady) return `${self} isn't ready`;
+  if (unreachable.length > 0) return `${nameHosts(unreachable)} can't be reached`;
+  if (degraded.length > 0) {
+    return degraded.every(({ state }) => state === 'connecting')
+      ? `Connecting to ${nameHosts(degraded)}`
+      : `${nameHosts(degraded)} ${degraded.length === 1 ? 'has' : 'have'} a degraded connection`;
+  }
+  if (count === 1) return 'Ready; no other hosts have joined yet';
+  // A host in the `stopped` state was shut down deliberately, so it does not count as a problem.
+  const stopped = others.filter(({ state }) => state === 'stopped').length;
+  const absent = others.filter(({ state }) => state === 'absent').length;
+  const running = count - stopped - absent;
+  if (absent > 0) {
+    return `${running} of ${count} hosts connected; ${absent} ephemeral ${absent === 1 ? 'host is' : 'hosts are'} absent`;
+  }
+  if (running === 1) {
+    return stopped === 1 ? 'The other host is stopped' : `The ${stopped} other hosts are stopped`;
+  }
+  if (stopped > 0) return `${running} of ${count} hosts are running and connected`;
+  return `${count === 2 ? 'Both' : `All ${count}`} hosts are connected`;
 }

@@ -21,7 +21,7 @@ import {
 import type { Problem } from '../core/problem.js';
 import { isPod, type ResolvedEndpoint } from './find-endpoint.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
-import { RULE_ACROSS_SUBNETS } from './rules/problems.js';
+import { RULE_ACROSS_SUBNETS } from './problems.js';
 
 const MAX_REPORTED_RULES = 5;
 /** Maximum number of replicas at each end of a rule that is checked. All pairs are compared. */

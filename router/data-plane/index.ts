@@ -4,152 +4,146 @@
  * unencrypted connections.
  */
 
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
 import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
-import {
-  DEFAULT_TAP_NAME,
-  type HostNetwork,
-  handleDeviceEvent,
-  VXLAN_DEVICE_NAME,
-} from '../../host/index.js';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
+import type { SleeveStatus } from '../../fastdp/io/thread-messages.js';
+import type { HostContext } from '../../host/context.js';
+import { DEFAULT_TAP_NAME, handleDeviceEvent, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import type { Scope } from '../../lib/core/scope.js';
+import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { RouterConfig } from '../options/router-config.js';
+import type { RouterContext } from '../context.js';
 import { DATA_PLANE_DEGRADED } from '../problems.js';
-import type { Linger } from '../upgrade/lingering-router.js';
 import { FlowSampler } from './flow-sampler.js';
 import { findDataPlaneProblems, MtuLossMonitor } from './health-warnings.js';
-import { type KernelForwarding, openKernelForwarding } from './kernel-forwarding.js';
-import { registerDataPlaneMetrics } from './metrics.js';
-import { probeTapDevice } from './probe-tap-device.js';
 import {
-  collectDataPlaneReportInput,
-  type DataPlaneReportInput,
-  type UserspaceDataPlaneStatus,
-} from './status-report.js';
+  addKernelTrafficCounters,
+  explainDisabledByConfig,
+  type KernelForwarding,
+  openKernelForwarding,
+} from './kernel-forwarding.js';
+import { registerDataPlaneMetrics } from './metrics.js';
 
-/** The parts of the router's configuration and shared services that the data plane uses. */
-export interface DataPlaneContext {
-  readonly config: RouterConfig;
-  readonly hasPassword: boolean;
-  readonly env: Env;
-  /**
-   * Collects the cleanup functions to run on shutdown. Each component registers its function as
-   * soon as it has started, so it is cleaned up even if a later component fails to start.
-   */
-  readonly scope: Scope;
-  readonly linger: Linger;
-}
+const TAP_PROBE = { attempts: 50, pollMs: 20 };
+const NO_ADDRESS = 0;
 
-export interface DataPlaneFeatureDeps {
-  readonly localPeer: PeerName;
-  readonly host: HostNetwork;
-  /** Called if the data plane fails permanently. The router must then exit. */
-  readonly onFatalError: (fault: string) => void;
-}
-
-export interface DataPlaneFeature extends RouterFeature {
-  readonly sleeve: SleeveTransport;
-  readonly lanes: readonly LaneTransport[];
-  /** The state of kernel forwarding, which is disabled until `open` has been called. */
-  readonly kernelForwarding: KernelForwarding;
-  readonly flowSampler: FlowSampler;
-  /** Whether the configuration allows `open` to enable kernel forwarding. */
-  readonly mayUseKernelForwarding: boolean;
-  /** Opens the TAP device and the UDP sockets, and attaches to the bridge, which must exist. */
-  open(): Promise<void>;
-  /**
-   * Returns the status of the forwarding threads, or null if they do not respond. Concurrent calls
-   * share a single request to the threads.
-   */
-  readonly status: () => Promise<UserspaceDataPlaneStatus | null>;
-  /**
-   * Updates the data plane's health warnings from the value returned by `status()`. `mesh` is used
-   * to look up peer nicknames.
-   */
-  updateWarnings(status: UserspaceDataPlaneStatus | null, mesh: MeshStatus): void;
-  /**
-   * Gathers the data for the data plane's section of the status report. It combines `status`, which
-   * must come from `status()`, with the kernel's forwarding counters.
-   */
-  reportInput(status: UserspaceDataPlaneStatus | null): DataPlaneReportInput;
-  /**
-   * Tests the TAP device by sending a frame through it. Returns true if the data plane received a
-   * frame.
-   */
-  probeTapDevice(): Promise<boolean>;
-  /**
-   * Starts flow sampling if `--sample-flows` is set. Call this late in startup, so that it does not
-   * delay the forwarding of traffic.
-   */
-  startFlowSampling(): void;
-}
+type DataPlaneContext = RouterContext & HostContext;
 
 /**
  * Starts the data plane threads and waits until they have loaded. The host is not modified until
  * `open` is called, so an old router can keep forwarding in the meantime.
  */
-export async function loadDataPlane(
-  context: DataPlaneContext,
-  deps: DataPlaneFeatureDeps,
-): Promise<DataPlaneFeature> {
-  const { config, env, scope, hasPassword } = context;
-  const { sleeve, lanes } = startThreads(context, deps);
-  await sleeve.waitUntilLoaded();
+export async function loadDataPlane(context: DataPlaneContext): Promise<DataPlaneFeature> {
+  const dataPlane = new DataPlaneFeature(context);
+  await dataPlane.sleeve.waitUntilLoaded();
   // A lane that has failed to load is reported when it is opened.
-  await Promise.allSettled(sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
-  let kernel: KernelForwarding = { transport: null, reason: 'the router is starting' };
-  let sampler = createFlowSampler(kernel, env);
-  const mtuLoss = new MtuLossMonitor();
-  let surveyed: Problem[] = [];
-  env.health.watch(() => surveyed);
-  return {
-    sleeve,
-    lanes: lanes?.transports ?? [],
-    get kernelForwarding() {
-      return kernel;
-    },
-    get flowSampler() {
-      return sampler;
-    },
-    mayUseKernelForwarding: config.fastdp && (!hasPassword || config.trustedSubnets.length > 0),
-    open: async () => {
-      await sleeve.open();
-      await lanes?.open();
-      sleeve.setWorkloadMtu((await deps.host.bridgeState()).mtu);
-      kernel = await startKernelForwarding(context, deps, sleeve);
-      await deps.host.attachTap(kernel.transport === null ? null : VXLAN_DEVICE_NAME);
-      sampler = createFlowSampler(kernel, env);
-    },
+  await Promise.allSettled(dataPlane.sleeve.lanes.map((lane) => lane.waitUntilLoaded()));
+  context.register({
     registerMetrics: registerDataPlaneMetrics,
-    report: () => ({ flows: sampler.flows }),
-    status: singleFlight(() => sleeve.status().catch(() => null)),
-    updateWarnings: (status, mesh) => {
-      surveyed = findDataPlaneProblems(status, mesh);
-      if (status !== null) surveyed.push(...mtuLoss.check(status.lostToMtu, env.clock.nowMs()));
-    },
-    reportInput: (status) => collectDataPlaneReportInput(status, sleeve, kernel),
-    probeTapDevice: () => probeTapDevice(sleeve),
-    startFlowSampling: () => {
-      if (config.sampleFlows) sampler.start();
-      scope.add('flow sampler', () => sampler.stop());
-    },
-  };
+    report: () => ({ flows: dataPlane.flowSampler.flows }),
+  });
+  return dataPlane;
 }
 
-function startThreads(
-  context: DataPlaneContext,
-  { localPeer }: DataPlaneFeatureDeps,
-): { readonly sleeve: SleeveTransport; readonly lanes: Lanes | null } {
-  const { config, hasPassword, scope, linger, env } = context;
+export class DataPlaneFeature {
+  readonly sleeve: SleeveTransport;
+  /** The state of kernel forwarding, which is disabled until `open` has been called. */
+  kernelForwarding: KernelForwarding = { transport: null, reason: 'the router is starting' };
+  flowSampler: FlowSampler;
+  /**
+   * Returns the status of the forwarding threads, or null if they do not respond. Concurrent calls
+   * share a single request to the threads.
+   */
+  readonly status = singleFlight(() => this.sleeve.status().catch(() => null));
+  readonly #context: DataPlaneContext;
+  readonly #lanes: Lanes | null;
+  readonly #mtuLoss = new MtuLossMonitor();
+  #problems: Problem[] = [];
+
+  constructor(context: DataPlaneContext) {
+    const { sleeve, lanes } = startThreads(context);
+    this.#context = context;
+    this.sleeve = sleeve;
+    this.#lanes = lanes;
+    this.flowSampler = new FlowSampler([], context.env);
+    context.env.health.watch(() => this.#problems);
+  }
+
+  get lanes(): readonly LaneTransport[] {
+    return this.#lanes?.transports ?? [];
+  }
+
+  /** Whether the configuration allows `open` to enable kernel forwarding. */
+  get mayUseKernelForwarding(): boolean {
+    return explainDisabledByConfig(this.#context) === null;
+  }
+
+  /** Opens the TAP device and the UDP sockets, and attaches to the bridge, which must exist. */
+  async open(): Promise<void> {
+    const { host, env } = this.#context;
+    await this.sleeve.open();
+    await this.#lanes?.open();
+    this.sleeve.setWorkloadMtu((await host.bridgeState()).mtu);
+    this.kernelForwarding = await startKernelForwarding(this.#context, this.sleeve);
+    await host.attachTap(this.kernelForwarding.transport === null ? null : VXLAN_DEVICE_NAME);
+    this.flowSampler = createFlowSampler(this.kernelForwarding, env);
+  }
+
+  /**
+   * Starts flow sampling if `--sample-flows` is set. Call this late in startup, so that it does not
+   * delay the forwarding of traffic.
+   */
+  startFlowSampling(): void {
+    if (this.#context.config.sampleFlows) this.flowSampler.start();
+    this.#context.scope.add('flow sampler', () => this.flowSampler.stop());
+  }
+
+  /** Updates the health warnings from a result of `status`. `mesh` supplies the nicknames. */
+  updateWarnings(status: SleeveStatus | null, mesh: MeshStatus): void {
+    this.#problems = findDataPlaneProblems(status, mesh);
+    if (status === null) return;
+    this.#problems.push(...this.#mtuLoss.check(status.lostToMtu, this.#context.env.clock.nowMs()));
+  }
+
+  /** Combines a result of `status` with the kernel's forwarding counters. */
+  reportInput(status: SleeveStatus | null) {
+    const { transport, reason } = this.kernelForwarding;
+    const kernel = transport?.status() ?? null;
+    return {
+      tapName: this.sleeve.tapName,
+      dataPlane: status && addKernelTrafficCounters(status, kernel),
+      fastdp: { enabled: kernel !== null, reason, refused: kernel?.refused ?? {} },
+      diagnostics: { CryptoLibrary: this.sleeve.cryptoLibrary },
+    };
+  }
+
+  /**
+   * Sends a harmless gratuitous ARP for 0.0.0.0 directly on the TAP device, so that no workload
+   * sees it. Returns true if the data plane receives any frame from the device within a second.
+   */
+  async probeTapDevice(): Promise<boolean> {
+    try {
+      const before = (await this.sleeve.status()).framesCaptured;
+      sendGratuitousArp(this.sleeve.tapName, NO_ADDRESS);
+      for (let attempt = 0; attempt < TAP_PROBE.attempts; attempt++) {
+        if ((await this.sleeve.status()).framesCaptured > before) return true;
+        await sleep(TAP_PROBE.pollMs);
+      }
+    } catch {
+      // The device is down or missing, or the data plane is hung. In each case the probe fails.
+    }
+    return false;
+  }
+}
+
+function startThreads(context: DataPlaneContext) {
+  const { localPeer, config, hasPassword, scope, linger, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
   const wanted = hasPassword ? (config.lanes ?? getDefaultLaneCount()) : 0;
@@ -197,31 +191,18 @@ function openSteering({ env }: DataPlaneContext): TapQueueSteering | null {
  * forward are still handled in userspace.
  */
 async function startKernelForwarding(
-  { config, hasPassword, scope, env }: DataPlaneContext,
-  { localPeer, host: network, onFatalError }: DataPlaneFeatureDeps,
+  context: DataPlaneContext,
   dataPlane: SleeveTransport,
 ): Promise<KernelForwarding> {
-  const { log } = env;
-  const kernel = openKernelForwarding(
-    {
-      localPeer,
-      port: config.port,
-      deviceName: VXLAN_DEVICE_NAME,
-      tapName: DEFAULT_TAP_NAME,
-      workloadMtu: (await network.bridgeState()).mtu,
-      enabled: config.fastdp,
-      hasPassword,
-      hasTrustedSubnets: config.trustedSubnets.length > 0,
-    },
-    log,
-  );
+  const { host: network, scope, env, exit } = context;
+  const kernel = openKernelForwarding(context, (await network.bridgeState()).mtu);
   const { transport } = kernel;
   const attachTap = async (): Promise<void> => {
     transport?.bindTap();
     await network.attachTap();
   };
   dataPlane.onDeviceEvent = (event) =>
-    handleDeviceEvent(event, { attachTap, onEnd: onFatalError, log });
+    handleDeviceEvent(event, { attachTap, onEnd: exit, log: env.log });
   if (transport === null) return kernel;
   scope.add('kernel forwarding', () => transport.close());
   dataPlane.mirrorMacsToKernel(transport.macMapFd);

@@ -3,30 +3,14 @@
  * If it can, kernel forwarding is set up. If not, any VXLAN device left by a previous router
  * process is removed.
  */
-
 import { testKernelForwarding } from '../../fastdp/kernel/io/forwarding-self-test.js';
 import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.js';
-import { VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
+import { type FastPathCounters, VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
+import type { HostContext } from '../../host/context.js';
+import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import { errorText } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-
-export interface KernelForwardingOptions {
-  readonly localPeer: PeerName;
-  readonly port: number;
-  readonly deviceName: string;
-  readonly tapName: string;
-  /** The MTU of the bridge. */
-  readonly workloadMtu: number;
-  /** Whether the configuration allows kernel forwarding. */
-  readonly enabled: boolean;
-  readonly hasPassword: boolean;
-  /**
-   * Whether `--trusted-subnets` is set. Traffic between hosts in those subnets is sent unencrypted
-   * even if the network has a password.
-   */
-  readonly hasTrustedSubnets: boolean;
-}
+import type { DataPlaneStatus, PeerTraffic } from '../../lib/core/protocol-status.js';
+import type { RouterContext } from '../context.js';
 
 export interface KernelForwarding {
   /**
@@ -39,19 +23,24 @@ export interface KernelForwarding {
 
 /** Sets up kernel forwarding if possible. The TAP device must already be open. Never throws. */
 export function openKernelForwarding(
-  options: KernelForwardingOptions,
-  log: Logger,
+  context: RouterContext & HostContext,
+  workloadMtu: number,
 ): KernelForwarding {
-  const { deviceName, tapName } = options;
-  let reason = disabledReason(options);
+  const { localPeer, config, hasPassword } = context;
+  const { log } = context.env;
+  const deviceName = VXLAN_DEVICE_NAME;
+  const tapName = DEFAULT_TAP_NAME;
+  let reason =
+    explainDisabledByConfig(context) ??
+    (workloadMtu > VXLAN_MTU ? `the bridge MTU exceeds ${VXLAN_MTU}` : testKernelForwarding());
   if (reason === null) {
     try {
       // The kernel may still hold forwarding entries from the previous router process. Don't keep
       // them if a network password is set, because they could send unencrypted frames to a peer
       // that now requires encryption.
-      const mayInheritRoutes = !options.hasPassword;
+      const mayInheritRoutes = !hasPassword;
       const transport = VxlanTransport.open(
-        { ...options, meshPort: options.port, mayInheritRoutes },
+        { localPeer, deviceName, tapName, workloadMtu, meshPort: config.port, mayInheritRoutes },
         log,
       );
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
@@ -71,9 +60,39 @@ export function openKernelForwarding(
   return { transport: null, reason };
 }
 
-function disabledReason(options: KernelForwardingOptions): string | null {
-  if (!options.enabled) return 'disabled by --no-fastdp';
-  if (options.hasPassword && !options.hasTrustedSubnets) return 'all connections are encrypted';
-  if (options.workloadMtu > VXLAN_MTU) return `the bridge MTU exceeds ${VXLAN_MTU}`;
-  return testKernelForwarding();
+/** Returns why the options rule out kernel forwarding, or null if they allow it. */
+export function explainDisabledByConfig({ config, hasPassword }: RouterContext): string | null {
+  if (!config.fastdp) return 'disabled by --no-fastdp';
+  // Traffic within trusted subnets is unencrypted even if the network has a password.
+  return hasPassword && config.trustedSubnets.length === 0 ? 'all connections are encrypted' : null;
 }
+
+/** Adds the kernel's per-peer traffic counters to those of the userspace data plane. */
+export function addKernelTrafficCounters(
+  dataPlane: DataPlaneStatus,
+  status: FastPathCounters | null,
+): DataPlaneStatus {
+  if (status === null) return dataPlane;
+  const traffic = new Map(dataPlane.traffic.map((counted) => [counted.peer, counted]));
+  for (const inKernel of status.traffic) {
+    const { peer } = inKernel;
+    const counted: PeerTraffic = traffic.get(peer) ?? { ...NO_TRAFFIC, peer };
+    traffic.set(peer, {
+      ...counted,
+      framesSent: counted.framesSent + inKernel.framesSent,
+      bytesSent: counted.bytesSent + inKernel.bytesSent,
+      framesReceived: counted.framesReceived + inKernel.framesReceived,
+      bytesReceived: counted.bytesReceived + inKernel.bytesReceived,
+    });
+  }
+  return { ...dataPlane, traffic: [...traffic.values()] };
+}
+
+const NO_TRAFFIC = {
+  framesSent: 0,
+  bytesSent: 0,
+  framesReceived: 0,
+  bytesReceived: 0,
+  datagramsSent: 0,
+  datagramsReceived: 0,
+};

@@ -1,6 +1,6 @@
 /** The Prometheus metrics of the mesh. Source: docs/weave-net-2/metrics.md 2, 4. */
 
-import { HOST_STATES } from '../../lib/api/host-state.js';
+import { HOST_STATES } from '../../lib/api/network-overview.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
 import { isConnectionOverTcp } from '../../lib/health/connection-problems.js';

@@ -31,18 +31,22 @@ import {
 import type { HealthProbeHandler, HealthProbeResult } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { renderReportTemplate } from './render-go-template.js';
-import type { Reporter } from './reporter.js';
 import { renderStatus, statusViewRenderers } from './status-views.js';
 
-export interface ReportProvider
-  extends Pick<Reporter, 'ready' | 'report' | 'metrics' | 'publicMetrics'> {
+/** The router's `Reporter`. */
+export interface ReportProvider {
   readonly health: Pick<HealthProbeHandler, 'checkReadiness' | 'checkLiveness'>;
+  ready(): boolean;
+  report(): Promise<RouterStatusReport>;
+  metrics(): Promise<string>;
+  publicMetrics(): Promise<string>;
 }
 
-export function createReportRoutes(reporter: ReportProvider): Route[] {
+export function createReportRoutes(reporter: ReportProvider, find: FindEndpoint): Route[] {
   return [
     ...statusRoutes(reporter).map((route) => ({ ...route, ...STATUS_LISTENER_ROUTE_OPTIONS })),
     { ...metricsRoute(() => reporter.publicMetrics()), listeners: ['metrics'] },
+    createGetRoute(NAME_LOOKUP_API_ENDPOINT, ({ name = '', project }) => find(name, project)),
   ];
 }
 
@@ -149,24 +153,20 @@ async function report(reporter: ReportProvider, request: HttpRequest, reply: Htt
   return sendText(reply, 200, renderReportTemplate(formats[0] as string, current, maxChars));
 }
 
-export interface EndpointLookupSources {
-  readonly report: () => Promise<RouterStatusReport>;
-  readonly attachments: () => Promise<readonly WorkloadAttachmentInfo[]>;
-  readonly podAddresses: (pod: string) => readonly string[];
-}
-
 type FindEndpoint = (name: string, project?: string) => Promise<ResolvedEndpoint>;
 
 /**
  * Creates the function that finds the overlay address and host of a target given to a command such
  * as `weave ping`. The target is an IP address, or the name of a host, pod or other workload.
  */
-export function createEndpointResolver(sources: EndpointLookupSources): FindEndpoint {
+export function createEndpointResolver(
+  reporter: ReportProvider,
+  attached: { list(): Promise<readonly WorkloadAttachmentInfo[]> },
+  policies: { podAddresses(pod: string): readonly string[] } | null,
+): FindEndpoint {
+  const podAddresses = (pod: string) => policies?.podAddresses(pod) ?? [];
   return async (name, project) => {
-    const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);
-    return findEndpoint(name, { report, attachments, podAddresses: sources.podAddresses }, project);
+    const [report, attachments] = await Promise.all([reporter.report(), attached.list()]);
+    return findEndpoint(name, { report, attachments, podAddresses }, project);
   };
 }
-
-export const createEndpointLookupRoute = (find: FindEndpoint): Route =>
-  createGetRoute(NAME_LOOKUP_API_ENDPOINT, ({ name = '', project }) => find(name, project));

@@ -4,13 +4,12 @@
  */
 
 import type { PolicyService } from '../../features/kubernetes/network-policy/policy-service.js';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
 import { cacheResult } from '../../lib/core/cache-result.js';
-import type { Env } from '../../lib/core/env.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
-import type { WorkloadsFeature } from '../../workloads/index.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { RouterContext } from '../context.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { RouterHttpApi } from '../http/index.js';
 import type { PeerConnectionService } from '../peers/peer-connection-service.js';
@@ -21,32 +20,31 @@ import { RouterMetrics } from './metrics.js';
 
 const WARNING_INTERVAL_MS = 30_000;
 
-export interface ReporterContext {
-  readonly config: { readonly port: number };
-  readonly version: string;
-  readonly env: Env;
-}
+type ReporterContext = RouterContext & Pick<FeatureContext, 'ipam' | 'attachments'>;
 
-export interface ReportSources {
+interface ReportSources {
   /**
-   * All of the router's running features. More features are added to this array during startup, so
-   * do not keep a copy of it.
-   */
-  readonly features: readonly RouterFeature[];
-  /**
-   * The data plane. It is also in `features`, but is needed directly because parts of the status
+   * The data plane. It is needed directly because parts of the status
    * report combine its status with the status of the peer connections.
    */
   readonly dataPlane: DataPlaneFeature;
   readonly peers: PeerConnectionService;
-  readonly workloads: Pick<WorkloadsFeature, 'ipam' | 'attachments'>;
   readonly policies: Pick<PolicyService, 'fault' | 'podAddresses'> | null;
   readonly api: Pick<RouterHttpApi, 'rejectionCounters' | 'socketError'>;
-  /** Returns false while the router is starting or being reset. */
-  readonly isReady: () => boolean;
 }
 
-export class Reporter {
+/** Serves the report, the text of `weave status`, the metrics and the health probes. */
+export async function startReporting(context: ReporterContext, sources: ReportSources) {
+  const reporter = new Reporter(context, sources);
+  // Load the status renderers and the template engine lazily, so that they don't delay
+  // connecting to peers.
+  const { createEndpointResolver, createReportRoutes } = await import('./http-routes.js');
+  const findEndpoint = createEndpointResolver(reporter, context.attachments, sources.policies);
+  context.register({ routes: createReportRoutes(reporter, findEndpoint) });
+  return { reporter, findEndpoint };
+}
+
+class Reporter {
   readonly #context: ReporterContext;
   readonly #sources: ReportSources;
   readonly #metrics: RouterMetrics;
@@ -69,11 +67,12 @@ export class Reporter {
 
   constructor(context: ReporterContext, sources: ReportSources) {
     const { clock, log, scheduler } = context.env;
-    const { dataPlane, peers, workloads, policies, api, isReady } = sources;
+    const { dataPlane, peers, policies, api } = sources;
+    const { features, ipam, isReady } = context;
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
-    this.#metrics = new RouterMetrics(sources.features, () => this.#makeProbedReport(), log);
+    this.#metrics = new RouterMetrics(features, () => this.#makeProbedReport(), log);
     // Update the health warnings periodically, so that problems are logged even if no client asks
     // for the router's status.
     scheduler.every(WARNING_INTERVAL_MS, 'router health', async () => {
@@ -87,14 +86,14 @@ export class Reporter {
       dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
       policyProblem: () => policies?.fault() ?? null,
       socketError: () => api.socketError(),
-      addressError: () => workloads.ipam?.client.localConflicts().conflict ?? null,
+      addressError: () => ipam?.client.localConflicts().conflict ?? null,
       probeTapDevice: () => dataPlane.probeTapDevice(),
     });
   }
 
   async #makeReport(): Promise<RouterStatusReport> {
-    const { config, version, env } = this.#context;
-    const { features, dataPlane, api } = this.#sources;
+    const { config, version, env, features } = this.#context;
+    const { dataPlane, api } = this.#sources;
     // Both calls below ask the forwarding threads for their status. Start them together, so that
     // the two requests are merged into one.
     const [{ status, mesh }, sections, readiness] = await Promise.all([

@@ -11,8 +11,12 @@
  */
 
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.js';
-import { buildMulticastStatusRows } from '../../lib/api/multicast-status-rows.js';
-import { formatLocalTime, formatOpenSubnet, formatVerdict } from '../../lib/api/overview-format.js';
+import {
+  buildMulticastStatusRows,
+  formatLocalTime,
+  formatOpenSubnet,
+  formatVerdict,
+} from '../../lib/api/overview-format.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -31,8 +35,7 @@ import {
   listConnections,
 } from '../../lib/health/list-connections.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
-import { labelProblem } from '../../lib/health/problem-list.js';
-import { summarizeHealth } from '../../lib/health/summarize-health.js';
+import { labelProblem, summarizeHealth } from '../../lib/health/problem-list.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A

@@ -11,6 +11,7 @@ import {
   type MulticastSubscription,
 } from '../../features/multicast/group-subscriptions.js';
 import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.js';
+import type { MulticastAction } from '../../features/multicast/multicast-table.js';
 import { MulticastTable } from '../../features/multicast/multicast-table.js';
 import { fromHex } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
@@ -83,15 +84,15 @@ const pages: FuzzTarget = {
       wallMs: () => 0,
       countEvent: () => {},
     });
-    const table = new MulticastTable(
-      SELF,
-      { records, hosts: () => [SELF, OTHER], uidOf: () => 5n },
-      0,
-    );
-    table.onAction = (action) => {
+    const onAction = (action: MulticastAction): void => {
       if (action.type === 'needs' && action.host === SELF)
         throw new Error('a remote record changed the local groups');
     };
+    const table = new MulticastTable(
+      SELF,
+      { records, hosts: () => [SELF, OTHER], uidOf: () => 5n, onAction },
+      0,
+    );
     try {
       const news = records.onGossip(input, OTHER, 0);
       for (const payload of news?.encode() ?? []) records.onGossip(payload, OTHER, 0);

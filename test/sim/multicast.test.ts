@@ -5,6 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { MulticastAction } from '../../features/multicast/multicast-table.js';
 import { MulticastTable } from '../../features/multicast/multicast-table.js';
 import type { Mac } from '../../lib/core/mac.js';
 import {
@@ -68,14 +69,14 @@ class Host {
     const { peers } = mesh.topology;
     const uidOf = (host: PeerName): bigint | null => peers.get(host)?.uid ?? null;
     const deps = { records: mesh.records, hosts: () => peers.keys(), uidOf };
-    this.table = new MulticastTable(name, deps, network.nowMs);
-    this.table.onAction = (action) => {
+    const onAction = (action: MulticastAction): void => {
       if (action.type === 'ask') this.#answer(action.question.group);
       if (action.type !== 'needs') return;
       this.#path?.plane.setMulticastSubscriptions(action.host, action.macs);
       if (action.macs === null) this.needs.delete(action.host);
       else this.needs.set(action.host, new Set(action.macs));
     };
+    this.table = new MulticastTable(name, { ...deps, onAction }, network.nowMs);
     mesh.onPeersChanged(() => this.table.handlePeersChanged());
     this.node.poll(this.table, 20);
   }

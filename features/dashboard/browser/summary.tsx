@@ -1,11 +1,12 @@
 /** The top of the dashboard: the headline, the network's key figures and the list of problems. */
 import { useLayoutEffect } from 'preact/hooks';
 import type { HostStatusSummary, OverviewProblem } from '../../../lib/api/network-overview.js';
-import { formatHostList, formatLatency } from '../../../lib/api/overview-format.js';
 import {
+  formatHostList,
+  formatLatency,
   splitAtQuotedCommands,
   splitFixAtCommands,
-} from '../../../lib/health/split-at-shell-commands.js';
+} from '../../../lib/api/overview-format.js';
 import { Command, HostButton, StatusIcon } from './controls.js';
 import {
   countVersions,

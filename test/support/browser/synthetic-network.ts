@@ -1,8 +1,8 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 
 import type { DashboardHistorySource } from '../../../features/dashboard/http-routes.js';
-import type { HealthLevel } from '../../../lib/api/host-state.js';
 import {
+  type HealthLevel,
   type HostConnectionHistory,
   type NetworkHistory,
   RTT_ENCODING,

@@ -25,11 +25,7 @@ import type { RunningSettings } from '../../../lib/api/settings-endpoint.js';
 import type { Route } from '../../../lib/core/http/io/route-helpers.js';
 import { createPeerApiRoutes } from '../../../router/peers/http-routes.js';
 import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
-import {
-  createEndpointLookupRoute,
-  createEndpointResolver,
-  createReportRoutes,
-} from '../../../router/report/http-routes.js';
+import { createEndpointResolver, createReportRoutes } from '../../../router/report/http-routes.js';
 import { createCniApiRoutes } from '../../../workloads/cni/cni-service.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
@@ -82,23 +78,16 @@ export class FakeRouter {
   /** Returns the routes of all listeners. */
   routes(): Route[] {
     const { calls, reporter, policies } = this;
-    const sources = {
-      report: () => reporter.report(),
-      probeReadiness: () => reporter.health.checkReadiness(),
-      attachments: () => this.attachments.list(),
-      podAddresses: (pod: string) => policies?.podAddresses(pod) ?? [],
-    };
-    const findEndpoint = createEndpointResolver(sources);
+    const findEndpoint = createEndpointResolver(reporter, this.attachments, policies);
     return [
-      ...createReportRoutes(reporter),
-      createEndpointLookupRoute(findEndpoint),
+      ...createReportRoutes(reporter, findEndpoint),
       ...createPeerApiRoutes(this.peers),
       ...createJoinTokenRoutes(this.peers, null),
       ...createMemberApiRoutes(this.members, () => ({ changed: true, formerNameInRules: null })),
       ...createWorkloadApiRoutes(
         fake<FeatureContext>({ attachments: this.attachments, ipam: this.ipam, names: this.names }),
       ),
-      ...createDashboardRoutes(sources, this.recorder),
+      ...createDashboardRoutes(reporter, this.attachments, this.recorder),
       ...(policies === null
         ? []
         : createPolicyRoutes(

@@ -473,7 +473,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/membership-controller.ts #timer',
     'features/kubernetes/runtime/nri-client.ts #timer',
     'features/membership/join-service.ts #acceptTimer',
-    'features/multicast/multicast-service.ts #timer',
+    'features/multicast/index.ts #timer',
     'ipam/io/ipam-runner.ts #timer',
     'mesh/io/mesh-runner.ts #timer',
   ],

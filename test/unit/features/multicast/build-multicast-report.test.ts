@@ -4,8 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildMulticastReport } from '../../../../features/multicast/build-multicast-report.js';
-import { registerMulticastMetrics } from '../../../../features/multicast/metrics.js';
+import {
+  buildMulticastReport,
+  registerMulticastMetrics,
+} from '../../../../features/multicast/status.js';
 import type { PortSecurityReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';

@@ -27,9 +27,10 @@ test('multicast subscriptions that a host published before it restarted are igno
       reader = subscriber as RecordSubscriber<unknown>;
     },
   };
-  const needs = new GroupSubscriptionTable({ records, uidOf: () => uid });
   const changes: (MulticastSubscription | null)[] = [];
-  needs.onSubscriptionChanged = (_host, now) => changes.push(now);
+  const needs = new GroupSubscriptionTable({ records, uidOf: () => uid }, (_host, now) =>
+    changes.push(now),
+  );
   reader?.onRecords(B, [{ uid: 20n, subscription: new Set([G]) }]);
   uid = 21n;
   needs.handlePeersChanged();

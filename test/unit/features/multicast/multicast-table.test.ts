@@ -34,7 +34,7 @@ class Host {
     const records = { subscribe: () => {}, publish };
     this.table = new MulticastTable(
       LOCAL,
-      { records, hosts: () => [LOCAL, OTHER], uidOf: () => 7n },
+      { records, hosts: () => [LOCAL, OTHER], uidOf: () => 7n, onAction: () => {} },
       0,
     );
     this.run(15_010);
@@ -106,9 +106,9 @@ test('a host that joins multicast groups faster than it may announce them subscr
 
 test('a router component can temporarily subscribe the host to all multicast groups', () => {
   const host = new Host();
-  host.table.setReceiveAllGroups('rules', 'legacy-containers', host.nowMs);
+  host.table.setReceiveAllGroups('legacy-containers', host.nowMs);
   host.run(100);
-  host.table.setReceiveAllGroups('rules', null, host.nowMs);
+  host.table.setReceiveAllGroups(null, host.nowMs);
   host.run(100);
   assert.deepEqual(
     host.published.map((text) => text.replace(/^\d+ /, '')),
@@ -120,7 +120,7 @@ test('a host publishes its new reason for receiving all multicast groups', () =>
   const host = new Host();
   host.table.handleMessage({ type: 'missed' }, host.nowMs);
   host.run(100);
-  host.table.setReceiveAllGroups('rules', 'legacy-containers', host.nowMs);
+  host.table.setReceiveAllGroups('legacy-containers', host.nowMs);
   host.run(100_000);
   assert.deepEqual(
     host.published.map((text) => text.replace(/^\d+ /, '')),

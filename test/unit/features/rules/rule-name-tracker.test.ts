@@ -23,7 +23,7 @@ import { nameSuffixOf } from '../../../../lib/core/domain-name.js';
 import type { Ip } from '../../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../../lib/core/problem.js';
-import { findRuleProblems } from '../../../../lib/health/rules/find-rule-problems.js';
+import { findRuleProblems } from '../../../../lib/health/problem-list.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { type Fake, fake, testContext } from '../../../support/context.js';
 import { MemoryState } from '../../../support/policy-authority.js';

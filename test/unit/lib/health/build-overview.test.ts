@@ -14,8 +14,7 @@ import {
 } from '../../../../lib/core/problem.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
 import type { HostHealth } from '../../../../lib/health/host-health.js';
-import { explainNotReady } from '../../../../lib/health/problem-list.js';
-import { summarizeHealth } from '../../../../lib/health/summarize-health.js';
+import { explainNotReady, summarizeHealth } from '../../../../lib/health/problem-list.js';
 import { nicknameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
 import { withProblems } from '../../../support/problems.js';
 

@@ -3,8 +3,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OfferEventTracker } from '../../../../features/gateway/lan/offer-event-tracker.js';
-import { HEALTH_LEVELS, HOST_STATES } from '../../../../lib/api/host-state.js';
-import type { NetworkEvent } from '../../../../lib/api/network-overview.js';
+import {
+  HEALTH_LEVELS,
+  HOST_STATES,
+  type NetworkEvent,
+} from '../../../../lib/api/network-overview.js';
 import { formatEvent } from '../../../../lib/api/overview-format.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_STATES, type HostState } from '../../../../lib/api/host-state.js';
+import { HOST_STATES, type HostState } from '../../../../lib/api/network-overview.js';
 import { formatEvent } from '../../../../lib/api/overview-format.js';
 import { MAX_PEERS } from '../../../../lib/core/limits.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';

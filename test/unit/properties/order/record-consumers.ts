@@ -395,13 +395,17 @@ const multicast: Consumer = {
   ),
   start({ records, mesh, uidOf }) {
     const hosts = () => mesh.topology.peers.keys();
+    const told = new Map<PeerName, unknown>(PUBLISHERS.map((host) => [host, null]));
     const table = new MulticastTable(
       SELF,
-      { records, hosts, uidOf: (host) => uidOf(host) || null },
+      {
+        records,
+        hosts,
+        uidOf: (host) => uidOf(host) || null,
+        onAction: (action) => action.type === 'needs' && told.set(action.host, action.macs),
+      },
       0,
     );
-    const told = new Map<PeerName, unknown>(PUBLISHERS.map((host) => [host, null]));
-    table.onAction = (action) => action.type === 'needs' && told.set(action.host, action.macs);
     return { check: () => table.handlePeersChanged(), observe: () => [table.status(), told] };
   },
 };

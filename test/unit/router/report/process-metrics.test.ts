@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TICK_MS } from '../../../../lib/core/io/periodic-task.js';
-import { startEventLoopDelayGauge } from '../../../../router/report/process-metrics.js';
+import { startEventLoopDelayGauge } from '../../../../router/report/metrics.js';
 
 test('the event loop delay is the lateness of the shared timer since the last scrape', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
