@@ -10,6 +10,7 @@ import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { registerContainerMetrics } from './containers/metrics.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-metrics.js';
+import type { WorkloadRules } from './names/name-service.js';
 import type { WorkloadsConfig } from './options.js';
 import { inspectContainer } from './registry/container-inspector.js';
 import { trackLostSettings } from './registry/lost-settings.js';
@@ -24,9 +25,9 @@ import {
   type BridgeLoopListener,
   watchForBridgeLoops,
 } from './vms/external-ports.js';
-import { checkVmPorts, findVmPortProblems } from './vms/vm-port-check.js';
+import { checkVmPorts } from './vms/vm-port-check.js';
 import { VmService } from './vms/vm-service.js';
-import { buildWorkloadsReport, describeHostAddress } from './workloads-report.js';
+import { buildWorkloadsReport } from './workloads-report.js';
 
 export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocation-range.js';
 export { IpamFileStore } from './addresses/ipam-store.js';
@@ -37,7 +38,7 @@ export type { AddressService, ArpAddressProber };
 interface OtherFeatures {
   /** The sections of `workloads.json` that belong to other features. */
   readonly sections: readonly WorkloadStoreSectionSpec[];
-  readonly rules: { admitWorkload(id: string): Promise<void> };
+  readonly rules: WorkloadRules;
 }
 
 export type WorkloadsFeature = Awaited<ReturnType<typeof startWorkloads>>;
@@ -90,7 +91,7 @@ export async function startWorkloads(
     dns &&
     nameModule &&
     nameRegistry &&
-    new nameModule.NameService({ ...naming, dns, nameRegistry });
+    new nameModule.NameService({ ...naming, dns, nameRegistry }, base.authority && rules);
   await names?.start();
   const vms = ipam && new VmService({ ...base, ipam, names });
   const dnsListening = names?.server.start();
@@ -132,17 +133,7 @@ export async function startWorkloads(
       registerDnsMetrics(metrics);
       if (names !== null) metrics.registry.registerMetric(names.server.queryDurations);
     },
-    report: () =>
-      buildWorkloadsReport({
-        dns: names?.report() ?? null,
-        ipam: ipam?.report() ?? null,
-        dhcp: dhcp?.state ?? null,
-        vmProblems: vms === null ? [] : findVmPortProblems({ ...context, vms, dhcp }),
-        externalPorts: host.portSecurity.bridge.externalPorts,
-        hosts: names?.hosts ?? [],
-        containers: containers.list(),
-        ownAddress: describeHostAddress(host.exposures(), hostAddress),
-      }),
+    report: () => buildWorkloadsReport(context, hostAddress, dhcp),
   });
 
   return {

@@ -3,9 +3,11 @@
  * This is the only part of `weave allow` that starts before the mesh and DNS exist.
  */
 
+import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { truncateText } from '../../lib/core/truncate-and-escape.js';
+import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type EnforcementContext, hasDns, type RulesContext } from './context.js';
@@ -19,7 +21,7 @@ import { listSavedRules } from './rule-source.js';
 
 const MAX_TEXT_CHARS = 300;
 
-export class RuleEnforcement {
+export class RuleEnforcement implements WorkloadRules {
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
   /** The ports of the VMs whose names were lost, as of the last `check`. */
@@ -88,9 +90,6 @@ export class RuleEnforcement {
     const { names, workloads, authority } = network;
     if (names === null || authority === null) return;
     names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
-    names.onNamed = (id) => this.admitWorkload(id);
-    names.onRemove = (filter) => this.names.handleRemove(filter);
-    names.pinnedVmLabel = (id) => this.names.localNames.pinnedVmLabel(id);
     workloads.subscribe({
       handleContainer: ({ kind, id }) => {
         if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
@@ -133,6 +132,14 @@ export class RuleEnforcement {
    */
   async admitWorkload(id: string): Promise<void> {
     await this.#enforcer?.admitWorkload(id);
+  }
+
+  releaseNames(filter: DnsEntryFilter): boolean {
+    return this.names.handleRemove(filter);
+  }
+
+  pinnedVmLabel(id: string): string | null {
+    return this.names.localNames.pinnedVmLabel(id);
   }
 
   /** Applies the rules in `state.json`. Call this whenever they change. */

@@ -55,6 +55,19 @@ import {
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
+/** The enforcement of the access rules, which starts before the workloads. */
+export interface WorkloadRules {
+  /** Applies a workload's rules. An attach or a DHCP reply waits for this. */
+  admitWorkload(id: string): Promise<void>;
+  /**
+   * Is called when an operator removes names, even if no registered name matches the filter.
+   * Returns whether the rules have released a name.
+   */
+  releaseNames(filter: DnsEntryFilter): boolean;
+  /** Returns the name that a VM must keep because rules protect it, or else null. */
+  pinnedVmLabel(id: string): string | null;
+}
+
 /** Creates the empty registry of DNS names, which `NameService` fills. */
 export function createNameRegistry(
   { env, localPeer, mesh, members, workloadStore }: RegistryContext,
@@ -80,32 +93,23 @@ export function createNameRegistry(
 }
 
 export class NameService {
-  /**
-   * Called after a workload's DNS names have been registered. The attach operation does not finish
-   * until the returned promise resolves.
-   */
-  onNamed: (id: string) => Promise<void> = async () => {};
-  /**
-   * Called when an operator removes names, even if no registered name matches the filter. Returns
-   * whether the access rules have released a name.
-   */
-  onRemove: (filter: DnsEntryFilter) => boolean = () => false;
-  /** Returns the name that a VM must keep because allow rules protect it, or else null. */
-  pinnedVmLabel: (id: string) => string | null = () => null;
   readonly server: NameServer;
   readonly vms: VmDnsNameRegistrar;
   readonly hostResolver: HostDnsConfigurator;
   readonly #context: NameContext;
+  /** Null in a network without a password, which cannot have rules. */
+  readonly #rules: WorkloadRules | null;
   readonly #names: DnsNameRegistry;
   readonly #workloadRegistrar: WorkloadDnsNameRegistrar;
   readonly #hostRegistrar: HostDnsNameRegistrar | null;
   #lastOwnAddresses = { inputs: '', addresses: [] as readonly string[] };
   readonly #startedMs: number;
 
-  constructor(context: NameContext) {
+  constructor(context: NameContext, rules: WorkloadRules | null) {
     const { config, dns, localPeer, mesh, nameRegistry, workloads } = context;
     const { clock, log } = context.env;
     this.#context = context;
+    this.#rules = rules;
     this.#names = nameRegistry;
     this.server = new NameServer(context);
     this.#workloadRegistrar = new WorkloadDnsNameRegistrar(dns.naming, {
@@ -126,7 +130,7 @@ export class NameService {
         })
       : null;
     this.hostResolver = new HostDnsConfigurator(context);
-    this.vms = new VmDnsNameRegistrar(nameRegistry, (id) => this.pinnedVmLabel(id));
+    this.vms = new VmDnsNameRegistrar(nameRegistry, (id) => rules?.pinnedVmLabel(id) ?? null);
   }
 
   get table(): DnsNameTable {
@@ -313,7 +317,7 @@ export class NameService {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
     const resolved = id === undefined ? filter : { ...filter, containerId: id };
-    const isReleased = this.onRemove(resolved);
+    const isReleased = this.#rules?.releaseNames(resolved);
     const removed = [filter, resolved].flatMap((selected) => this.#names.remove(selected));
     const changed = isReleased || removed.length > 0;
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
@@ -349,7 +353,7 @@ export class NameService {
       endpoint,
     );
     this.server.addNetworks(cidrs);
-    await this.onNamed(id);
+    await this.#rules?.admitWorkload(id);
     return changed;
   }
 

@@ -23,6 +23,7 @@ import { randomIntBelow } from '../../lib/core/random.js';
 import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
 import type { AttachService } from '../attach-service.js';
+import type { WorkloadRules } from '../names/name-service.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
 import {
   buildDhcpPortProbe,
@@ -43,8 +44,7 @@ import { includesAddress, type VmContext, type VmService } from './vm-service.js
 interface DhcpContext extends VmContext {
   readonly vms: VmService;
   readonly attachments: AttachService;
-  /** Applies a VM's access rules. This is called before the VM receives its address. */
-  readonly rules: { admitWorkload(id: string): Promise<void> };
+  readonly rules: WorkloadRules;
 }
 
 const READ_MS = 200;

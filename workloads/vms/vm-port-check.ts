@@ -3,6 +3,7 @@
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
 
+import type { HostContext } from '../../host/context.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { errorText } from '../../lib/core/errors.js';
 import { formatMac } from '../../lib/core/mac.js';
@@ -12,7 +13,7 @@ import {
   fixByCommand,
   type Problem,
 } from '../../lib/core/problem.js';
-import type { AddressContext } from '../addresses/address-service.js';
+import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { DhcpService } from './dhcp-service.js';
 import {
   DUPLICATE_VM_MAC,
@@ -22,7 +23,8 @@ import {
 } from './problems.js';
 import type { VmService } from './vm-service.js';
 
-interface PortCheckContext extends AddressContext {
+interface PortCheckContext extends HostContext {
+  readonly arpProber: ArpAddressProber;
   readonly vms: VmService;
   /** The DHCP server, or null if it is disabled. */
   readonly dhcp: DhcpService | null;

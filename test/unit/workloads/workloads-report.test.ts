@@ -10,32 +10,29 @@ import { parsePeerName } from '../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../lib/core/problem.js';
 import { buildReport } from '../../../router/report/build-report.js';
 import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
+import type { IpamReportInput } from '../../../workloads/addresses/ipam-report.js';
 import { registerDnsMetrics } from '../../../workloads/names/dns-metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/dns-report.js';
 import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/names/problems.js';
-import {
-  buildWorkloadsReport,
-  describeHostAddress,
-  type WorkloadsStatus,
-} from '../../../workloads/workloads-report.js';
+import { buildWorkloadsReport } from '../../../workloads/workloads-report.js';
+import { testContext } from '../../support/context.js';
 import { scrapeReport } from '../../support/metrics.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
-function reportOf(changed: Partial<WorkloadsStatus>): RouterStatusReport {
-  const disabled = {
-    ipam: null,
-    dns: null,
-    dhcp: null,
-    vmProblems: [],
-    externalPorts: [],
-    hosts: [],
-    containers: [],
-    ownAddress: describeHostAddress([], null),
-  };
-  return buildReport(
-    sampleReportInput({ sections: [buildWorkloadsReport({ ...disabled, ...changed })] }),
-  );
+interface WorkloadsStatus {
+  readonly ipam: IpamReportInput | null;
+  readonly dns: DnsReportInput | null;
+}
+
+function reportOf({ ipam = null, dns = null }: Partial<WorkloadsStatus>): RouterStatusReport {
+  const context = testContext({
+    ipam: ipam && { report: () => ipam },
+    names: dns && { report: () => dns },
+    containers: { list: () => [] },
+    host: { exposures: () => [], portSecurity: { bridge: { externalPorts: [] } } },
+  });
+  return buildReport(sampleReportInput({ sections: [buildWorkloadsReport(context, null, null)] }));
 }
 
 const metrics = (

@@ -32,11 +32,14 @@ test("registering a new workload's DNS names does not require listing all attach
   });
   const { dns } = context.config;
   assert.ok(dns);
-  const service = new NameService({
-    ...context,
-    dns,
-    nameRegistry: createNameRegistry(context, dns),
-  });
+  const service = new NameService(
+    {
+      ...context,
+      dns,
+      nameRegistry: createNameRegistry(context, dns),
+    },
+    null,
+  );
   for (let n = 1; n <= 9; n++) {
     await service.handleWorkloadAttached(`c${n}`, [`10.2.1.${n}/24`], [`web${n}.weave.local`]);
   }
