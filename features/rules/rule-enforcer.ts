@@ -22,7 +22,7 @@ import { errorText } from '../../lib/core/errors.js';
 import { cidrContains, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { listBridgePortNames } from '../../workloads/registry/bridge-port-names.js';
+import { listBridgePortNames } from '../../workloads/registry/registry-runner.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import { BlockedFlowHistory } from './blocked-flow-history.js';
 import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.js';

@@ -18,8 +18,7 @@ import {
 } from '../containers/container-directory.js';
 import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
-import { createQueryDurationHistogram } from './dns-metrics.js';
-import type { DnsReportInput } from './dns-report.js';
+import { createQueryDurationHistogram, type DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
 
 /** The context of the name service's components, which exist only if DNS is enabled. */

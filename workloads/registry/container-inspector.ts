@@ -13,8 +13,7 @@ import type {
 } from '../../lib/core/container-types.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { getContainerEngineJson } from './container-engine-api.js';
-import { isContainerEngineAvailable } from './engine-availability.js';
+import { getContainerEngineJson, isContainerEngineAvailable } from './container-engine-api.js';
 
 const DEFAULT_STOP_TIMEOUT_SECONDS = 10;
 

@@ -7,16 +7,24 @@
  *                                               └──> reattach restarted containers
  */
 
+import { readdirSync } from 'node:fs';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import type { MeshContext } from '../../host/context.js';
+import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import type { IpamClient } from '../../ipam/io/ipam-client.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
+import {
+  type ContainerState,
+  isContainerId,
+  SHORT_CONTAINER_ID_LENGTH,
+} from '../../lib/core/container-types.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import type { Problem } from '../../lib/core/problem.js';
 import type { Scope } from '../../lib/core/scope.js';
 import type { WorkloadsConfig } from '../options.js';
+import { WORKLOAD_SETTINGS_LOST } from '../problems.js';
 import type { WorkloadsState } from '../state.js';
-import { listBridgePortNames } from './bridge-port-names.js';
 import type { ContainerEvent } from './container-engine-api.js';
 import { ContainerEngineWatcher } from './container-engine-watcher.js';
 import type { WorkloadConnector } from './workload-connector.js';
@@ -28,6 +36,7 @@ import {
 import {
   type AttachSpec,
   type GatewayRoute,
+  type StoredWorkload,
   WorkloadRegistry,
   type WorkloadRegistryAction,
 } from './workload-registry.js';
@@ -59,7 +68,7 @@ export interface WorkloadListener {
  * The services that release addresses, remove DNS names and reattach containers on behalf of the
  * workload registry. Each service is registered through `setActionHandlers` when it starts.
  */
-export interface RegistryActionHandlers {
+interface RegistryActionHandlers {
   readonly addresses: Pick<IpamClient, 'cancelRequestsFor' | 'findOwner' | 'handleWorkloadRemoved'>;
   readonly names: Pick<DnsNameRegistry, 'remove'>;
   /** Reattaches a restarted container. */
@@ -355,4 +364,46 @@ export class WorkloadRegistryRunner {
       this.#drive((nowMs) => this.#registry.handleRefused(id, refusal, nowMs));
     }
   }
+}
+
+/**
+ * Warns of attached workloads that `workloads.json` lacks. The returned function lists those
+ * that have not been attached again. Call this at startup, when no attach is in progress.
+ */
+export function trackLostSettings({ env, workloads }: RegistryContext): () => readonly string[] {
+  const { registry } = workloads;
+  let ids = registry
+    .attachedWorkloads()
+    .flatMap((workload) => (hasLostSettings(workload) ? workload.id : []));
+  const list = () => {
+    ids = ids.filter((id) => registry.isAttached(id) && registry.getSpec(id) === null);
+    return ids;
+  };
+  env.health.watch(() => list().map(describeLostSettings));
+  return list;
+}
+
+const describeLostSettings = (id: string): Problem =>
+  WORKLOAD_SETTINGS_LOST.create(
+    `workloads/${id}`,
+    `the names and options of ${isContainerId(id) ? `container ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}` : id} are missing from the router's saved state, so access rules may block it`,
+  );
+
+/**
+ * Skips pods, which have no names, and ports without an alias, which Weave Net 2 attached. The
+ * Docker plugin reports its own ports (features/docker/container-network-configurator.ts).
+ */
+function hasLostSettings({ port, spec }: StoredWorkload): boolean {
+  if (spec !== null || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX)) return false;
+  // The file is missing if the port has just been deleted.
+  const alias = readTextOrNull(`/sys/class/net/${port}/ifalias`)?.trim() ?? '';
+  return alias !== '' && !alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);
+}
+
+/**
+ * Returns the sorted port names, or null if the bridge does not exist. Reading sysfs is much
+ * cheaper than listing all interfaces. Source: sysfs-class-net, brif.
+ */
+export function listBridgePortNames(bridge: string): readonly string[] | null {
+  return readOrNull(() => readdirSync(`/sys/class/net/${bridge}/brif`).sort());
 }

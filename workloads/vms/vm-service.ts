@@ -15,7 +15,7 @@ import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { AddressContext, AddressService } from '../addresses/address-service.js';
 import type { NameService } from '../names/name-service.js';
-import { listBridgePortNames } from '../registry/bridge-port-names.js';
+import { listBridgePortNames } from '../registry/registry-runner.js';
 import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.js';
 import {
   type ExternalBridgePort,

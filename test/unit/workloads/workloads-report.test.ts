@@ -9,10 +9,11 @@ import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import { parsePeerName } from '../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../lib/core/problem.js';
 import { buildReport } from '../../../router/report/build-report.js';
-import { registerIpamMetrics } from '../../../workloads/addresses/ipam-metrics.js';
-import type { IpamReportInput } from '../../../workloads/addresses/ipam-report.js';
-import { registerDnsMetrics } from '../../../workloads/names/dns-metrics.js';
-import type { DnsReportInput } from '../../../workloads/names/dns-report.js';
+import {
+  type IpamReportInput,
+  registerIpamMetrics,
+} from '../../../workloads/addresses/ipam-report.js';
+import { type DnsReportInput, registerDnsMetrics } from '../../../workloads/names/dns-report.js';
 import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/names/problems.js';
 import { buildWorkloadsReport } from '../../../workloads/workloads-report.js';
 import { testContext } from '../../support/context.js';
