@@ -70,7 +70,10 @@ export class AttachService {
   constructor(context: AttachContext) {
     this.#context = context;
     this.#addressAssigner = new AddressAssigner(context);
-    this.reconciler = new WorkloadReconciler(context);
+    this.reconciler = new WorkloadReconciler({
+      ...context,
+      resolverForGateway: (gateway) => context.names?.server.resolverForGateway(gateway) ?? null,
+    });
   }
 
   /**

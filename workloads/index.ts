@@ -1,16 +1,27 @@
+/**
+ * The entry point of workload support: the registry of workloads, their addresses and DNS names,
+ * virtual machines, and the commands that attach workloads and expose the host.
+ *
+ * `startWorkloads` restores addresses and names before the mesh connects, and `serve` starts the
+ * background work once the API is ready. `startRenumbering` comes last, because it needs Docker,
+ * which in turn needs `serve` to reattach containers.
+ */
+
 import type { MeshContext } from '../host/context.js';
 import type { Cidr } from '../lib/core/ip.js';
 import { AddressService } from './addresses/address-service.js';
 import { ArpAddressProber } from './addresses/arp-address-prober.js';
-import { HostAddressAssigner } from './addresses/host-address-assigner.js';
 import { registerIpamMetrics } from './addresses/ipam-report.js';
+import type { IpamConfig } from './addresses/options.js';
 import { AttachService } from './attach-service.js';
 import { ContainerDirectory } from './containers/container-directory.js';
 import { LocalContainerTracker } from './containers/local-container-tracker.js';
 import { registerContainerMetrics } from './containers/metrics.js';
+import { HostAddressAssigner } from './host-address-assigner.js';
 import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
 import { registerDnsMetrics } from './names/dns-report.js';
 import type { WorkloadRules } from './names/name-service.js';
+import type { DnsConfig } from './names/options.js';
 import type { WorkloadsConfig } from './options.js';
 import { inspectContainer } from './registry/container-inspector.js';
 import { trackLostSettings, WorkloadRegistryRunner } from './registry/registry-runner.js';
@@ -30,9 +41,16 @@ import { buildWorkloadsReport } from './workloads-report.js';
 
 export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocation-range.js';
 export { IpamFileStore } from './addresses/ipam-store.js';
-export { startRenumbering } from './addresses/workload-renumberer.js';
 export { createContainerEngines } from './registry/container-inspector.js';
+export { startRenumbering } from './workload-renumberer.js';
 export type { AddressService, ArpAddressProber };
+
+interface Config extends WorkloadsConfig {
+  /** The configuration of the allocator, or null if it is disabled. */
+  readonly ipam: IpamConfig | null;
+  /** The configuration of the name service, or null if it is disabled. */
+  readonly dns: DnsConfig | null;
+}
 
 interface OtherFeatures {
   /** The sections of `workloads.json` that belong to other features. */
@@ -46,11 +64,11 @@ export type WorkloadsFeature = Awaited<ReturnType<typeof startWorkloads>>;
  * Loads the name service's module, unless DNS is disabled. An upgrade does this in advance, so that
  * it does not prolong the pause in traffic.
  */
-export const preloadWorkloadModules = async ({ dns }: WorkloadsConfig) =>
+export const preloadWorkloadModules = async ({ dns }: Config) =>
   dns && (await import('./names/name-service.js'));
 
 export async function startWorkloads(
-  meshContext: MeshContext<WorkloadsConfig, WorkloadsState>,
+  meshContext: MeshContext<Config, WorkloadsState>,
   { sections, rules }: OtherFeatures,
 ) {
   const { config, env, scope, localPeer, host, hostDeps } = meshContext;
@@ -77,6 +95,7 @@ export async function startWorkloads(
   const localContainers = new LocalContainerTracker({
     ...base,
     containers,
+    nameLabel: dns?.naming.label ?? null,
     nameTable: nameRegistry?.table,
     inspect: (id) => inspectContainer(config.engineSockets, id),
   });
@@ -104,6 +123,7 @@ export async function startWorkloads(
 
   // Attaching, and the services that do it automatically.
   const attachments = new AttachService({ ...base, ipam, names, vms });
+  const { reconciler } = attachments;
   const services = {
     ...interfaces,
     workloads,
@@ -119,7 +139,9 @@ export async function startWorkloads(
   const hostAddress =
     ipam && config.exposesItself ? new HostAddressAssigner({ ...context, ipam }) : null;
   const dhcp =
-    ipam && vms && config.answersDhcp ? new DhcpService({ ...context, ipam, vms, rules }) : null;
+    ipam && vms && config.answersDhcp
+      ? new DhcpService({ ...context, ipam, vms, rules, reconciler })
+      : null;
 
   context.register({
     routes: [
@@ -151,7 +173,7 @@ export async function startWorkloads(
           'DNS problems',
           env.health.watch(() => names.listProblems()),
         );
-      env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
+      env.scheduler.every(5000, 'workload gateway check', () => reconciler.check());
       watchForBridgeLoops(context, loops);
       answerOversizedPackets(context);
       await attachments.removeOutdatedExposures(previousRange);

@@ -5,8 +5,6 @@
 
 import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
 import { flagOption, type ParsedOptions } from '../lib/core/option-spec.js';
-import type { IpamConfig } from './addresses/options.js';
-import type { DnsConfig } from './names/options.js';
 
 export const workloadOptions = {
   ...bridgeOptions,
@@ -22,12 +20,7 @@ export const workloadOptions = {
   'no-masq-local': flagOption('preserve the source address of external traffic to local workloads'),
 };
 
-export interface WorkloadsConfig extends ReturnType<typeof buildWorkloadsConfig> {
-  /** The configuration of the allocator, or null if it is disabled. */
-  readonly ipam: IpamConfig | null;
-  /** The configuration of the name service, or null if it is disabled. */
-  readonly dns: DnsConfig | null;
-}
+export type WorkloadsConfig = ReturnType<typeof buildWorkloadsConfig>;
 
 export function buildWorkloadsConfig(values: ParsedOptions<typeof workloadOptions>) {
   return {

@@ -35,7 +35,7 @@ export interface ExposedAddressRecord {
   readonly masquerade: boolean;
   /**
    * Whether the address was assigned automatically, not by the user. See
-   * workloads/addresses/host-address-assigner.ts.
+   * workloads/host-address-assigner.ts.
    */
   readonly automatic: boolean;
   /** Whether the operator has opened the address's subnet to the underlay with `weave expose`. */

@@ -9,7 +9,6 @@ import { RequestError } from '../../lib/core/errors.js';
 import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
 import type { Problem } from '../../lib/core/problem.js';
-import type { WorkloadsConfig } from '../options.js';
 import { RANGE_IGNORED } from '../problems.js';
 import type { StoredIpamRangeState } from '../state.js';
 import type { IpamConfig } from './options.js';
@@ -24,7 +23,7 @@ export function resolveAllocationRange({
   config,
   store,
   env,
-}: BaseContext<WorkloadsConfig, StoredIpamRangeState>) {
+}: BaseContext<{ readonly ipam: IpamConfig | null }, StoredIpamRangeState>) {
   // On Kubernetes, always use the configured range, because a cluster changes the range on all
   // nodes together and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;

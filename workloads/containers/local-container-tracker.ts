@@ -20,13 +20,15 @@ import type { ContainerDirectory } from './container-directory.js';
 
 /** The time that an engine needs, after a container's stop timeout, to kill it and report that. */
 const KILL_MS = 5_000;
-/** The interval between scans for address changes that no event reports, such as `ip address add`. */
+/** The interval between scans for address changes that no event reports, like `ip address add`. */
 const ADDRESS_SCAN_INTERVAL_MS = 60_000;
 /** The label that marks a Compose service as meant to have a separate volume on each host. */
 const REPLICATED_LABEL = 'works.weave.replicated';
 
 interface TrackerContext extends RegistryContext {
   readonly containers: ContainerDirectory;
+  /** The label that `--hostname-from-label` names, or null. */
+  readonly nameLabel: string | null;
   /** The DNS names, unless DNS is disabled. */
   readonly nameTable: DnsNameTable | undefined;
   /** Inspects a container, or returns null if no running engine knows it. */
@@ -221,7 +223,7 @@ export class LocalContainerTracker implements WorkloadListener {
   }
 
   #findAmbiguousLabel({ labels, claimedLabels }: InspectedContainer): string | undefined {
-    const nameLabel = this.#context.config.dns?.naming.label;
+    const { nameLabel } = this.#context;
     if (parseComposeReplica(claimedLabels) && !parseComposeReplica(labels))
       return 'com.docker.compose.project';
     return nameLabel && claimedLabels[nameLabel] && !labels[nameLabel] ? nameLabel : undefined;

@@ -1,3 +1,8 @@
+/**
+ * Makes the overlay's names resolve on this host. The names of hosts go to /etc/hosts, and
+ * systemd-resolved sends queries for the overlay's domain to the router's DNS server.
+ */
+
 import { statSync } from 'node:fs';
 import {
   formatHostsLine,

@@ -32,7 +32,6 @@ import {
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
-import type { NameService } from '../names/name-service.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
 import {
   computeDesiredNetworkConfig,
@@ -45,7 +44,7 @@ import { MULTICAST_ROUTE } from './workload-connector.js';
 import { openTargetNetns } from './workload-interface-manager.js';
 import type { StoredWorkload } from './workload-registry.js';
 
-type ReconcilerContext = RegistryContext & { readonly names: NameService | null };
+type ReconcilerContext = RegistryContext & Pick<HostGatewayState, 'resolverForGateway'>;
 
 interface DesiredState {
   readonly entry: StoredWorkload;
@@ -204,12 +203,12 @@ export class WorkloadReconciler {
   }
 
   #hostGatewayState(): HostGatewayState {
-    const { host, hostDeps, names } = this.#context;
+    const { host, hostDeps, resolverForGateway } = this.#context;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
       addresses: exposed.flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
       forwardsIpv6: host.ipv6Forwarding.isEnabled,
-      resolverForGateway: (gateway) => names?.server.resolverForGateway(gateway) ?? null,
+      resolverForGateway,
     };
   }
 

@@ -13,8 +13,35 @@ import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { storedVmSchema } from '../vms/vm-registry.js';
 import { storedWorkloadSchema } from './workload-registry.js';
+
+/** The information about a VM that is saved to disk. */
+const vm = z.object({
+  /** The ID under which the VM's addresses are allocated. */
+  id: z.string(),
+  /**
+   * The VM's DNS name without the domain, taken from the hostname in its DHCP request. It is null
+   * if the hostname is unknown.
+   */
+  label: z.string().nullable(),
+  /**
+   * The label that is registered in DNS, or null if there is none. It differs from `label` if that
+   * name was already in use.
+   */
+  dnsLabel: z.string().nullable().default(null),
+  /** The wall-clock time at which the VM was last seen running. */
+  lastSeenMs: z.number(),
+  /** The `key` of the VM's bridge port, or null if the VM is not running. */
+  portKey: z.string().nullable().default(null),
+  /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
+  usesDhcp: z.boolean().default(false),
+  /** The settings in the last lease that this host gave the VM since it started, or null. */
+  lease: z
+    .object({ gateway: z.string().nullable(), nameServer: z.string().nullable() })
+    .nullable()
+    .default(null),
+});
+export type StoredVm = z.infer<typeof vm>;
 
 const name = z.object({
   hostname: z.string(),
@@ -46,7 +73,7 @@ const content = z.object({
   /** The peer name under which the DNS names were registered. */
   peerName: z.number(),
   workloads: z.array(storedWorkloadSchema),
-  vms: z.array(storedVmSchema),
+  vms: z.array(vm),
   names: z.array(name),
   containers: z.array(container).default([]),
 });

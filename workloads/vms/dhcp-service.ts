@@ -22,9 +22,9 @@ import { fixByRunning, formatProblem, type Problem } from '../../lib/core/proble
 import { randomIntBelow } from '../../lib/core/random.js';
 import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
 import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
-import type { AttachService } from '../attach-service.js';
 import type { WorkloadRules } from '../names/name-service.js';
 import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
+import type { WorkloadReconciler } from '../registry/reconciler.js';
 import {
   buildDhcpPortProbe,
   buildDhcpReply,
@@ -43,7 +43,7 @@ import { includesAddress, type VmContext, type VmService } from './vm-service.js
 
 interface DhcpContext extends VmContext {
   readonly vms: VmService;
-  readonly attachments: AttachService;
+  readonly reconciler: WorkloadReconciler;
   readonly rules: WorkloadRules;
 }
 
@@ -392,7 +392,7 @@ export class DhcpService {
   }
 
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
-    const { attachments, vms } = this.#context;
+    const { reconciler, vms } = this.#context;
     const hostAddress = this.#serverAddress();
     const { universe } = this.#context.ipam;
     const held = vms
@@ -405,7 +405,7 @@ export class DhcpService {
       cidrContains(universe, address);
     const cidr = held ?? (isStatic ? this.#context.vms.cidrOf(address) : undefined);
     if (hostAddress === null || (address !== null && cidr === undefined)) return;
-    const config = cidr ? await attachments.reconciler.prepareLease(cidr) : EMPTY_CONFIGURATION;
+    const config = cidr ? await reconciler.prepareLease(cidr) : EMPTY_CONFIGURATION;
     const servers = serversOf(config);
     const { mac, mtu } = this.#bridge();
     const frame = buildDhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
@@ -421,11 +421,11 @@ export class DhcpService {
 
   /** Finds the VMs that a renewal would help. A DHCP server cannot make its clients renew. */
   #findOutdatedLeases(): Problem[] {
-    const { attachments, vms } = this.#context;
+    const { reconciler, vms } = this.#context;
     return vms.listRunning().flatMap(({ id, label, lease }) => {
       const [cidr] = vms.allocatedAddresses(id);
       if (lease === null || cidr === undefined) return [];
-      const { gateway, nameServer } = serversOf(attachments.reconciler.leaseSettingsFor(cidr));
+      const { gateway, nameServer } = serversOf(reconciler.leaseSettingsFor(cidr));
       const lacks = (setting: string): Problem =>
         VM_LEASE_OUTDATED.create(
           `DHCP/${cidr.address}`,

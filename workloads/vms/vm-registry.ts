@@ -11,41 +11,13 @@
  * The addresses themselves are stored only in the allocator. `VmService` drives this class.
  */
 
-import * as z from 'zod';
 import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-security-set-elements.js';
 import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
 import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
+import type { StoredVm } from '../registry/workload-store.js';
 
-/** The information about a VM that is saved to disk. */
-export const storedVmSchema = z.object({
-  /** The ID under which the VM's addresses are allocated. */
-  id: z.string(),
-  /**
-   * The VM's DNS name without the domain, taken from the hostname in its DHCP request. It is null
-   * if the hostname is unknown.
-   */
-  label: z.string().nullable(),
-  /**
-   * The label that is registered in DNS, or null if there is none. It differs from `label` if that
-   * name was already in use.
-   */
-  dnsLabel: z.string().nullable().default(null),
-  /** The wall-clock time at which the VM was last seen running. */
-  lastSeenMs: z.number(),
-  /** The `key` of the VM's bridge port, or null if the VM is not running. */
-  portKey: z.string().nullable().default(null),
-  /** Whether the VM uses DHCP, which means that it can safely be given a different address. */
-  usesDhcp: z.boolean().default(false),
-  /** The settings in the last lease that this host gave the VM since it started, or null. */
-  lease: z
-    .object({ gateway: z.string().nullable(), nameServer: z.string().nullable() })
-    .nullable()
-    .default(null),
-});
-export type StoredVm = Readonly<z.infer<typeof storedVmSchema>>;
-
-interface VmEntry extends Omit<z.infer<typeof storedVmSchema>, 'id'> {
+interface VmEntry extends Omit<StoredVm, 'id'> {
   /**
    * The interface index of the bridge port on which the VM was last seen, or null if the VM has not
    * been seen since the router started.

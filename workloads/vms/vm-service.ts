@@ -16,13 +16,13 @@ import type { Problem } from '../../lib/core/problem.js';
 import type { AddressContext, AddressService } from '../addresses/address-service.js';
 import type { NameService } from '../names/name-service.js';
 import { listBridgePortNames } from '../registry/registry-runner.js';
+import type { StoredVm } from '../registry/workload-store.js';
 import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.js';
 import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
   MAX_VMS,
   macFromVmId,
-  type StoredVm,
   type VmAction,
   VmRegistry,
   vmIdForMac,

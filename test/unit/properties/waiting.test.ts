@@ -448,7 +448,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'lib/core/io/wait-at-most.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',
-    'workloads/addresses/arp-address-prober.ts while',
+    'workloads/addresses/arp-address-prober.ts #waitForReplies while',
   ],
   'it waits for one event, reply or step of startup, which no change postpones': [
     'fastdp/io/sleeve-transport.ts waitUntilLoaded while',

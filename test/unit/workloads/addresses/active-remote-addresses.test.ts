@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseSocketTable } from '../../../../lib/core/io/socket-table.js';
 
-import { listActiveRemoteAddresses } from '../../../../workloads/addresses/host-address-assigner.js';
+import { listActiveRemoteAddresses } from '../../../../workloads/host-address-assigner.js';
 
 const HEAD = '  sl  local_address rem_address   st tx_queue rx_queue\n';
 const REST = '00000000:00000000 00:00000000 00000000     0        0 1234';

@@ -272,6 +272,7 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
   });
   const tracker = new LocalContainerTracker({
     ...context,
+    nameLabel: null,
     nameTable: fake<DnsNameTable>({
       entriesOfContainer: () => (host.hasNames ? [fake<DnsNameEntry>({})] : []),
     }),

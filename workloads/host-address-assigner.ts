@@ -4,25 +4,20 @@
  * address removed with `weave hide` does not come back. The assignment runs in the background,
  * because allocation may have to wait for other hosts.
  */
-
 import { isIPv4 } from 'node:net';
-import { parseNameServers } from '../../dns/resolv-conf.js';
-import type { ExposedAddressRecord } from '../../host/routes/exposed-address-manager.js';
-import type { IpamStatus } from '../../ipam/allocator-types.js';
-import { cidrSize } from '../../ipam/space/address-range.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import {
-  readSocketsOrNone,
-  type SocketEntry,
-  SocketState,
-} from '../../lib/core/io/socket-table.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../../lib/core/ip.js';
-import { formatProblem, type Problem } from '../../lib/core/problem.js';
-import type { FeatureContext } from '../context.js';
-import { NO_HOST_ADDRESS } from '../problems.js';
-import type { WorkloadsState } from '../state.js';
-import type { AddressService } from './address-service.js';
+import { parseNameServers } from '../dns/resolv-conf.js';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
+import type { IpamStatus } from '../ipam/allocator-types.js';
+import { cidrSize } from '../ipam/space/address-range.js';
+import { errorCode, errorText } from '../lib/core/errors.js';
+import { readSocketsOrNone, type SocketEntry, SocketState } from '../lib/core/io/socket-table.js';
+import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../lib/core/ip.js';
+import { formatProblem, type Problem } from '../lib/core/problem.js';
+import type { AddressService } from './addresses/address-service.js';
+import type { FeatureContext } from './context.js';
+import { NO_HOST_ADDRESS } from './problems.js';
+import type { WorkloadsState } from './state.js';
 
 /** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */
 const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];
