@@ -152,7 +152,7 @@ export class NetworkDriver {
     }
   }
 
-  /** @throws {RequestError} `subnet-missing` if the isolation rules would drop the given address. */
+  /** @throws {RequestError} `subnet-missing` if the isolation rules would drop the given MAC. */
   #chooseMac(networkId: string, lease: DockerLease, given: string | null): string {
     const { networks, ipam } = this.#context;
     const kind = getNetworkKind(this.#context, lease);

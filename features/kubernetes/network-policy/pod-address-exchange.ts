@@ -24,7 +24,7 @@ import type { ClusterState, PortOwnership } from './compiler/cluster-state.js';
 const WITHDRAWN = new Uint8Array(0);
 /**
  * How long a released address stays unusable for another pod, so that every node has removed it
- * from the former pod's sets. IPAM avoids such addresses unless they are requested or the last ones.
+ * from the former pod's sets. IPAM avoids such an address unless it is requested or the last one.
  */
 const HOLD_DOWN_MS = 5000;
 /** How long a former owner's idle conntrack entries can last (`nf_conntrack_generic_timeout`). */
@@ -181,7 +181,7 @@ export class PodAddressExchange {
   }
 }
 
-/** Returns the fewest CIDRs that cover the IPv4 addresses from `start` up to, but excluding, `end`. */
+/** Returns the fewest CIDRs that cover the addresses from `start` up to, but excluding, `end`. */
 function splitIntoCidrs({ start, end }: { start: number; end: number }): Cidr[] {
   const cidrs: Cidr[] = [];
   for (let address = start; address < end; ) {

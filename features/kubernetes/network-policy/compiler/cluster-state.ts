@@ -188,7 +188,7 @@ export class ClusterState {
   }
 
   /**
-   * Updates the bridge ports of another node's pods, whose addresses take precedence in the same way.
+   * Updates the bridge ports of another node's pods, whose addresses take precedence likewise.
    * @param ports All pod ports on that node, or null if they are unknown.
    */
   setRemotePorts(nodeName: string, ports: readonly PortOwnership[] | null): void {

@@ -30,7 +30,7 @@ export interface NamedSet {
   readonly family: Family;
   /**
    * The type of the set's elements. An `address` set contains IP addresses. An `endpoint` set
-   * contains IP addresses with ports, in the nftables syntax `ADDRESS . PORT`. A `range` set contains
+   * contains IP addresses with ports, in the nftables syntax `ADDRESS . PORT`. A `range` set has
    * disjoint CIDRs.
    */
   readonly type: 'address' | 'endpoint' | 'range';

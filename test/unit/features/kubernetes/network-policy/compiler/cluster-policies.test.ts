@@ -2,6 +2,7 @@
  * Tests the parts of ClusterNetworkPolicy that the reference model does not cover: unreadable
  * fields, connections to the pod's own node, explanations and the cost of updates.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
@@ -19,7 +20,9 @@ import {
   explainConnectionBetweenEndpoints,
   explainDrop,
 } from '../../../../../../features/kubernetes/network-policy/explain-verdicts.js';
+import type { PacketFlow } from '../../../../../../host/filter/parse-flow.js';
 import { parseCidr, parseIp } from '../../../../../../lib/core/ip.js';
+import { fake } from '../../../../../support/context.js';
 import { clusterFor } from '../../../../../support/policies/model/clusters.js';
 import type { PolicyText } from '../../../../../support/policies/model/specification.js';
 
@@ -231,7 +234,7 @@ test('the drop log names the cluster policy that denied a packet', () => {
   addPolicy(cluster, 'default', { tier: 'Baseline', ingress: [DENY_ALL_PODS] });
   const script = renderRuleset(compileNodeRuleset(cluster, 'n0', OPTIONS));
   const [, prefix = ''] = /log prefix "([^"]*)"/.exec(script) ?? [];
-  const flow = { source: CLIENT, destination: SERVER } as never;
+  const flow = fake<PacketFlow>({ source: parseIp(CLIENT), destination: parseIp(SERVER) });
   assert.deepEqual(explainDrop(cluster, flow, prefix), {
     from: 'a/p0',
     to: 'b/p1',

@@ -2,6 +2,7 @@
  * Tests nodes in an `ipBlock`. A node reaches pods on other nodes from its bridge address, not its
  * node address.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes/client/object-fields.js';
@@ -22,8 +23,10 @@ import {
   explainConnectionBetweenEndpoints,
   explainDrop,
 } from '../../../../../../features/kubernetes/network-policy/explain-verdicts.js';
+import type { PacketFlow } from '../../../../../../host/filter/parse-flow.js';
 import { parseCidr, parseIp } from '../../../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../../../lib/core/ipv6-mapping.js';
+import { fake } from '../../../../../support/context.js';
 
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
 
@@ -94,7 +97,10 @@ test("an ipBlock that contains a node's IP address also allows traffic from that
   assert.deepEqual(explainConnectionBetweenEndpoints(cluster, '192.0.2.1', 'x/web', '80').lines, [
     'x/web runs on n1, and a node can always reach its own pods',
   ]);
-  const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
+  const flow = fake<PacketFlow>({
+    source: parseIp('10.40.0.1'),
+    destination: parseIp('10.32.5.5'),
+  });
   assert.equal(explainDrop(cluster, flow, 'ingress').from, 'n3');
 });
 
