@@ -27,7 +27,7 @@ import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
 import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.js';
-import { CniService, cniStoreSection } from '../workloads/cni/cni-service.js';
+import { CniService, cniStoreSection } from '../workloads/cni/index.js';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,

@@ -1,3 +1,9 @@
+/**
+ * Implements the Docker plugin protocol, which consists of POST requests with JSON bodies. An error
+ * is returned as `{"Err": TEXT}` with status 400 or 500, and the engine shows the text to the user.
+ * Source: docs/weave-net-2/docker.md 1 "Routes"; Docker Engine plugin API.
+ */
+
 import { basename } from 'node:path';
 import * as z from 'zod';
 import { MAX_BODY_BYTES } from '../../lib/api/transport.js';

@@ -3,7 +3,7 @@
  * health probes.
  */
 
-import type { PolicyService } from '../../features/kubernetes/network-policy/policy-service.js';
+import type { PolicyService } from '../../features/kubernetes/network-policy/index.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
 import { cacheResult } from '../../lib/core/cache-result.js';

@@ -9,7 +9,7 @@ import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
 import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { SubnetClaim } from './network-directory.js';
+import type { SubnetClaim } from '../network-directory.js';
 
 const RANGE_PREFIX_LENGTH = 12;
 /** The ranges of automatic subnets. The second is for hosts that have another use for the first. */

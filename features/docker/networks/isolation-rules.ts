@@ -39,8 +39,8 @@ import {
 } from '../../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../../lib/core/mac.js';
 import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
+import type { NetworkKind, SubnetClaim } from '../network-directory.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
-import type { NetworkKind, SubnetClaim } from './network-directory.js';
 
 export const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
 

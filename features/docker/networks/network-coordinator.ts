@@ -15,16 +15,16 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, getNetworkKind } from '../context.js';
 import type { DockerLease } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
-import { getEndpointHostVethName } from '../veth-manager.js';
-import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
-import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
 import {
   explainConflict,
   findConflicts,
   findOverlapping,
   NetworkDirectory,
   type NetworkEntry,
-} from './network-directory.js';
+} from '../network-directory.js';
+import { getEndpointHostVethName } from '../veth-manager.js';
+import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
+import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
 
 const SYNC_POLL_MS = 50;
 

@@ -11,7 +11,7 @@ import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.js'
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import type { ContainerDirectory } from '../../../workloads/containers/container-directory.js';
 import type { NameService } from '../../../workloads/names/name-service.js';
-import type { NetworkDirectory } from '../networks/network-directory.js';
+import type { NetworkDirectory } from '../network-directory.js';
 
 /** One of the plugin's networks, as a container has joined it. */
 export interface JoinedNetwork {

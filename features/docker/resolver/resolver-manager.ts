@@ -11,7 +11,7 @@ import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, isOpen } from '../context.js';
 import type { DockerLease } from '../leases.js';
-import type { NetworkDirectory } from '../networks/network-directory.js';
+import type { NetworkDirectory } from '../network-directory.js';
 import { CONTAINER_DNS_FAILED } from '../problems.js';
 import type { LeaseOwnerContainer } from '../state.js';
 import { ContainerResolver, DnsDiversion } from './container-resolver.js';

@@ -26,7 +26,7 @@ import type { Route } from '../../../lib/core/http/io/route-helpers.js';
 import { createPeerApiRoutes } from '../../../router/peers/http-routes.js';
 import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
 import { createEndpointResolver, createReportRoutes } from '../../../router/report/http-routes.js';
-import { createCniApiRoutes } from '../../../workloads/cni/cni-service.js';
+import { createCniApiRoutes } from '../../../workloads/cni/http-routes.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
 import { fake } from '../context.js';

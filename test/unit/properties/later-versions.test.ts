@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import {
   encodeNetworkEntries,
   NetworkDirectory,
-} from '../../../features/docker/networks/network-directory.js';
+} from '../../../features/docker/network-directory.js';
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../features/gateway/state.js';
 import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';

@@ -309,7 +309,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'a job in the serial queue': {
-    covers: ['lib/core/serial-queue.ts before', 'workloads/cni/cni-service.ts #drain #drainNow'],
+    covers: ['lib/core/serial-queue.ts before', 'workloads/cni/index.ts #drain #drainNow'],
     create(world) {
       const queue = new SerialQueue();
       return queueing(world, (job) => queue.run('', job));

@@ -1,9 +1,11 @@
+/** Tests which workloads a name denotes for one container. The Docker chaos test has the oracle. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
-import { NetworkDirectory } from '../../../../features/docker/networks/network-directory.js';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
 import { ContainerZone } from '../../../../features/docker/resolver/container-zone.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';

@@ -1,3 +1,5 @@
+/** Tests the plugin's queries to container engines, using fake engine sockets. */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type RequestListener } from 'node:http';

@@ -10,7 +10,7 @@ import {
   encodeNetworkEntries,
   findConflicts,
   NetworkDirectory,
-} from '../../../../features/docker/networks/network-directory.js';
+} from '../../../../features/docker/network-directory.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
 import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';

@@ -15,7 +15,7 @@ import {
 } from '../../../../lib/api/io/cni-spool.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { CniService, cniStoreSection } from '../../../../workloads/cni/cni-service.js';
+import { CniService, cniStoreSection } from '../../../../workloads/cni/index.js';
 import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { testContext } from '../../../support/context.js';
 import { newHealth, testEnv } from '../../../support/env.js';

@@ -2,11 +2,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  chooseSubnet,
-  type SubnetChoiceInput,
-  toAllocatedAddress,
-} from '../../../../../features/docker/networks/automatic-subnets.js';
-import {
   decodeNetworkRecord,
   encodeNetworkEntries,
   explainConflict,
@@ -14,7 +9,12 @@ import {
   type NetworkEntry,
   type NetworkKind,
   type SubnetClaim,
-} from '../../../../../features/docker/networks/network-directory.js';
+} from '../../../../../features/docker/network-directory.js';
+import {
+  chooseSubnet,
+  type SubnetChoiceInput,
+  toAllocatedAddress,
+} from '../../../../../features/docker/networks/automatic-subnets.js';
 import { cidrContains, formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../../../lib/core/peer-name.js';

@@ -10,8 +10,8 @@ import {
   decodeUtf8,
   encodeUtf8,
   equalBytes,
-} from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
+} from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
 import {
   type Cidr,
   cidrsOverlap,
@@ -20,13 +20,13 @@ import {
   ipBytes,
   ipFromBytes,
   networkOf,
-} from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
-import type { RecordStore } from '../../../mesh/records/record-store.js';
-import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.js';
-import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
+} from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
+import type { RecordStore } from '../../mesh/records/record-store.js';
+import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
+import { DOCKER_NETWORK_CONFLICT } from './problems.js';
 
 const NETWORK_KINDS = ['open', 'explicit', 'automatic'] as const;
 const MAX_TEXT_CHARS = 255;

@@ -8,14 +8,10 @@
 import { dirname, join } from 'node:path';
 import * as z from 'zod';
 import {
-  CNI_CONTAINER_ID_PATTERN,
-  CNI_INTERFACE_NAME_PATTERN,
-  CniEndpoints,
   CniErrorCode,
   type CniReply,
   type CniRequest,
   formatCniAttachmentId,
-  MAX_NETNS_PATH_CHARS,
 } from '../../lib/api/cni-endpoint.js';
 import {
   createSpoolDirectory,
@@ -26,12 +22,12 @@ import {
 } from '../../lib/api/io/cni-spool.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
-import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/serial-queue.js';
 import type { WorkloadStoreSectionSpec } from '../registry/workload-store.js';
 import { CniCommandHandler, type CniContext } from './command-handler.js';
+import { cniRequestSchema, createCniApiRoutes } from './http-routes.js';
 import { type AttachedPodInterface, PodNetwork } from './pod-network.js';
 
 /** The errors that are caused by the request itself, so that repeating it cannot help. */
@@ -216,48 +212,3 @@ export class CniService {
     return null;
   }
 }
-
-/**
- * Defines the API endpoint that the CNI plugin calls. A single endpoint serves all CNI commands:
- * the request body carries the command, and the response body carries any error code.
- */
-export const createCniApiRoutes = (cni: Pick<CniService, 'run'>): Route[] => [
-  createPostRoute(
-    CniEndpoints.run,
-    cniRequestSchema,
-    (request, signal) => cni.run(request, signal),
-    {
-      mayBlock: true,
-    },
-  ),
-];
-
-const emptyOr =
-  (pattern: RegExp) =>
-  (text: string): boolean =>
-    text === '' || pattern.test(text);
-
-/** The body of `POST /cni`. */
-export const cniRequestSchema = z.strictObject({
-  plugin: z.enum(['weave-net', 'weave-ipam']),
-  command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
-  // Reject container IDs that contain a colon. The router reserves such IDs for addresses that it
-  // allocates for other purposes, and a CNI request must not be able to release those addresses.
-  containerId: z
-    .string()
-    .refine(
-      emptyOr(CNI_CONTAINER_ID_PATTERN),
-      'expected at most 128 letters, digits, "_", "." and "-"',
-    ),
-  netns: z
-    .string()
-    .max(MAX_NETNS_PATH_CHARS)
-    .refine(emptyOr(/^\/[^\0]*$/), 'expected a path'),
-  ifName: z.string().refine(emptyOr(CNI_INTERFACE_NAME_PATTERN), 'expected an interface name'),
-  config: z.record(z.string(), z.unknown()),
-  pod: z.string().max(512).optional(),
-  arguments: z
-    .strictObject({ ip: z.string().max(64).optional(), mac: z.string().max(64).optional() })
-    .optional(),
-  ipamResult: z.unknown().optional(),
-});
