@@ -61,7 +61,7 @@ export interface WatchFailure {
 type WatcherEnv = Pick<Env, 'clock' | 'random' | 'health'>;
 
 interface WatchLoop {
-  readonly resource: Omit<WatchedResource, 'sink'>;
+  readonly resource: WatchedResource;
   readonly reflector: Reflector;
 }
 
@@ -174,7 +174,7 @@ export class ResourceWatcher {
   }
 
   async #perform(
-    { path, fieldSelector, labelSelector }: WatchLoop['resource'],
+    { path, fieldSelector, labelSelector }: WatchedResource,
     action: ReflectorAction,
     reflector: Reflector,
   ): Promise<void> {
@@ -256,13 +256,16 @@ export class ResourceWatcher {
  */
 function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
   if (sinks.length === 1) return sinks[0] as ReflectorSink;
-  const forEachSink = (notify: (sink: ReflectorSink) => void): void => {
-    for (const sink of sinks) notify(sink);
-  };
   return {
-    replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
-    set: (object) => forEachSink((sink) => sink.set(object)),
-    remove: (object) => forEachSink((sink) => sink.remove(object)),
+    replaceAll: (objects) => {
+      for (const sink of sinks) sink.replaceAll(objects);
+    },
+    set: (object) => {
+      for (const sink of sinks) sink.set(object);
+    },
+    remove: (object) => {
+      for (const sink of sinks) sink.remove(object);
+    },
   };
 }
 

@@ -76,7 +76,7 @@ export class CniPluginDirectory {
   #nodeBinaryName: string | null = null;
 
   /**
-   * Creates an installer. Paths are as seen from this container, except `runtime.pluginsOnHost`.
+   * Creates an installer. Paths are as seen from this container, except `pluginDirectoryOnHost`.
    * @param runtime The container runtime's CNI directories.
    * @param cniBinDirectory The host's `/opt/cni/bin`, which is usually the same directory.
    * @param pluginPath The plugin script in the image. The reference plugins are in `reference/`
@@ -104,7 +104,7 @@ export class CniPluginDirectory {
    *   `portmap`.
    * @throws {WeaveError} `plugin-not-executable`
    */
-  async install({ withReference } = { withReference: true }): Promise<void> {
+  async install(withReference: boolean): Promise<void> {
     await mkdir(this.path, { recursive: true, mode: 0o755 });
     const source = await readFile(this.#pluginPath, 'utf8');
     const nodeFile = NODE_SHEBANG.test(source) ? await this.#copyNodeBinary() : null;
@@ -116,8 +116,9 @@ export class CniPluginDirectory {
     this.#nodeBinaryName = nodeFile;
     for (const name of CNI_PLUGIN_NAMES) await this.#link(name, fileName);
     // Delete the binaries of all other versions, including Weave Net 2.
-    for (const name of await this.#filesWith(CNI_PLUGIN_FILE_PREFIX)) {
-      if (name !== fileName && name !== nodeFile) await rm(join(this.path, name), { force: true });
+    for (const name of await readdir(this.path)) {
+      if (name.startsWith(CNI_PLUGIN_FILE_PREFIX) && name !== fileName && name !== nodeFile)
+        await rm(join(this.path, name), { force: true });
     }
     if (withReference) await this.#installReferencePlugins();
   }
@@ -219,11 +220,6 @@ export class CniPluginDirectory {
     await rm(`${link}.new`, { force: true });
     await symlink(fileName, `${link}.new`);
     await rename(`${link}.new`, link);
-  }
-
-  async #filesWith(prefix: string): Promise<readonly string[]> {
-    const names = existsSync(this.path) ? await readdir(this.path) : [];
-    return names.filter((name) => name.startsWith(prefix));
   }
 
   remove(): void {

@@ -122,8 +122,10 @@ export class NodeFileManager {
   readonly #hostRunner: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
-  readonly #registrationFile: DurableFile<SavedNodeRegistration>;
-  readonly #bridgeAddressesFile: DurableFile<readonly string[]>;
+  /** The peer name and cluster identity with which this node joined the cluster. */
+  readonly registration: DurableFile<SavedNodeRegistration>;
+  /** The CIDRs that this router and its predecessors have assigned to the bridge. */
+  readonly bridgeAddresses: DurableFile<readonly string[]>;
 
   constructor(options: NodeFileManagerOptions) {
     this.#options = options;
@@ -134,21 +136,21 @@ export class NodeFileManager {
     this.#plugins = new CniPluginDirectory(cniDirectories, usual, pluginPath, this.#hostRunner);
     this.#configDirectory = cniDirectories.configDirectory;
     const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.#registrationFile = new DurableFile({ path, schema: registrationSchema }, options);
+    this.registration = new DurableFile({ path, schema: registrationSchema }, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
-    this.#bridgeAddressesFile = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
+    this.bridgeAddresses = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
   }
 
   /**
    * Installs the CNI plugins. This is idempotent.
    * @throws {WeaveError} `plugin-not-executable`
    */
-  async installPlugin(): Promise<void> {
+  async installPlugin({ withReference } = { withReference: true }): Promise<void> {
     // Create the directory in which the CNI plugin saves DEL requests while the router is down. It
     // is needed even before the first new pod is added, because existing pods may be deleted at any
     // time.
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
-    await this.#plugins.install();
+    await this.#plugins.install(withReference);
   }
 
   /**
@@ -159,8 +161,7 @@ export class NodeFileManager {
   async installForMultus(): Promise<Problem | null> {
     const files = await this.#configs();
     if (!usesMultus(files)) return getMultusDisabledWarning(files);
-    createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
-    await this.#plugins.install({ withReference: false });
+    await this.installPlugin({ withReference: false });
     await this.#markConfigured();
     return null;
   }
@@ -298,26 +299,6 @@ export class NodeFileManager {
     return await Promise.all(names.map(read));
   }
 
-  /**
-   * Reads the peer name and cluster identity that this node saved to disk when it joined the
-   * cluster. Returns null if nothing has been saved.
-   */
-  async loadRegistration(): Promise<SavedNodeRegistration | null> {
-    return this.#registrationFile.load();
-  }
-
-  async saveRegistration(listed: SavedNodeRegistration): Promise<void> {
-    await this.#registrationFile.replace(listed);
-  }
-
-  async bridgeAddresses(): Promise<readonly string[]> {
-    return this.#bridgeAddressesFile.load() ?? [];
-  }
-
-  async saveBridgeAddresses(addresses: readonly string[]): Promise<void> {
-    await this.#bridgeAddressesFile.replace(addresses);
-  }
-
   hasPods(): boolean {
     const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
     return lines.some((line) => line.trimStart().startsWith(POD_PREFIX));
@@ -345,7 +326,7 @@ export class NodeFileManager {
     const kept = [StateFileName.lock, StateFileName.cluster];
     const prefix = basename(this.#options.dbPrefix);
     await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
-    await rm(this.#registrationFile.path, { force: true });
+    await rm(this.registration.path, { force: true });
   }
 
   /** Removes all addresses from the bridge, except its IPv6 link-local address. */

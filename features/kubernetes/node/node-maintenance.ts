@@ -127,7 +127,7 @@ export class NodeMaintenance {
     const { attachments, env } = this.#context;
     const exposedCidrs = await this.#followBridge();
     const onBridge = await listExposedCidrs(this.#context);
-    const stored = await this.#files.bridgeAddresses();
+    const stored = this.#files.bridgeAddresses.load() ?? [];
     const former = stored.filter((cidr) => onBridge.includes(cidr) && !exposedCidrs.includes(cidr));
     const attached = former.length === 0 ? [] : await attachments.list();
     const inUse = attached.flatMap(({ target, cidrs }) =>
@@ -141,7 +141,7 @@ export class NodeMaintenance {
       });
     }
     const now = [...exposedCidrs, ...stillNeeded];
-    if (now.join() !== stored.join()) await this.#files.saveBridgeAddresses(now);
+    if (now.join() !== stored.join()) await this.#files.bridgeAddresses.replace(now);
     return null;
   }
 }

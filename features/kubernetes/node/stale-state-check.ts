@@ -45,7 +45,7 @@ export class StaleStateCheck {
         await host.deleteState();
       }
     } catch (error) {
-      this.#unverifiedCluster = (await host.loadRegistration())?.clusterId ?? null;
+      this.#unverifiedCluster = host.registration.load()?.clusterId ?? null;
       const fields = { error: errorText(error) };
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
@@ -71,17 +71,17 @@ export class StaleStateCheck {
     // Save the registration immediately, and add the cluster ID in a second write, because fetching
     // the ID can be slow. Until the registration is on disk, this node cannot detect at its next
     // start that it was removed from the cluster.
-    const savedId = (await host.loadRegistration())?.clusterId ?? null;
-    await host.saveRegistration({ peerName, configMapUid, clusterId: savedId });
+    const savedId = host.registration.load()?.clusterId ?? null;
+    await host.registration.replace({ peerName, configMapUid, clusterId: savedId });
     if (this.#unverifiedCluster !== null) return;
     const clusterId = await api.clusterId().catch(() => null);
-    if (clusterId !== null) await host.saveRegistration({ peerName, configMapUid, clusterId });
+    if (clusterId !== null) await host.registration.replace({ peerName, configMapUid, clusterId });
   }
 
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
   async #hasMoved(host: NodeFileManager): Promise<boolean> {
     const { api } = this.#context;
-    const listed = await host.loadRegistration();
+    const listed = host.registration.load();
     if (listed !== null) {
       const cluster = listed.clusterId === null ? null : await this.#retry(() => api.clusterId());
       return cluster !== null && cluster !== listed.clusterId;
@@ -99,7 +99,7 @@ export class StaleStateCheck {
    */
   async #isRemoved(host: NodeFileManager): Promise<boolean> {
     const { api } = this.#context;
-    const listed = await host.loadRegistration();
+    const listed = host.registration.load();
     if (listed === null) return false;
     const stored = await this.#retry(() => api.readRecord());
     // If the ConfigMap was recreated after this node registered, a missing entry does not mean that

@@ -10,6 +10,8 @@ import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Sandbox } from './cri-client.js';
 import { type NriAction, NriSession } from './nri-session.js';
 
+/** The NRI plugin name that appears in the runtime's log. */
+const PLUGIN_NAME = 'weave-net';
 const RETRY_BACKOFF = { firstMs: 200, maxMs: 10_000 };
 
 export interface NriListener {
@@ -27,14 +29,8 @@ export interface NriListener {
   handlePodStopped(pod: Sandbox): void;
 }
 
-export interface NriClientOptions {
-  /** The plugin name that appears in the runtime's log. */
-  readonly name: string;
-  readonly socketPath: string;
-}
-
 export class NriClient {
-  readonly #options: NriClientOptions;
+  readonly #socketPath: string;
   readonly #env: Pick<Env, 'clock' | 'log'>;
   readonly #listener: NriListener;
   #socket: Socket | null = null;
@@ -46,15 +42,15 @@ export class NriClient {
   /** A human-readable reason why the client is disconnected. */
   disconnectReason = 'not connected to the container runtime yet';
 
-  constructor(options: NriClientOptions, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
-    this.#options = options;
+  constructor(socketPath: string, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
+    this.#socketPath = socketPath;
     this.#env = env;
     this.#listener = listener;
   }
 
   start(): void {
     const { clock } = this.#env;
-    const socket = connect(this.#options.socketPath);
+    const socket = connect(this.#socketPath);
     this.#socket = socket;
     let session: NriSession | null = null;
     const drive = (input: (nowMs: number) => void): void => {
@@ -75,7 +71,7 @@ export class NriClient {
     socket.once('connect', () =>
       drive((nowMs) => {
         this.disconnectReason = 'the container runtime closed the NRI connection';
-        session = new NriSession(this.#options.name, nowMs);
+        session = new NriSession(PLUGIN_NAME, nowMs);
       }),
     );
     socket.on('data', (bytes) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));

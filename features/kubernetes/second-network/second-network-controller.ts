@@ -43,8 +43,6 @@ const RECONCILE_INTERVAL_MS = 500;
 const IDLE_INTERVAL_MS = 5_000;
 const SWEEP_INTERVAL_MS = 20_000;
 const NRI_SOCKET = '1/root/run/nri/nri.sock';
-/** The NRI plugin name that appears in the runtime's log. */
-const PLUGIN_NAME = 'weave-net';
 
 export class SecondNetworkController implements NriListener {
   readonly #context: NodeContext;
@@ -80,11 +78,7 @@ export class SecondNetworkController implements NriListener {
     const { nodeName } = context.kubernetes;
     this.#context = context;
     this.#api = new PodApi(client, nodeName);
-    this.#nri = new NriClient(
-      { name: PLUGIN_NAME, socketPath: join(config.procPath, NRI_SOCKET) },
-      env,
-      this,
-    );
+    this.#nri = new NriClient(join(config.procPath, NRI_SOCKET), env, this);
     this.#sliceWriter = new EndpointSliceWriter(client, nodeName);
     const fieldSelector = `spec.nodeName=${nodeName}`;
     this.watchedResources = [

@@ -98,8 +98,8 @@ async function writeAll(dbPrefix: string): Promise<void> {
       configDirectory: '/none',
     },
   });
-  await host.saveRegistration({ peerName: '', configMapUid: '', clusterId: null });
-  await host.saveBridgeAddresses([]);
+  await host.registration.replace({ peerName: '', configMapUid: '', clusterId: null });
+  await host.bridgeAddresses.replace([]);
   const podRange = new PodRange(fake({ config: { dbPrefix }, env: testEnv() }), async () => null);
   const ipam = { universe: parseCidr('10.32.0.0/12'), ipv6Range: null };
   await podRange.checks(ipam)['save the pod range']?.();

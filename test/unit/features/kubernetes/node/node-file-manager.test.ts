@@ -300,7 +300,7 @@ test('node setup updates an outdated CNI configuration, but keeps and checks an 
 test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  await files.saveRegistration({
+  await files.registration.replace({
     peerName: '7a:00:00:00:00:01',
     configMapUid: 'uid-1',
     clusterId: 'uid-0',

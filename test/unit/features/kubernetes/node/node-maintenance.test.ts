@@ -65,10 +65,12 @@ class FakeNode {
         precedenceProblem: async () => this.precedenceProblem,
         invalidConfig: async () => this.invalid,
         conflistProblems: async () => this.conflistProblems,
-        bridgeAddresses: async () => this.noted,
-        saveBridgeAddresses: async (addresses) => {
-          if (this.isReadOnly) throw new Error('EROFS');
-          this.noted = addresses;
+        bridgeAddresses: {
+          load: () => this.noted,
+          replace: async (addresses) => {
+            if (this.isReadOnly) throw new Error('EROFS');
+            this.noted = addresses;
+          },
         },
       }),
       health: { checkReadiness: async () => ({ ok: this.isReady, text: 'no connection' }) },

@@ -9,9 +9,11 @@ import { fake } from '../../../../support/context.js';
 test('the saved cluster ID survives a failure to read it from the API server', async () => {
   let saved: SavedNodeRegistration = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };
   const nodeFiles = Promise.resolve({
-    loadRegistration: async () => saved,
-    saveRegistration: async (registration: SavedNodeRegistration) => {
-      saved = registration;
+    registration: {
+      load: () => saved,
+      replace: async (registration: SavedNodeRegistration) => {
+        saved = registration;
+      },
     },
   });
   const api = { clusterId: () => Promise.reject(new Error('timed out')) };

@@ -238,7 +238,7 @@ test('the client reconnects even if a pod is attached after the runtime has gone
     if (message.startsWith('lost')) finishAttach();
   };
   const client = new NriClient(
-    { name: 'weave-net', socketPath },
+    socketPath,
     { clock: systemClock, log: { ...silentLogger, info } },
     {
       handlePods() {},
