@@ -14,13 +14,16 @@
 import { join } from 'node:path';
 import { formatPodId } from '../../../lib/api/cni-endpoint.js';
 import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
+import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/serial-queue.js';
 import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
+import type { FeatureContext } from '../../../workloads/context.js';
+import type { KubernetesClient } from '../client/client.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
-import type { NodeContext, RunContext } from '../node/context.js';
+import type { KubernetesConfig, NodeConfig } from '../options.js';
 import { type CriClient, findContainerRuntime, type Sandbox } from '../runtime/cri-client.js';
 import { NriClient, type NriListener } from '../runtime/nri-client.js';
 import {
@@ -44,8 +47,17 @@ const IDLE_INTERVAL_MS = 5_000;
 const SWEEP_INTERVAL_MS = 20_000;
 const NRI_SOCKET = '1/root/run/nri/nri.sock';
 
+/** The part of the node's context that this directory uses. It may not import ../node/. */
+interface SecondNetworkContext {
+  readonly config: NodeConfig;
+  readonly kubernetes: KubernetesConfig;
+  readonly client: KubernetesClient;
+  readonly membership: { ownNode(): { readonly uid: string | undefined } | undefined };
+  readonly env: Pick<Env, 'clock' | 'log'>;
+}
+
 export class SecondNetworkController implements NriListener {
-  readonly #context: NodeContext;
+  readonly #context: SecondNetworkContext;
   readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
@@ -73,7 +85,7 @@ export class SecondNetworkController implements NriListener {
   /** The number of pods that have requested an interface but don't have one yet. */
   waitingPodCount = 0;
 
-  constructor(context: NodeContext) {
+  constructor(context: SecondNetworkContext) {
     const { config, client, env } = context;
     const { nodeName } = context.kubernetes;
     this.#context = context;
@@ -97,7 +109,12 @@ export class SecondNetworkController implements NriListener {
   }
 
   /** Attaches pods until the router stops. Call this once the router can allocate addresses. */
-  begin({ cni, names, env, scope }: RunContext): void {
+  begin({
+    cni,
+    names,
+    env,
+    scope,
+  }: Omit<FeatureContext, 'config'> & { readonly cni: PodCniOperations }): void {
     const { clock, health, scheduler } = env;
     const dnsRegistrar = names && new PodDnsRegistrar(names);
     this.#connector = new PodConnector(cni);
