@@ -150,7 +150,9 @@ export class MulticastTable {
     const hostsReceivingAllGroups: { host: PeerName; reason: string }[] = [];
     for (const host of this.#deps.hosts()) {
       const isLocal = host === this.#localPeer;
-      const needs = isLocal ? this.#localSubscription : this.#subscriptions.subscriptionOf(host);
+      const published = this.#subscriptions.subscriptionOf(host);
+      // While its updates are rate-limited, this host subscribes to more than it needs.
+      const needs = isLocal && typeof published !== 'string' ? this.#localSubscription : published;
       if (needs === null) hostsReceivingAllGroups.push({ host, reason: NO_RECORD_REASON });
       else if (typeof needs === 'string')
         hostsReceivingAllGroups.push({ host, reason: MULTICAST_FLOOD_REASONS[needs] });

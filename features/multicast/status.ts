@@ -36,7 +36,7 @@ export function buildMulticastReport(
     escapeUnprintable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
     peer: formatPeerName(peer),
-    nickname: nicknameOf(peer),
+    nickname: escapeUnprintable(nicknameOf(peer)),
   });
   const dropped = new Map(
     ports?.dropped.flatMap(({ port, reason, frames }) =>

@@ -117,3 +117,8 @@ test('weave doctor names the workload, group and rate when multicast frames are 
     `${sends}, and 9 frames were dropped while being flooded to hosts that receive all multicast groups`,
   ]);
 });
+
+test('the multicast status escapes the nicknames of peers', () => {
+  const report = buildMulticastReport({ status: STATUS, workloads: [] }, [], null, () => '\x1b[2J');
+  assert.equal(report.floodedHosts[0]?.nickname, '\\u001b[2J');
+});

@@ -94,6 +94,10 @@ test('a host that joins multicast groups faster than it may announce them subscr
   host.report(false, 21);
   host.run(10);
   assert.match(host.published.at(-1) ?? '', /change-rate$/);
+  assert.deepEqual(host.table.status().hostsReceivingAllGroups[0], {
+    host: LOCAL,
+    reason: 'multicast group membership on the host changes too often',
+  });
   for (let i = 22; i < 60; i++) host.report(false, i);
   host.run(59_900);
   assert.equal(host.published.length, 21);
