@@ -250,8 +250,12 @@ class PingSession {
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
-    const text = `no route to ${this.#target.label}: the host is unreachable`;
+    const text = `no route to ${this.#target.label}: the host is ${this.#absenceOf(peer)}`;
     throw new CliCommandError(EXIT_CODES.failed, appendHostProblem(text, peer, this.#report));
+  }
+
+  #absenceOf(peer: string | null): string {
+    return listAbsentHosts(this.#report).find((host) => host.peer === peer)?.state ?? 'unreachable';
   }
 
   /** Lets the router test a host that did not reply, and appends its diagnosis to `text`. */
@@ -302,7 +306,7 @@ class PingSession {
     const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
     if (next === undefined)
       return await this.#diagnoseHost(
-        `${address} is on ${name}, but the host is unreachable`,
+        `${address} is on ${name}, but the host is ${this.#absenceOf(ownerPeer)}`,
         ownerPeer,
       );
     const { milliseconds } = await this.#context.router.call(

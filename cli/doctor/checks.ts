@@ -32,7 +32,12 @@ import { CONFIG_INVALID } from '../../lib/core/problems.js';
 import { joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
-import { explainNotReady, isCutOff, problemsOf } from '../../lib/health/problem-list.js';
+import {
+  explainNotReady,
+  isCutOff,
+  mayLeaveTargetOpen,
+  problemsOf,
+} from '../../lib/health/problem-list.js';
 import { RULE_BYPASSED } from '../../lib/health/problems.js';
 import { CliCommandError } from '../command-interface.js';
 import type { DoctorDataSources } from './data-sources.js';
@@ -395,7 +400,7 @@ export async function runDoctorChecks(
 function describeRules(report: RouterStatusReport): Problem[] {
   const { unmatched = [], denied = [] } = report.WeaveNet?.rules ?? {};
   const idle = unmatched
-    .filter(({ side, cause }) => side === 'source' || ['stopped', 'unreachable'].includes(cause))
+    .filter((end) => !mayLeaveTargetOpen(end))
     .map(({ rule, side, reason, fix }) => {
       const effect = side === 'source' ? 'restricts its target, but allows nothing' : 'is idle';
       return `the rule ${rule} ${effect}: ${reason}${fix ? `; ${fix}` : ''}`;

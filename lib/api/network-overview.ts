@@ -179,6 +179,8 @@ export interface AccessRuleSummary {
   readonly origin: string;
   /** The reason why the rule matches nothing, or null if it has an effect. */
   readonly unmatchedReason: string | null;
+  /** The level that `weave doctor` gives the rule. A rule that is merely idle is `ok`. */
+  readonly level: HealthLevel;
 }
 
 export interface LanRouteSummary {

@@ -36,7 +36,7 @@ import {
 } from './host-health.js';
 import type { Connection } from './list-connections.js';
 import { listWorkloads, type Workload } from './list-workloads.js';
-import { problemsOf, summarizeHealth } from './problem-list.js';
+import { mayLeaveTargetOpen, problemsOf, summarizeHealth } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -318,10 +318,12 @@ function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
 function summarizeRules({ WeaveNet: extras }: RouterStatusReport): AccessRuleSummary[] {
   const { rules = [], origins = {}, unmatched = [] } = extras?.rules ?? {};
   const reasons = new Map(unmatched.map(({ rule, reason }) => [rule, reason]));
+  const open = new Set(unmatched.filter(mayLeaveTargetOpen).map(({ rule }) => rule));
   return rules.map((rule) => ({
     rule,
     origin: origins[rule] ?? '',
     unmatchedReason: reasons.get(rule) ?? null,
+    level: open.has(rule) ? 'warning' : 'ok',
   }));
 }
 

@@ -223,7 +223,8 @@ function assessUnreachable(
 ): HostAssessment {
   if (direct !== null && seconds === null) return direct;
   if (direct?.state === 'stopped' && direct.problem === null) return direct;
-  const text = `unreachable${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
+  const state = direct?.state === 'stopped' ? 'down' : 'unreachable';
+  const text = `${state}${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
   // A host that is not being dialled was reached through others, and may well be running.
   const needsRelay = direct === null && membership === 'cut off' && connections.length > 0;
   const note = needsRelay ? '; if it is behind NAT, a new path to it needs a public host' : '';
@@ -421,15 +422,15 @@ export function summarizeLink(connection: Connection, hasPassword: boolean): Lin
 interface AbsentHost {
   readonly peer: string;
   readonly nickname: string;
-  /** Whether its router was shut down cleanly. */
-  readonly isStopped: boolean;
+  /** `stopped` means that its router is known not to be running. */
+  readonly state: 'stopped' | 'unreachable';
 }
 
 /** Lists the hosts that belong to the network, but that this host has no route to. */
 export function listAbsentHosts(report: RouterStatusReport): AbsentHost[] {
   return assessHostHealth(report).flatMap(({ name, nickname, state }) => {
     return name !== null && ABSENT_STATES.includes(state)
-      ? { peer: name, nickname, isStopped: state === 'stopped' }
+      ? { peer: name, nickname, state: state === 'stopped' ? state : 'unreachable' }
       : [];
   });
 }
@@ -441,16 +442,16 @@ export const listOutOfSyncHosts = (report: RouterStatusReport): HostHealth[] =>
       name !== null && (ABSENT_STATES.includes(state) || problem?.code === DIRECT_LINK_ONLY.code),
   );
 
-export const describeAbsentHost = ({ nickname, isStopped }: AbsentHost): string =>
-  `${nickname}, ${isStopped ? 'whose router is not running' : 'which is unreachable'}`;
+export const describeAbsentHost = ({ nickname, state }: AbsentHost): string =>
+  `${nickname}, which is ${state}`;
 
-/** Formats the subject and verb of a clause, such as `host2, host3 are unreachable`. */
+/** Formats a clause such as `host2, host3 are unreachable and host4 is stopped`. */
 export function describeAbsentHosts(hosts: readonly AbsentHost[]): string {
-  const names = joinLabels(
-    hosts.map(({ nickname }) => nickname),
-    MAX_NAMED_HOSTS,
-  );
-  return `${names} ${hosts.length === 1 ? 'is' : 'are'} unreachable`;
+  const clauses = [...new Set(hosts.map(({ state }) => state))].map((state) => {
+    const names = hosts.flatMap((host) => (host.state === state ? host.nickname : []));
+    return `${joinLabels(names, MAX_NAMED_HOSTS)} ${names.length === 1 ? 'is' : 'are'} ${state}`;
+  });
+  return clauses.join(' and ');
 }
 
 /** Finds the absent host that last had a DNS name or an IPv4 address. */

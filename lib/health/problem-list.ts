@@ -3,6 +3,7 @@
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
+import type { UnmatchedRule } from '../api/allow-and-route-endpoints.js';
 import type { NetworkOverview } from '../api/network-overview.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import {
@@ -166,14 +167,15 @@ function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Proble
  * A target that was never seen or is untrusted is a problem, because the intended workload may be
  * open. One that is stopped or unreachable is not, and an unmatched source opens nothing.
  */
+export const mayLeaveTargetOpen = ({ side, cause }: UnmatchedRule): boolean =>
+  side === 'target' && (cause === 'unseen' || cause === 'untrusted');
+
 export function findRuleProblems(report: RouterStatusReport): Problem[] {
   const { unenforced: gaps = [], unmatched: ends = [] } = report.WeaveNet?.rules ?? {};
-  const unmatched = ends
-    .filter(({ side, cause }) => side === 'target' && (cause === 'unseen' || cause === 'untrusted'))
-    .map(({ rule, reason, fix }) => {
-      const text = `the rule ${rule} protects nothing, because ${reason}`;
-      return RULE_UNMATCHED.create(`rules/${rule}`, text, fix);
-    });
+  const unmatched = ends.filter(mayLeaveTargetOpen).map(({ rule, reason, fix }) => {
+    const text = `the rule ${rule} protects nothing, because ${reason}`;
+    return RULE_UNMATCHED.create(`rules/${rule}`, text, fix);
+  });
   const total = `${unmatched.length} rules in total match nothing`;
   return [
     ...gaps.map((host) =>

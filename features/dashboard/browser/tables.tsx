@@ -127,13 +127,13 @@ export const RuleTable = ({ network, search }: TableCardProps) => (
     >
       {network.rules
         .filter(({ rule }) => search.matches(rule))
-        .map(({ rule, origin, unmatchedReason }) => (
+        .map(({ rule, origin, unmatchedReason, level }) => (
           <tr key={rule}>
             <td>{rule}</td>
             {unmatchedReason === null ? (
               <td>active</td>
             ) : (
-              <td class="warning">matches nothing: {unmatchedReason}</td>
+              <td class={level === 'ok' ? 'note' : level}>matches nothing: {unmatchedReason}</td>
             )}
             <td class="note">{origin}</td>
           </tr>

@@ -344,7 +344,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
   const original = await page.evaluate<string>("fetch('overview').then((reply) => reply.text())");
   const json: NetworkOverview = {
     ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
-    rules: [{ rule: name, origin: name, unmatchedReason: name }],
+    rules: [{ rule: name, origin: name, unmatchedReason: name, level: 'warning' }],
     denied: [{ flow: name, packets: 1 }],
     routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
     flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],

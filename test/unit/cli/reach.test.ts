@@ -9,7 +9,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import type { PeerConnectionReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { assessHostHealth } from '../../../lib/health/host-health.js';
 import { assembleProblems } from '../../../lib/health/problem-list.js';
+import { syntheticReport } from '../../support/browser/synthetic-network.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';
@@ -546,4 +548,17 @@ test("weave ps lists all hosts' workloads in a pipe as on a terminal, and keeps 
   ]);
   const named = await weave(['ps', 'shop-app-1']);
   assert.equal(named.stdout, 'shop-app-1 02:00:00:00:00:01 10.32.0.1/12\n');
+});
+
+test('weave trace and weave ping never call a stopped host unreachable', async (t) => {
+  const { control, weave } = await mesh(t);
+  control.reporter.base = syntheticReport(3, { stopped: 2 });
+  const hosts = assessHostHealth(control.reporter.base);
+  const local = control.reporter.base.Router.NickName;
+  const stopped = hosts.find(({ state }) => state === 'stopped')?.nickname;
+  for (const command of [`trace ${local} ${stopped}`, `trace ${local} typo`, `ping ${stopped}`]) {
+    const { stdout, stderr } = await weave(command.split(' '));
+    assert.doesNotMatch(stdout + stderr, /unreachable/);
+    assert.match(stdout + stderr, / is stopped/);
+  }
 });

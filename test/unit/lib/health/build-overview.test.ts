@@ -16,6 +16,7 @@ import { buildDashboardOverview } from '../../../../lib/health/build-overview.js
 import type { HostHealth } from '../../../../lib/health/host-health.js';
 import { explainNotReady, summarizeHealth } from '../../../../lib/health/problem-list.js';
 import { nicknameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
+import { fake } from '../../../support/context.js';
 import { withProblems } from '../../../support/problems.js';
 
 const WARNING = defineWarning('x', { meaning: '', advice: 'wait' });
@@ -93,7 +94,9 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
     text: 'Both hosts are connected; there are problems with rules',
   });
   assert.equal(problems[0]?.message, `the rule web -> bd protects nothing, because ${reason}`);
-  assert.deepEqual(rules, [{ rule: 'web -> bd', origin: '', unmatchedReason: reason }]);
+  assert.deepEqual(rules, [
+    { rule: 'web -> bd', origin: '', unmatchedReason: reason, level: 'warning' },
+  ]);
   const denied = [{ text: 'evil -> db tcp/5432', packets: 3 }];
   assert.deepEqual(overviewWith({ rules: { ...section, denied } }).denied, [
     { text: 'evil -> db tcp/5432', packets: 3 },
@@ -175,5 +178,17 @@ test('a problem points to the affected host even if another host has the same ni
       problems.map(({ host }) => hosts[host]?.state),
       ['lossy'],
     );
+  }
+});
+
+test('the dashboard highlights an unmatched rule only if weave doctor warns about it', () => {
+  const base = syntheticReport(2);
+  for (const side of ['source', 'target'] as const) {
+    for (const cause of ['stopped', 'unreachable', 'unseen', 'untrusted'] as const) {
+      const rules = { rules: ['a -> b'], unmatched: [{ rule: 'a -> b', side, cause, reason: '' }] };
+      const report = withProblems(fake({ ...base, WeaveNet: { ...base.WeaveNet, rules } }));
+      const [rule] = buildDashboardOverview(report, []).rules;
+      assert.equal(rule?.level, report.WeaveNet?.problems[0]?.severity ?? 'ok', `${cause} ${side}`);
+    }
   }
 });

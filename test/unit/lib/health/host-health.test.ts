@@ -200,7 +200,7 @@ test('the host health report derives a state, a severity and a reason from each 
     [{ state: 'pending' }, 'unreachable', 'fault', /no UDP/],
     [{}, 'unreachable', 'fault', /^unreachable$/],
     [{ absent: 300 }, 'unreachable', 'fault', /^unreachable for 5 min$/],
-    [{ absent: 300, ...refused }, 'stopped', 'fault', /^unreachable for 5 min: .*no router/],
+    [{ absent: 300, ...refused }, 'stopped', 'fault', /^down for 5 min: .*no router/],
     [{ isUnknown: true, ...refused }, 'stopped', 'fault', /no router/],
   ];
   for (const [neighbour, state, level, fault] of cases) {
