@@ -31,7 +31,9 @@ export class ContainerReconnector {
     context.env.health.watch(() =>
       [...this.#pendingReconnects].flatMap(([{ container }, lastError]) => {
         const text = `failed to reconnect container ${container.name} to its Docker network with a new address: ${lastError}`;
-        return lastError === null ? [] : OPERATION_FAILED.create(`Docker/${container.name}`, text);
+        return lastError === null
+          ? []
+          : OPERATION_FAILED.create(`Docker/reconnect/${container.name}`, text);
       }),
     );
   }

@@ -56,7 +56,7 @@ export class DockerNetworkManager {
     context.env.health.watch(() =>
       [...this.#failures].map(([socket, reason]) =>
         OPERATION_FAILED.create(
-          `Docker/${socket}`,
+          `Docker/network/${socket}`,
           `the Docker network "weave" is not available: ${reason}`,
         ),
       ),

@@ -314,7 +314,7 @@ export class ExternalPortRestorer {
         isRepaired = true;
       } catch (error) {
         const text = `${name} was on the bridge when that was deleted, and cannot be reattached: ${errorText(error)}`;
-        problems.push(OPERATION_FAILED.create(`bridge/${name}`, text));
+        problems.push(OPERATION_FAILED.create(`bridge/restore port/${name}`, text));
         ports.push(orphan);
       }
     }

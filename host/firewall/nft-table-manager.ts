@@ -198,7 +198,7 @@ export class ManagedNftTables<State> {
     if (readError === null) return null;
     const name = this.tables[0]?.name;
     const text = `failed to check the nftables table ${name} for changes: ${errorText(readError)}`;
-    return OPERATION_FAILED.create(`firewall/${name}`, text);
+    return OPERATION_FAILED.create(`firewall/check table/${name}`, text);
   }
 
   /** Reports whether the kernel has any of the tables, which a previous router may have left. */

@@ -128,7 +128,7 @@ export class ThirdPartyChainManager {
         // Advise opening a firewall only if it drops the traffic, and its owner has locked it.
         const text = `failed to update nftables chain "${chain.key}": ${errorText(error)}`;
         if (!isNeeded || !/not permitted/.test(text))
-          refused.push(OPERATION_FAILED.create(`firewall/${chain.key}`, text));
+          refused.push(OPERATION_FAILED.create(`firewall/other chain/${chain.key}`, text));
         else if (!this.#isTrusted(chain, networks))
           refused.push(this.#explainRefusal(chain, error));
       }

@@ -28,7 +28,7 @@ export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env)
     if (failures.size === 0) return null;
     const codes = [...new Set([...failures.values()].map(({ code }) => code))].join(', ');
     const names = [...new Set([...failures.keys()].map(settingOf))].join(', ');
-    return OPERATION_FAILED.create('kernel', `failed to set sysctls (${codes}): ${names}`);
+    return OPERATION_FAILED.create('kernel/sysctls', `failed to set sysctls (${codes}): ${names}`);
   });
 
   /**

@@ -111,7 +111,12 @@ function readSource(source: ProblemSource): readonly Problem[] {
   try {
     return removeDuplicateProblems([source() ?? []].flat());
   } catch (error) {
-    return [OPERATION_FAILED.create('router', `failed to check for problems: ${errorText(error)}`)];
+    return [
+      OPERATION_FAILED.create(
+        'router/problem check',
+        `failed to check for problems: ${errorText(error)}`,
+      ),
+    ];
   }
 }
 

@@ -1,6 +1,10 @@
 /** The kinds of problems that any part of the router can have. */
 import { defineFault, defineWarning } from './problem.js';
 
+/**
+ * The subject is `AREA/OPERATION`, optionally followed by `/OBJECT`. The first two parts become a
+ * label in the metrics, so they must be constants.
+ */
 export const OPERATION_FAILED = defineWarning('operation-failed', {
   meaning: 'The router failed to do what the message says, and keeps trying.',
   advice: "the router keeps trying; if this persists, see the router's log",

@@ -64,7 +64,10 @@ export class FlowSampler {
       this.#devices.flatMap(({ options: { interfaceName: name }, error }) =>
         error === null || this.#activeSampling === null
           ? []
-          : OPERATION_FAILED.create(`flows/${name}`, `cannot sample flows on ${name}: ${error}`),
+          : OPERATION_FAILED.create(
+              `flows/sampling/${name}`,
+              `cannot sample flows on ${name}: ${error}`,
+            ),
       ),
     );
   }

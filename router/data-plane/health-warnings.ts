@@ -17,7 +17,7 @@ export function findDataPlaneProblems(
   { peers }: Pick<MeshStatus, 'peers'>,
 ): Problem[] {
   if (dataPlane === null)
-    return [OPERATION_FAILED.create('data plane', 'the data plane is not responding')];
+    return [OPERATION_FAILED.create('data plane/status', 'the data plane is not responding')];
   const who = (name: PeerName): string =>
     `${formatPeerName(name)}(${peers.find((peer) => peer.name === name)?.nickname ?? ''})`;
   return [

@@ -12,6 +12,7 @@ import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { PeriodicTask, TICK_MS } from '../../lib/core/io/periodic-task.js';
 import type { Logger } from '../../lib/core/log.js';
 import { ReportMetrics } from '../../lib/core/metrics.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 
 const DAY_MS = 86_400_000;
 /**
@@ -68,10 +69,13 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
   });
   metrics.addGauge({
     name: 'weave_problems',
-    help: 'Number of problems shown by weave status, by code and severity.',
-    labelNames: ['code', 'severity'],
+    help: 'Number of problems shown by weave status, by code and severity. For the code operation-failed, the operation label says what failed.',
+    labelNames: ['code', 'severity', 'operation'],
     read: ({ WeaveNet: extras }) =>
-      extras?.problems?.map(({ code, severity }) => [{ code, severity }, 1]),
+      extras?.problems?.map(({ code, severity, subject }) => {
+        const operation = subject.split('/', 2).join('/');
+        return [{ code, severity, ...(code === OPERATION_FAILED.code && { operation }) }, 1];
+      }),
   });
   metrics.addCounter({
     name: 'weave_api_rejections_total',

@@ -119,7 +119,7 @@ class HostsFile {
     this.#root = root;
     this.#writing = health.watchOperation((reason) =>
       OPERATION_FAILED.create(
-        `names/${HOSTS_FILE}`,
+        'names/hosts file',
         `the overlay's host names in ${HOSTS_FILE} are out of date, because it cannot be written: ${reason}`,
       ),
     );

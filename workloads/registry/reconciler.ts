@@ -92,7 +92,7 @@ export class WorkloadReconciler {
     // A single failure may just mean that the workload is exiting.
     if (!failure?.isRepeated) return [];
     const text = `${displayName(entry)}: failed to set the gateway and DNS server: ${failure.reason}`;
-    return OPERATION_FAILED.create(`workloads/${entry.id}/gateway`, text);
+    return OPERATION_FAILED.create(`workloads/gateway/${entry.id}`, text);
   }
 
   /**

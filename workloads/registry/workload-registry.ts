@@ -247,7 +247,7 @@ export class WorkloadRegistry {
       .filter(({ attachError }) => attachError !== null)
       .map(({ id, attachError }) =>
         OPERATION_FAILED.create(
-          `workloads/${id}`,
+          `workloads/reattach/${id}`,
           `failed to reattach restarted container ${id.slice(0, 12)}: ${attachError}`,
         ),
       );

@@ -80,7 +80,7 @@ export class WorkloadLanRoutes {
       } catch (error) {
         for (const { portName, target } of interfaces) {
           const text = `failed to install LAN routes in ${target}: ${errorText(error)}`;
-          const problem = OPERATION_FAILED.create(`routes/${target}`, text);
+          const problem = OPERATION_FAILED.create(`routes/workload/${target}`, text);
           failures.set(portName, this.#failures.has(portName) ? problem : null);
         }
       }

@@ -100,7 +100,7 @@ test('weave_problems counts the problems of the report', () =>
   checkAll(REPORTS, async (input) => {
     const report = generateReport(input);
     const text = await scrapeReport(report, registerDaemonMetrics);
-    const counted = [...text.matchAll(/^weave_problems\{code="(.*)",severity="(.*)"\} (\d+)/gm)];
+    const counted = [...text.matchAll(/^weave_problems\{code="(.*)",severity="(\w+)".*\} (\d+)/gm)];
     assert.deepEqual(
       counted.flatMap(([, code, level, n]) => new Array(Number(n)).fill(`${code} ${level}`)).sort(),
       problemsOf(report)

@@ -66,7 +66,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} reports the problem {{ $labels.code }}."
+          summary: "{{ $labels.instance }} reports the problem {{ $labels.code }}{{ with $labels.operation }} ({{ . }}){{ end }}."
           description: "Run 'weave status' to see the problem and its fix."
       - alert: WeavePoliciesNotEnforced
         expr: weavenpc_enforcing == 0

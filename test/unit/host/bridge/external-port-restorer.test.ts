@@ -44,7 +44,7 @@ test('a port that cannot be reattached is reported until a later attempt succeed
     assert.equal(repair(), false);
     assert.deepEqual(
       env.health.list().map(({ code, severity, subject }) => [code, severity, subject]),
-      [['operation-failed', 'warning', 'bridge/tap1']],
+      [['operation-failed', 'warning', 'bridge/restore port/tap1']],
     );
     assert.match(env.health.list()[0]?.message ?? '', /device is busy/);
   }

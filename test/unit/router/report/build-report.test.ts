@@ -13,9 +13,10 @@ import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
 import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
 import { buildReport } from '../../../../router/report/build-report.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
+import { findSources } from '../../../../scripts/reference/sources.js';
 import { newHealth } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { loadVectors, projectRoot } from '../../../support/vectors.js';
 import {
   connection,
   dataPlane,
@@ -187,10 +188,24 @@ test('the report matches output captured from Weave Net 2 byte for byte', () => 
   }
 });
 
-test('the router metrics count problems by code', async () => {
-  const problems = ['a', 'b'].map((subject) => OPERATION_FAILED.create(subject, subject, 'wait'));
-  const text = await renderSampleMetrics({ problems });
-  assert.match(text, /^weave_problems\{code="operation-failed",severity="warning"\} 2$/m);
+test('the router metrics count failures by operation, and not by object', async () => {
+  const subjects = ['workloads/reattach/a', 'workloads/reattach/b', 'workloads/gateway/a'];
+  const problems = subjects.map((subject) => OPERATION_FAILED.create(subject, subject));
+  assert.deepEqual((await renderSampleMetrics({ problems })).match(/^weave_problems.*/gm), [
+    'weave_problems{code="operation-failed",severity="warning",operation="workloads/reattach"} 2',
+    'weave_problems{code="operation-failed",severity="warning",operation="workloads/gateway"} 1',
+  ]);
+});
+
+test('every operation that can fail has its own bounded label', () => {
+  const call = /OPERATION_FAILED\.create\(\s*['`]([^'`]*)/g;
+  const operations = findSources(projectRoot, /OPERATION_FAILED/).flatMap(({ text }) =>
+    [...text.matchAll(call)].map(([, subject = '']) => subject.split('/', 2).join('/')),
+  );
+  assert.equal(new Set(operations).size, operations.length);
+  // These areas insert the name of a check or a file, which is a constant in the source.
+  const variable = operations.flatMap((operation) => /^(.*)\$/.exec(operation)?.[1] ?? []);
+  assert.deepEqual(variable.sort(), ['pods/', 'router/', 'storage/']);
 });
 
 test('the router metrics include all those that Weave Net 2 exported', async () => {
