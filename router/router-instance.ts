@@ -152,7 +152,6 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   const { reporter, findEndpoint } = await startReporting(context, {
     dataPlane,
-    peers,
     policies,
     api,
   });

@@ -5,13 +5,16 @@
  * sends a test frame through its TAP device instead.
  */
 
+import type { PolicyService } from '../../features/kubernetes/network-policy/index.js';
 import { findNetworkRejectionReason } from '../../features/membership/index.js';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   toConnectionError,
 } from '../../lib/health/connection-problems.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { DataPlaneFeature } from '../data-plane/index.js';
+import type { RouterHttpApi } from '../http/index.js';
 
 export interface HealthProbeResult {
   readonly ok: boolean;
@@ -21,28 +24,12 @@ export interface HealthProbeResult {
   readonly isCauseReportedElsewhere?: boolean;
 }
 
-export interface HealthProbeHandlerDeps {
-  /** Returns whether all components have started. */
-  readonly isStarted: () => boolean;
-  readonly mesh: () => Pick<MeshStatus, 'name' | 'peers' | 'connections'>;
-  readonly dataPlaneLoopAgeMs: () => number;
-  /**
-   * Checks that Kubernetes network policies are being enforced. Returns null if they are, or if the
-   * feature is disabled. Otherwise returns a description of the problem.
-   */
-  readonly policyProblem: () => string | null;
-  /**
-   * Checks that local clients can reach the API socket. Returns null if they can, or otherwise a
-   * description of the problem.
-   */
-  readonly socketError: () => string | null;
-  /**
-   * Returns a description of an IP address conflict with another host, or null if there is no
-   * conflict.
-   */
-  readonly addressError: () => string | null;
-  /** Sends a test frame through the TAP device, and returns whether the data plane received it. */
-  readonly probeTapDevice: () => Promise<boolean>;
+/** The services, besides those in the context, on which the router's health depends. */
+export interface HealthSources {
+  readonly dataPlane: DataPlaneFeature;
+  /** The network policies, or null if they are disabled. */
+  readonly policies: PolicyService | null;
+  readonly api: RouterHttpApi;
 }
 
 /**
@@ -61,7 +48,8 @@ const PASSWORD_MISMATCH: ReadonlySet<ConnectionError> = new Set([
 const IN_PROGRESS = new Set(['pending', 'connecting', 'waiting']);
 
 export class HealthProbeHandler {
-  readonly #deps: HealthProbeHandlerDeps;
+  readonly #context: FeatureContext;
+  readonly #sources: HealthSources;
   /**
    * The result of the TAP device test that is currently running, or null if none is. Concurrent
    * readiness requests share one test.
@@ -69,12 +57,13 @@ export class HealthProbeHandler {
   #pendingTapProbe: Promise<boolean> | null = null;
   #wasProbeLost = false;
 
-  constructor(deps: HealthProbeHandlerDeps) {
-    this.#deps = deps;
+  constructor(context: FeatureContext, sources: HealthSources) {
+    this.#context = context;
+    this.#sources = sources;
   }
 
   checkLiveness(): HealthProbeResult {
-    const ageMs = this.#deps.dataPlaneLoopAgeMs();
+    const ageMs = this.#sources.dataPlane.sleeve.loopAgeMs();
     if (ageMs < DATA_PLANE_STALL_TIMEOUT_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
     const text = Number.isFinite(ageMs)
@@ -90,10 +79,10 @@ export class HealthProbeHandler {
   checkLocalReadiness(): HealthProbeResult {
     const live = this.checkLiveness();
     if (!live.ok) return live;
-    if (!this.#deps.isStarted()) return { ok: false, text: 'the router is starting' };
-    const missing = this.#deps.socketError();
+    if (!this.#context.isReady()) return { ok: false, text: 'the router is starting' };
+    const missing = this.#sources.api.socketError();
     if (missing !== null) return { ok: false, text: missing };
-    const fault = this.#deps.policyProblem();
+    const fault = this.#sources.policies?.fault() ?? null;
     if (fault !== null) return { ok: false, text: `network policies are not enforced: ${fault}` };
     return { ok: true, text: 'ok' };
   }
@@ -110,9 +99,9 @@ export class HealthProbeHandler {
   async #check(shouldProbe: boolean): Promise<HealthProbeResult> {
     const local = this.checkLocalReadiness();
     if (!local.ok) return local;
-    const conflict = this.#deps.addressError();
+    const conflict = this.#context.ipam?.client.localConflicts().conflict ?? null;
     if (conflict !== null) return { ok: false, text: conflict, isCauseReportedElsewhere: true };
-    const { name, peers, connections } = this.#deps.mesh();
+    const { name, peers, connections } = this.#context.runner.status();
     const establishedCount = connections.filter(({ state }) => state === 'established').length;
     if (establishedCount > 0) {
       const connections =
@@ -141,7 +130,7 @@ export class HealthProbeHandler {
       };
     }
     if (!shouldProbe) return { ok: true, text: 'ok: no peers' };
-    this.#pendingTapProbe ??= this.#deps.probeTapDevice().finally(() => {
+    this.#pendingTapProbe ??= this.#sources.dataPlane.probeTapDevice().finally(() => {
       this.#pendingTapProbe = null;
     });
     this.#wasProbeLost = !(await this.#pendingTapProbe);

@@ -3,38 +3,25 @@
  * health probes.
  */
 
-import type { PolicyService } from '../../features/kubernetes/network-policy/index.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
 import { cacheResult } from '../../lib/core/cache-result.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { RouterContext } from '../context.js';
-import type { DataPlaneFeature } from '../data-plane/index.js';
-import type { RouterHttpApi } from '../http/index.js';
 import type { PeerConnectionService } from '../peers/peer-connection-service.js';
 import { buildReport } from './build-report.js';
+import type { HealthSources } from './health-probe-handler.js';
 import { HealthProbeHandler } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { RouterMetrics } from './metrics.js';
 
 const WARNING_INTERVAL_MS = 30_000;
 
-type ReporterContext = RouterContext & Pick<FeatureContext, 'ipam' | 'attachments'>;
-
-interface ReportSources {
-  /**
-   * The data plane. It is needed directly because parts of the status
-   * report combine its status with the status of the peer connections.
-   */
-  readonly dataPlane: DataPlaneFeature;
-  readonly peers: PeerConnectionService;
-  readonly policies: Pick<PolicyService, 'fault' | 'podAddresses'> | null;
-  readonly api: Pick<RouterHttpApi, 'rejectionCounters' | 'socketError'>;
-}
+type ReporterContext = RouterContext & FeatureContext & { readonly peers: PeerConnectionService };
 
 /** Serves the report, the text of `weave status`, the metrics and the health probes. */
-export async function startReporting(context: ReporterContext, sources: ReportSources) {
+export async function startReporting(context: ReporterContext, sources: HealthSources) {
   const reporter = new Reporter(context, sources);
   // Load the status renderers and the template engine lazily, so that they don't delay
   // connecting to peers.
@@ -46,7 +33,7 @@ export async function startReporting(context: ReporterContext, sources: ReportSo
 
 class Reporter {
   readonly #context: ReporterContext;
-  readonly #sources: ReportSources;
+  readonly #sources: HealthSources;
   readonly #metrics: RouterMetrics;
   /**
    * Builds the status report. Concurrent calls share a single result, so that local users cannot
@@ -65,10 +52,9 @@ class Reporter {
   /** Returns false while the router is starting. The status routes then respond with HTTP 503. */
   readonly ready: () => boolean;
 
-  constructor(context: ReporterContext, sources: ReportSources) {
+  constructor(context: ReporterContext, sources: HealthSources) {
     const { clock, log, scheduler } = context.env;
-    const { dataPlane, peers, policies, api } = sources;
-    const { features, ipam, isReady } = context;
+    const { features, isReady } = context;
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
@@ -80,15 +66,7 @@ class Reporter {
       context.env.health.list();
     });
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
-    this.health = new HealthProbeHandler({
-      isStarted: isReady,
-      mesh: () => peers.runner.status(),
-      dataPlaneLoopAgeMs: () => dataPlane.sleeve.loopAgeMs(),
-      policyProblem: () => policies?.fault() ?? null,
-      socketError: () => api.socketError(),
-      addressError: () => ipam?.client.localConflicts().conflict ?? null,
-      probeTapDevice: () => dataPlane.probeTapDevice(),
-    });
+    this.health = new HealthProbeHandler(context, sources);
   }
 
   async #makeReport(): Promise<RouterStatusReport> {
@@ -118,9 +96,9 @@ class Reporter {
 
   /** Updates the warnings about the mesh and the data plane, and returns the status of both. */
   async #updateWarnings() {
-    const { dataPlane, peers } = this.#sources;
+    const { dataPlane } = this.#sources;
     const status = await dataPlane.status();
-    const mesh = peers.status();
+    const mesh = this.#context.peers.status();
     dataPlane.updateWarnings(status, mesh);
     return { status, mesh };
   }

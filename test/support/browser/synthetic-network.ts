@@ -10,6 +10,7 @@ import {
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { ByteWriter } from '../../../lib/core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import { fake } from '../context.js';
 import { emptyReport } from '../fakes/reporter.js';
 import { composeContainer, dnsEntry } from '../fakes/workload-report.js';
 import { withProblems } from '../problems.js';
@@ -213,7 +214,7 @@ export function syntheticReport(
         ),
       ],
     },
-    WeaveNet: {
+    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({
       connections: extras,
       containers: blog.map(({ container }) => container),
       ipam: { owners },
@@ -228,7 +229,7 @@ export function syntheticReport(
         address: overlayOf(index, 0),
       })),
       dataPlane: { drops: { 'no-route': 17, 'mac-reflected': 4211, forged: 3 }, traffic },
-    } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
+    }),
   });
 }
 
@@ -237,12 +238,16 @@ export function syntheticReportWithRoles(
   ...args: Parameters<typeof syntheticReport>
 ): RouterStatusReport {
   const report = syntheticReport(...args);
-  const hosts = Array.from({ length: args[0] }, (_, index) => ({
-    peer: nameOf(index),
-    nickname: nicknameOf(index),
-    role: index === 0 ? 'admin' : 'worker',
-    status: 'active',
-  }));
-  const members = { status: 'member', hosts, legacyPeers: [], removed: [] };
-  return { ...report, WeaveNet: { ...report.WeaveNet, members } } as unknown as RouterStatusReport;
+  const hosts = Array.from(
+    { length: args[0] },
+    (_, index) =>
+      ({
+        peer: nameOf(index),
+        nickname: nicknameOf(index),
+        role: index === 0 ? 'admin' : 'worker',
+        status: 'active',
+      }) as const,
+  );
+  const members = { status: 'member', hosts, legacyPeers: [], removed: [] } as const;
+  return fake<RouterStatusReport>({ ...report, WeaveNet: { ...report.WeaveNet, members } });
 }

@@ -2,6 +2,7 @@
 import { createHash } from 'node:crypto';
 import type { ContainerReport, RouterStatusReport } from '../../../lib/api/status-report.js';
 import { stripPrefixLength } from '../../../lib/core/ip.js';
+import { fake } from '../context.js';
 
 export const dnsEntry = (Origin: string, ContainerID: string, name: string, Address: string) => ({
   Hostname: `${name}.weave.local.`,
@@ -71,9 +72,9 @@ export function withWorkloads(
       origin: entry.Origin,
       containerId: entry.ContainerID,
     }));
-  return {
+  return fake<RouterStatusReport>({
     ...report,
     DNS: { ...report.DNS, Entries: live.flatMap(({ entries }) => entries) },
     WeaveNet: { ...report.WeaveNet, containers, dns: { lastSeen } },
-  } as unknown as RouterStatusReport;
+  });
 }

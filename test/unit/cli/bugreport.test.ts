@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { collectHostDiagnostics, truncateToLastLines } from '../../../cli/io/collect-bugreport.js';
 import { REDACTED } from '../../../cli/redact-bugreport.js';
+import { fake } from '../../support/context.js';
 import { fixture } from './fixture.js';
 
 /** Sample secrets, each of which matches `LEAKS`. */
@@ -139,10 +140,10 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
         ...control.reporter.base.Router,
         Connections: all.map((index) => connection(index, index === 9 ? 'failed' : 'established')),
       },
-      WeaveNet: {
+      WeaveNet: fake<NonNullable<typeof control.reporter.base.WeaveNet>>({
         connections,
         dataPlane: { drops: { forged: bytes }, traffic },
-      } as unknown as NonNullable<typeof control.reporter.base.WeaveNet>,
+      }),
     };
   };
   show(0);

@@ -5,7 +5,11 @@ import { test } from 'node:test';
 import { CliCommandError } from '../../../cli/command-interface.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import type {
+  MemberRole,
+  MembershipReport,
+  RouterStatusReport,
+} from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import {
   defineFault,
@@ -21,6 +25,7 @@ import {
 import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
 import { PEER_NAME_CHANGED } from '../../../router/peers/problems.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
+import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';
 import { runOk } from '../../support/shell.js';
@@ -43,7 +48,7 @@ const HEALTHY: DoctorDataSources = {
   hasStrictRpFilter: () => false,
   listeningPorts: () => [],
   hasUfw: () => false,
-  report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as RouterStatusReport,
+  report: async () => fake<RouterStatusReport>({ ...emptyReport(), ...ROUTER }),
   notReadyReason: async () => null,
   vmPorts: async () => [],
   routes: async () => [],
@@ -57,10 +62,10 @@ const HEALTHY: DoctorDataSources = {
   leftovers: () => [],
 };
 
-const WITH_RULES = {
+const WITH_RULES = fake<RouterStatusReport>({
   ...emptyReport(),
   WeaveNet: { connections: [], rules: { rules: ['web -> db'] } },
-} as unknown as RouterStatusReport;
+});
 
 /** Returns a report with a single connection in the given state. */
 function withConnection(
@@ -87,7 +92,7 @@ function withConnection(
   return {
     ...base,
     Router: { ...base.Router, Connections: [connection] },
-    WeaveNet: { connections: [extra] } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
+    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({ connections: [extra] }),
   };
 }
 
@@ -162,10 +167,10 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     { report: async () => WITH_RULES },
     {
       report: async () =>
-        ({
+        fake<RouterStatusReport>({
           ...emptyReport(),
           WeaveNet: { connections: [], externalPorts: ['tap1'] },
-        }) as unknown as RouterStatusReport,
+        }),
     },
     {
       attachments: async () => [
@@ -245,11 +250,11 @@ test('weave doctor reports packet loss, but not a narrow path', async () => {
   const [connection] = base.Router.Connections ?? [];
   const withPath = (mtu: number, lossPercent: number): Partial<DoctorDataSources> => ({
     report: async () =>
-      ({
+      fake<RouterStatusReport>({
         ...base,
         Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
         WeaveNet: { connections: [{ roundTrip: { lost: lossPercent, probes: 100 } }] },
-      }) as unknown as RouterStatusReport,
+      }),
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
   const lossy = await problemIn(withPath(1412, 12));
@@ -340,11 +345,11 @@ test('a host with peers shows that it drops incoming connections, but not as a p
 test('weave doctor HOST tests the router port of that host', async () => {
   const base = emptyReport();
   const WeaveNet = { connections: [], hosts: [{ address: '10.32.0.2' }] };
-  const report = {
+  const report = fake<RouterStatusReport>({
     ...base,
     Router: { ...base.Router, Port: 7000 },
     WeaveNet,
-  } as unknown as RouterStatusReport;
+  });
   const dialled: string[] = [];
   const sources: Partial<DoctorDataSources> = {
     report: async () => report,
@@ -412,7 +417,7 @@ test('the last line of weave doctor mentions warnings, which do not fail it', as
   const { control, weave } = await fixture(t);
   const problems = [defineWarning('split', TEXTS).create('Docker/db.shop', 'runs twice')];
   const WeaveNet = { connections: [], problems };
-  control.reporter.base = { ...control.reporter.base, WeaveNet } as never;
+  control.reporter.base = fake<RouterStatusReport>({ ...control.reporter.base, WeaveNet });
   const { code, stdout } = await weave(['doctor']);
   assert.match(stdout, /runs twice\n +-> wait\n\nNo faults found, but see the warning above\.\n$/);
   assert.equal(code, 0);
@@ -421,17 +426,22 @@ test('the last line of weave doctor mentions warnings, which do not fail it', as
 test('a host is advised to replace a member only if it has lost the key of that member', () => {
   const report = withConnection('name-held');
   const { Name: Peer } = report.Router;
-  const commandFor = (status: string, role = 'worker', reported: Problem[] = []) => {
+  const commandFor = (
+    status: MembershipReport['status'],
+    role: MemberRole = 'worker',
+    reported: Problem[] = [],
+  ) => {
     const WeaveNet = { ...report.WeaveNet, members: { status, role, hosts: [], legacyPeers: [] } };
-    const problems = withProblems({ ...report, WeaveNet } as never, reported).WeaveNet?.problems;
+    const problems = withProblems(fake<RouterStatusReport>({ ...report, WeaveNet }), reported)
+      .WeaveNet?.problems;
     return problems?.find(({ code }) => code === 'not-a-member')?.fix?.text.split("'")[1];
   };
-  for (const status of ['uncertified', 'shadowed', 'member'])
+  for (const status of ['uncertified', 'shadowed', 'member'] as const)
     assert.equal(commandFor(status), `weave join-token --replace ${Peer}`);
   assert.equal(commandFor('shadowed', 'admin'), `weave join-token --admin --replace ${Peer}`);
   const clone = PEER_NAME_CHANGED.create('membership', 'switched to a new peer name');
   assert.equal(commandFor('uncertified', 'worker', [clone]), 'weave join-token');
-  for (const status of ['removed', 'replaced'])
+  for (const status of ['removed', 'replaced'] as const)
     assert.equal(commandFor(status), 'weave join-token');
 });
 
@@ -452,7 +462,7 @@ test('weave doctor reports an invalid configuration file, with or without a rout
 
 test('weave doctor does not say that no address requests are pending while some are', async () => {
   const findingsFor = async (IPAM: object) => {
-    const report = { ...emptyReport(), IPAM } as unknown as RouterStatusReport;
+    const report = fake<RouterStatusReport>({ ...emptyReport(), IPAM });
     const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, null, true);
     return findings.filter(({ subject }) => subject === 'addresses').map(({ message }) => message);
   };
@@ -465,7 +475,7 @@ test('weave doctor HOST does not advise connecting to a connected host whose nam
   const base = emptyReport();
   const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
   const Router = { ...base.Router, Connections };
-  const report = { ...base, Router } as unknown as RouterStatusReport;
+  const report = fake<RouterStatusReport>({ ...base, Router });
   const adviceFor = async (host: string) => {
     const sources = {
       ...HEALTHY,
@@ -487,7 +497,7 @@ test('weave doctor HOST recognises a dual-stack host that is connected over IPv6
   const base = emptyReport();
   const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
   const Router = { ...base.Router, Connections };
-  const report = async () => ({ ...base, Router }) as unknown as RouterStatusReport;
+  const report = async () => fake<RouterStatusReport>({ ...base, Router });
   const resolve = async () => ['192.0.2.7', '2001:db8::7'];
   const findings = await runDoctorChecks({ ...HEALTHY, report, resolve }, 'both.example', true);
   assert.equal(findings.find(({ subject }) => subject === 'host both.example')?.fix, null);

@@ -10,6 +10,7 @@ import {
 } from '../../../cli/doctor/firewall-checks.js';
 import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
 const connection = (Address: string, State: string) => ({
@@ -93,11 +94,11 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
   const inKernel = {
     ...report,
-    WeaveNet: { connections: [{ isFastdpSilent: true }] },
+    WeaveNet: { connections: [{ isFastdpSilent: true as const }] },
   };
   const trials = buildFirewallProbes({
     ...FACTS,
-    report: inKernel as unknown as RouterStatusReport,
+    report: fake<RouterStatusReport>(inKernel),
     attachments: [],
   });
   assert.deepEqual(trials[4]?.packet, {
@@ -192,14 +193,14 @@ test('the router accepts all the probes of a host that has every problem', () =>
     ...connection(`192.0.2.${host}:6783`, host % 2 === 0 ? 'established' : 'pending'),
     Attrs: { blocked: 'lane1' },
   }));
-  const extras = hosts.map(() => ({ errorCode: 'over-tcp', isFastdpSilent: true }));
+  const extras = hosts.map(() => ({ errorCode: 'over-tcp', isFastdpSilent: true as const }));
   const troubled = {
     ...report,
     Router: { ...report.Router, Connections },
     WeaveNet: { connections: extras },
   };
   const probes = buildFirewallProbes({
-    report: troubled as unknown as RouterStatusReport,
+    report: fake<RouterStatusReport>(troubled),
     attachments: [
       { ...view('weave:expose', ''), cidrs: ['10.2.1.1/24', 'fd00::1/120'] },
       { ...view('web', ''), cidrs: ['10.2.1.2/24', 'fd00::2/120'] },

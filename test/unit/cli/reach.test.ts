@@ -12,6 +12,7 @@ import type { PeerConnectionReport, RouterStatusReport } from '../../../lib/api/
 import { assessHostHealth } from '../../../lib/health/host-health.js';
 import { assembleProblems } from '../../../lib/health/problem-list.js';
 import { syntheticReport } from '../../support/browser/synthetic-network.js';
+import { fake } from '../../support/context.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';
@@ -77,10 +78,10 @@ function meshReport(): RouterStatusReport {
       TTL: 1,
       Entries: [{ ...entry, Hostname: 'web.weave.local.', Address: '10.32.0.9' }],
     },
-    WeaveNet: {
+    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({
       connections: [own],
       members: { hosts: NAMES.map((peer) => ({ peer })), legacyPeers: [] },
-    } as unknown as NonNullable<RouterStatusReport['WeaveNet']>,
+    }),
   };
 }
 
@@ -177,19 +178,19 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
   const { control, weave } = await mesh(t);
   const report = meshReport();
   const members = { ...report.WeaveNet?.members, hosts: [{ peer: H1 }] };
-  control.reporter.base = {
+  control.reporter.base = fake<RouterStatusReport>({
     ...report,
     WeaveNet: { ...report.WeaveNet, members },
-  } as unknown as RouterStatusReport;
+  });
   const { stdout } = await weave(['trace', 'host1', 'host3']);
   assert.match(
     stdout,
     /^ {2}relayed by host2, which can read the traffic: host3 has no host key$/m,
   );
-  control.reporter.base = {
+  control.reporter.base = fake<RouterStatusReport>({
     ...report,
     WeaveNet: { ...report.WeaveNet, members: null },
-  } as unknown as RouterStatusReport;
+  });
   assert.match(
     (await weave(['trace', 'host1', 'host3'])).stdout,
     /host2, which can read the traffic\n/,
@@ -518,7 +519,7 @@ test('a rule is reported only if its containers are known to share no subnet', (
   const sources = ['prom.monitoring', 'api.shop', 'old.shop', 'any', '10.46.0.0/16'];
   const rules = { rules: sources.map((source) => `${source} -> db.shop tcp/5432`) };
   const problems = assembleProblems(
-    { ...report, WeaveNet: { ...report.WeaveNet, rules } } as unknown as RouterStatusReport,
+    fake<RouterStatusReport>({ ...report, WeaveNet: { ...report.WeaveNet, rules } }),
     [],
   );
   assert.deepEqual(

@@ -13,6 +13,7 @@ import { explainNotReady } from '../../../lib/health/problem-list.js';
 import { renderStatus } from '../../../router/report/status-views.js';
 import { findSources } from '../../../scripts/reference/sources.js';
 import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
+import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { createFault, createWarning, withProblems } from '../../support/problems.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -222,10 +223,12 @@ test('a piped weave status begins with the verdict and the problems, and keeps t
   const [first, ...problems] = head.split('\n');
   assert.deepEqual([first, first?.split(':')[0], problems.length], [verdict, 'FAULT', 1]);
   assert.match(problems[0] ?? '', new RegExp(`^ +Fault: to ${nicknameOf(2)}: `));
-  const original = renderStatus({
-    ...report,
-    WeaveNet: undefined,
-  } as unknown as RouterStatusReport);
+  const original = renderStatus(
+    fake<RouterStatusReport>({
+      ...report,
+      WeaveNet: undefined,
+    }),
+  );
   assert.ok(rest.join('\n\n').startsWith(original));
   assert.doesNotMatch(rest.join(), /Fault|Warning/);
 });

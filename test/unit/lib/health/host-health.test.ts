@@ -13,6 +13,7 @@ import {
   isUnencryptedConnection,
   levelOf,
 } from '../../../../lib/health/host-health.js';
+import { fake } from '../../../support/context.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
 
 interface Neighbour {
@@ -34,14 +35,14 @@ interface Neighbour {
 
 function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
   const base = emptyReport();
-  const [self] = base.Router.Peers ?? [];
+  const [self = assert.fail()] = base.Router.Peers ?? [];
   const all = neighbours.map((neighbour, index) => ({
     ...neighbour,
     name: `82:00:00:00:01:0${index}`,
     address: neighbour.address ?? `192.0.2.${index + 1}:6783`,
   }));
   const listed = all.filter(({ state }) => state !== undefined);
-  return {
+  return fake<RouterStatusReport>({
     ...base,
     Router: {
       ...base.Router,
@@ -57,7 +58,7 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
       Connections: listed.map(({ address, state, outbound = true, encrypted = true }) => ({
         Address: address,
         Outbound: outbound,
-        State: state,
+        State: state ?? '',
         Info: 'as in the status',
         Attrs: state === 'established' ? { mtu: 1412, encrypted } : null,
       })),
@@ -85,7 +86,7 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
           })),
       },
     },
-  } as unknown as RouterStatusReport;
+  });
 }
 
 const established = { state: 'established' } as const;
@@ -242,7 +243,10 @@ test('the host health report shows the nickname of an offline member that this r
   const report = reportOf([{ nickname: '', absent: 5 }]);
   const hosts = [{ peer: '82:00:00:00:01:00', nickname: 'two' }];
   const WeaveNet = { ...report.WeaveNet, members: { legacyPeers: [], hosts } };
-  assert.equal(assessHostHealth({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
+  assert.equal(
+    assessHostHealth(fake<RouterStatusReport>({ ...report, WeaveNet }))[1]?.nickname,
+    'two',
+  );
 });
 
 test('does not list a removed host that keeps trying to connect', () => {
@@ -383,7 +387,7 @@ test("a worker's failed connection to Weave Net 2 is a fault only if no admin re
     const report = reportOf([{ ...failed, isUnknown: true }]);
     const members = { hosts: [], legacyPeers: [{ reachable: isReachable }] };
     const WeaveNet = { ...report.WeaveNet, members };
-    const hosts = assessHostHealth({ ...report, WeaveNet } as unknown as RouterStatusReport);
+    const hosts = assessHostHealth(fake<RouterStatusReport>({ ...report, WeaveNet }));
     return hosts.flatMap(({ problem }) => (problem === null ? [] : [problem.fix?.text ?? null]));
   };
   assert.deepEqual(faultsOf(true), []);

@@ -1,20 +1,23 @@
 /** Tests the router's readiness and liveness checks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import type {
   ConnectionStatus,
   PeerStatus,
   ReportedConnectionState,
 } from '../../../../mesh/mesh-status-types.js';
+import type { HealthSources } from '../../../../router/report/health-probe-handler.js';
 import { HealthProbeHandler } from '../../../../router/report/health-probe-handler.js';
+import { fake, testContext } from '../../../support/context.js';
 
 const SELF = parsePeerName('7a:00:00:00:00:01');
 const OTHER = parsePeerName('7a:00:00:00:00:02');
 
 interface Scenario {
   started?: boolean;
-  peers?: readonly number[];
+  peers?: readonly PeerName[];
   states?: readonly ReportedConnectionState[];
   loopAgeMs?: number;
   /** The last error code reported for every connection. */
@@ -30,24 +33,29 @@ function readiness(scenario: Scenario): {
   readonly probes: () => number;
 } {
   let probes = 0;
-  const peers = (scenario.peers ?? [SELF]).map((name) => ({ name }) as unknown as PeerStatus);
+  const peers = (scenario.peers ?? [SELF]).map((name) => fake<PeerStatus>({ name }));
   const lastError = scenario.error === undefined ? null : { code: scenario.error, text: 'x' };
   const connections = (scenario.states ?? []).map(
     (state) =>
       ({ state, outbound: true, address: '192.0.2.2:6783', lastError }) as ConnectionStatus,
   );
-  const subject = new HealthProbeHandler({
-    isStarted: () => scenario.started ?? true,
-    mesh: () => ({ name: SELF, peers, connections }),
-    dataPlaneLoopAgeMs: () => scenario.loopAgeMs ?? 3,
-    policyProblem: () => scenario.policyProblem ?? null,
-    addressError: () => scenario.addressFault ?? null,
-    socketError: () => scenario.socketFault ?? null,
-    probeTapDevice: async () => {
-      probes += 1;
-      return scenario.comesThrough ?? true;
+  const context = testContext({
+    isReady: () => scenario.started ?? true,
+    runner: { status: () => ({ name: SELF, peers, connections }) },
+    ipam: { client: { localConflicts: () => ({ conflict: scenario.addressFault ?? null }) } },
+  });
+  const sources = fake<HealthSources>({
+    policies: { fault: () => scenario.policyProblem ?? null },
+    api: { socketError: () => scenario.socketFault ?? null },
+    dataPlane: {
+      sleeve: { loopAgeMs: () => scenario.loopAgeMs ?? 3 },
+      probeTapDevice: async () => {
+        probes += 1;
+        return scenario.comesThrough ?? true;
+      },
     },
   });
+  const subject = new HealthProbeHandler(context, sources);
   return { subject, probes: () => probes };
 }
 
