@@ -55,7 +55,7 @@ const DAEMON: RouterFeature = { registerMetrics: registerDaemonMetrics };
 
 /** @public scripts/reference/metrics.ts finds this function by its name. */
 export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
-  registerProcessMetrics(metrics);
+  addProcessMetrics(metrics);
   metrics.addGauge({
     name: 'weave_build_info',
     help: 'Build information, with the router version as a label. The value is always 1.',
@@ -86,7 +86,7 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
 }
 
 /** Registers prom-client's default metrics, which starts an observer of garbage collections. */
-export function registerProcessMetrics({ registry }: { readonly registry: Registry }): void {
+function addProcessMetrics({ registry }: { readonly registry: Registry }): void {
   // The library's event loop monitor cannot be disabled, and by default wakes the process 100 times
   // per second. With a coarser interval, its values would be wrong, because they include it.
   collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: DAY_MS });
