@@ -1,4 +1,4 @@
-/** Formats join tokens, and the preview and result of `weave remove` and `weave password rotate`. */
+/** Formats join tokens, and the preview and result of a removal or a password rotation. */
 
 import type { ListedJoinToken } from '../lib/api/join/join-endpoints.js';
 import type {

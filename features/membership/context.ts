@@ -1,3 +1,5 @@
+/** The router's context, as the membership services see it. */
+
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';

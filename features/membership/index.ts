@@ -1,12 +1,13 @@
+/** Starts the services that admit, track, name and remove the members of the network. */
+
 import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
-import { buildMembersReport } from './build-members-report.js';
 import { hasMembers, type MembershipContext } from './context.js';
 import { ExpiryService, findLinkFault, isUnderlayLinkUp } from './expiry-service.js';
 import { confirmOwnNameWhenSynced, renameHost } from './host-naming.js';
 import { createJoinRoute, createJoinTokenRoutes, createMemberApiRoutes } from './http-routes.js';
 import { JoinService } from './join-service.js';
 import type { MemberChangeContext } from './member-change-plan.js';
-import { readMemberDirectory } from './member-directory.js';
+import { buildMembersReport, readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './membership-monitor.js';
 import { type RejoiningRouter, RejoinService } from './rejoin-service.js';
 import { RemovalAndRotationService } from './removal-and-rotation-service.js';

@@ -2,12 +2,12 @@
  * Builds a list of the known hosts and their display names from the trust store and the mesh
  * topology. The list is used in the status report, in events and in command output.
  */
-
 import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.js';
+import type { MembershipReport } from '../../lib/api/status-report.js';
 import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable, joinLabels } from '../../lib/core/truncate-and-escape.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
@@ -173,4 +173,44 @@ export function fingerprintOf({ name, publicKey }: AuthenticatedHost): string {
   const text = formatFingerprint(computeHostId(name, publicKey));
   fingerprints.set(publicKey, { name, text });
   return text;
+}
+
+/** Builds the section of the router's report that lists the current and former members. */
+export function buildMembersReport(context: MemberContext): MembershipReport {
+  const { members, mesh, store } = context;
+  const { certifiedKeys, legacyPeers, nicknameOf } = readMemberDirectory(context);
+  const identify = (name: PeerName) => ({
+    peer: formatPeerName(name),
+    nickname: escapeUnprintable(nicknameOf(name)),
+  });
+  const wasAdmin = members.store.retiredCaKeys.has(store.state.adminCaKey ?? '');
+  const demotedBy = wasAdmin && !members.isAdmin ? members.rotatedBy : null;
+  return {
+    fingerprint: fingerprintOf({ name: members.name, publicKey: members.hostKey.publicKey }),
+    role: members.isAdmin ? 'admin' : 'worker',
+    status: members.status,
+    isEphemeral: members.isEphemeral,
+    demotedBy: demotedBy === null ? null : formatPeerName(demotedBy),
+    hosts: certifiedKeys.map((key) => ({
+      ...identify(key.name),
+      fingerprint: fingerprintOf(key),
+      role: key.isAdmin ? 'admin' : 'worker',
+      status: key.status,
+      admittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
+      firstSeen: new Date(key.firstSeenMs).toISOString(),
+      hasLeft: mesh.hasLeftPermanently(key.name),
+      removeAfterSeconds: key.removeAfterSeconds,
+    })),
+    legacyPeers: legacyPeers.map((name) => ({ ...identify(name), reachable: mesh.canReach(name) })),
+    removed: members.revocations().map((revocation) => {
+      const { name, reason, author } = revocation;
+      const certificate = members.store.findRevokedCertificate(revocation);
+      return {
+        ...identify(name),
+        fingerprint: certificate === null ? null : fingerprintOf(certificate),
+        reason,
+        removedBy: formatPeerName(author),
+      };
+    }),
+  };
 }

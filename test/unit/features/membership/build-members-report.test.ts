@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildMembersReport } from '../../../../features/membership/build-members-report.js';
 import { findLinkFault } from '../../../../features/membership/expiry-service.js';
+import { buildMembersReport } from '../../../../features/membership/member-directory.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';

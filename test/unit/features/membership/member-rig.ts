@@ -3,9 +3,9 @@
  * fakes. Host N has the peer name 82:00:00:00:00:0N and the nickname `hostN`.
  */
 
-import { buildMembersReport } from '../../../../features/membership/build-members-report.js';
 import type { JoinService } from '../../../../features/membership/join-service.js';
 import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.js';
+import { buildMembersReport } from '../../../../features/membership/member-directory.js';
 import { MembershipMonitor } from '../../../../features/membership/membership-monitor.js';
 import { RemovalAndRotationService } from '../../../../features/membership/removal-and-rotation-service.js';
 import type { ListedJoinToken } from '../../../../lib/api/join/join-endpoints.js';
