@@ -20,7 +20,7 @@ import { fixByRunning, type Problem } from '../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
-import { Bridge, ExternalPortRestorer } from './bridge/bridge.js';
+import { Bridge, ExternalPortRestorer, type KernelPort } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU, MulticastSnooping, PortAliasRestorer } from './bridge/bridge-plan.js';
 import { HostFirewall } from './firewall/host-firewall.js';
@@ -66,11 +66,6 @@ export class HostNetwork {
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
   readonly #context: HostNetworkContext;
-  /**
-   * A callback that repairs the VXLAN device used for kernel forwarding. It returns whether a
-   * repair was needed.
-   */
-  repairKernelPort: () => boolean = () => false;
   readonly #kernelTableMonitor = new KernelTableMonitor();
   #isUp = false;
   #hasNewNeighbours = false;
@@ -171,18 +166,11 @@ export class HostNetwork {
   /**
    * Attaches the TAP device to the bridge. The data plane must have opened the device first.
    * Idempotent.
-   * @param kernelPort The name of a VXLAN device to attach instead, or null to attach the TAP
+   * @param kernelPort The VXLAN device to attach instead, or null to attach the TAP
    *   device. If omitted, the value from the previous call is used.
    */
-  attachTap(kernelPort?: string | null): Promise<void> {
+  attachTap(kernelPort?: KernelPort | null): Promise<void> {
     return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
-  }
-
-  /**
-   * Sets the callback that runs when the VXLAN device is deleted and the TAP device replaces it.
-   */
-  set onKernelPortLost(listener: () => void) {
-    this.#bridge.onKernelPortLost = listener;
   }
 
   /**
@@ -292,7 +280,7 @@ export class HostNetwork {
     if (!this.#isUp) return false;
     const { netns, sysctl } = this.#context;
     if (this.#hasNewNeighbours || netns.readIptablesLegacyFilter(netns.host) !== null) return true;
-    if (this.repairKernelPort()) this.#counters.tapRepairs += 1;
+    if (this.#bridge.repairKernelPort()) this.#counters.tapRepairs += 1;
     sysctl.retryFailedWrites();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
     return this.portSecurity.checkTraffic();
@@ -316,7 +304,7 @@ export class HostNetwork {
     if (await this.#bridge.repairState(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
-    if (this.repairKernelPort()) counters.tapRepairs += 1;
+    if (this.#bridge.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkPorts(links);
     sysctl.retryFailedWrites();
     const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;

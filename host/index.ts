@@ -3,8 +3,10 @@
  * host's overlay addresses.
  */
 import type { BaseContext } from '../lib/api/router-context.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
 import type { ContainerEngines } from '../lib/core/container-types.js';
 import type { Mac } from '../lib/core/mac.js';
+import type { ReportMetrics } from '../lib/core/metrics.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { HostChangeMonitor } from '../lib/sys/netlink/route-change-monitor.js';
 import { readBridgeMac } from './bridge/bridge.js';
@@ -13,12 +15,10 @@ import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import { createHostDeps } from './linux/host-deps.js';
 import { runInsideNetns } from './linux/run-inside-netns.js';
-import { registerHostMetrics } from './metrics.js';
 import type { HostConfig } from './options.js';
 import type { StoredHostState } from './state.js';
 
 export { readBridgeMac } from './bridge/bridge.js';
-export { handleDeviceEvent } from './bridge/tap-event-handler.js';
 export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/port-security-rules.js';
 export type { HostNetwork } from './host-network.js';
 export { createHostDeps } from './linux/host-deps.js';
@@ -85,4 +85,19 @@ export function startHostRepairs(
     host.checkUnannouncedState(),
   );
   scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
+}
+
+export function registerHostMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
+  metrics.addCounter({
+    name: 'weave_port_frames_dropped_total',
+    help: 'Workload frames dropped on ingress to the bridge, by port and reason.',
+    labelNames: ['port', 'reason'],
+    read: ({ WeaveNet: extras }) =>
+      (extras?.ports?.dropped ?? []).map(({ port, reason, frames }) => [{ port, reason }, frames]),
+  });
+  metrics.addGauge({
+    name: 'weave_pods_closed',
+    help: 'Pods isolated until their network policies are applied.',
+    read: ({ WeaveNet: extras }) => extras?.ports?.isolated ?? 0,
+  });
 }

@@ -2,6 +2,7 @@
  * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
+
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { readKernelBootId } from '../../lib/core/io/boot-id.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
@@ -13,6 +14,7 @@ import {
   DEFAULT_TAP_NAME,
   isWeaveBridgePort,
   OVERLAY_INTERFACE_GROUP,
+  VXLAN_DEVICE_NAME,
 } from '../linux/interface-names.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { NetworkConfigChange } from '../linux/network-config-change.js';
@@ -45,28 +47,31 @@ export function readBridgeMac(bridge: string, { ip, netns }: HostDeps): Mac | nu
   return found === undefined ? null : parseMac(found.mac);
 }
 
+/** The VXLAN device that replaces the TAP device as the overlay port with kernel forwarding. */
+export interface KernelPort {
+  /** Repairs the device, and returns whether a repair was needed. */
+  repair(): boolean;
+  /** Called when the device has been deleted, before the TAP device takes its place. */
+  abandon(): void;
+}
+
 export class Bridge {
   readonly #context: HostNetworkContext;
   #ownsTap = false;
   /** The result of the last `checkPorts` call. */
   #portProblems: readonly Problem[] = [];
-  /**
-   * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
-   * is used instead.
-   */
-  #vxlanDeviceName: string | null = null;
+  /** The bridge's port to the overlay, or null if the TAP device is used instead. */
+  #kernelPort: KernelPort | null = null;
   /** The bridge's MTU before `setUp` changed it, or null if it was not changed. */
   previousMtu: number | null = null;
-
-  /**
-   * Called when the VXLAN device disappears and the TAP device replaces it as the bridge's overlay
-   * port.
-   */
-  onKernelPortLost: () => void = () => {};
 
   constructor(context: HostNetworkContext) {
     this.#context = context;
     context.env.health.watch(() => this.#portProblems);
+  }
+
+  get #overlayPortName(): string {
+    return this.#kernelPort === null ? DEFAULT_TAP_NAME : VXLAN_DEVICE_NAME;
   }
 
   links(): LinkState[] {
@@ -132,11 +137,11 @@ export class Bridge {
    * Attaches the open TAP device to the bridge. The TAP device always gets the maximum MTU. With a
    * lower MTU, the bridge would silently drop oversized packets, and the data plane could not
    * answer them with an ICMP error.
-   * @param kernelPort The name of a VXLAN device to attach instead of the TAP device, or null to
+   * @param kernelPort The VXLAN device to attach instead of the TAP device, or null to
    *   attach the TAP device. Attaching both devices would duplicate frames.
    * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
-  async attachTap(kernelPort = this.#vxlanDeviceName): Promise<void> {
+  async attachTap(kernelPort = this.#kernelPort): Promise<void> {
     const { ip, netns, sysctl, config } = this.#context;
     const { bridge } = config;
     const { links } = this.requireLink();
@@ -148,12 +153,13 @@ export class Bridge {
       );
     }
     this.#ownsTap = true;
-    this.#vxlanDeviceName = kernelPort;
-    const devices = kernelPort === null ? [DEFAULT_TAP_NAME] : [DEFAULT_TAP_NAME, kernelPort];
+    this.#kernelPort = kernelPort;
+    const devices =
+      kernelPort === null ? [DEFAULT_TAP_NAME] : [DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME];
     sysctl.writeAll(netns.host, devices.flatMap(buildBridgePortSysctls));
-    const port = links.find((link) => link.name === (kernelPort ?? DEFAULT_TAP_NAME));
+    const port = links.find((link) => link.name === this.#overlayPortName);
     const changes: NetworkConfigChange[] = [
-      { setLink: kernelPort ?? DEFAULT_TAP_NAME, group: OVERLAY_INTERFACE_GROUP },
+      { setLink: this.#overlayPortName, group: OVERLAY_INTERFACE_GROUP },
     ];
     // After a router restart, the device is usually still configured correctly. Change only the
     // settings that differ.
@@ -163,7 +169,7 @@ export class Bridge {
       changes.push({ setLink: DEFAULT_TAP_NAME, master: null });
     if (port?.master !== bridge || !port.up) {
       changes.push({
-        setLink: kernelPort ?? DEFAULT_TAP_NAME,
+        setLink: this.#overlayPortName,
         master: bridge,
         isMulticastRouter: true,
         up: true,
@@ -184,15 +190,16 @@ export class Bridge {
     const tap = links.find((link) => link.name === DEFAULT_TAP_NAME);
     // The data plane recreates the TAP device if it is missing.
     if (!this.#ownsTap || tap === undefined) return false;
-    const port = links.find((link) => link.name === (this.#vxlanDeviceName ?? DEFAULT_TAP_NAME));
+    const port = links.find((link) => link.name === this.#overlayPortName);
     if (port === undefined) {
-      const fields = { device: this.#vxlanDeviceName };
+      const fields = { device: VXLAN_DEVICE_NAME };
       this.#context.env.log.error(
         'VXLAN device was deleted; falling back to userspace forwarding',
         fields,
       );
-      this.#vxlanDeviceName = null;
-      this.onKernelPortLost();
+      const lost = this.#kernelPort;
+      this.#kernelPort = null;
+      lost?.abandon();
     } else {
       const isOnlyOverlayPort = port === tap || tap.master === null;
       const hasMaxMtu = tap.mtu === MAX_BRIDGE_MTU;
@@ -201,6 +208,11 @@ export class Bridge {
     }
     await this.attachTap();
     return true;
+  }
+
+  /** Repairs the VXLAN device, if there is one. Returns whether a repair was needed. */
+  repairKernelPort(): boolean {
+    return this.#kernelPort?.repair() ?? false;
   }
 
   /**
@@ -251,10 +263,9 @@ export class Bridge {
    * workload's port down to cut it off. Hairpin mode on the TAP or VXLAN device causes a loop.
    */
   checkPorts(links: readonly LinkState[]): void {
-    const overlayPort = this.#vxlanDeviceName ?? DEFAULT_TAP_NAME;
     this.#portProblems = links.flatMap((link) => {
       const { name } = link;
-      if (name === overlayPort && link.hairpin) {
+      if (name === this.#overlayPortName && link.hairpin) {
         // This message must start with the same words as the equivalent Weave Net 2 message.
         const text = `Hairpin mode enabled on "${name}": frames from other hosts are reflected back and will loop`;
         const fix = fixByRunning(`bridge link set dev ${name} hairpin off`);

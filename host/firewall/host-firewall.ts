@@ -251,13 +251,11 @@ export class HostFirewall {
     const { config, exposures, routes, hasIpv6 } = this.#context;
     const { bridge, http, status } = config;
     const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = listContainerBridges(links, config.dockerBridges).filter(
-      (name) => name !== bridge,
-    );
+    const containerBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
-    const lanBridgeIndexes = listLanBridges(links, config.dockerBridges);
+    const lanBridgeIndexes = listLanBridges(links, config);
     return {
       bridge,
       apiPorts: [http, status].flatMap((api) => (api?.kind === 'tcp' ? api.port : [])),

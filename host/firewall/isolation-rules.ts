@@ -12,6 +12,7 @@
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge, isPodmanBridge } from '../../lib/core/docker-bridges.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
+import type { BridgeNames } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lan-rules.js';
@@ -65,14 +66,17 @@ const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
 /**
  * Returns the interface indexes of the bridges that connect this host to a physical network, such
  * as a hypervisor's `br0`. They are treated like NICs, unless they belong to Docker.
+ * @param config If omitted, only Docker's default bridge names are recognised.
  */
 export function listLanBridges(
   links: readonly Pick<LinkState, 'index' | 'name' | 'kind' | 'master'>[],
-  dockerBridges: readonly string[],
+  config?: BridgeNames,
 ): number[] {
   const physical = links.filter(({ kind }) => PHYSICAL_KINDS.includes(kind));
   return links
-    .filter(({ kind, name }) => kind === 'bridge' && !isDockerBridge(name, dockerBridges))
+    .filter(
+      ({ kind, name }) => kind === 'bridge' && !isDockerBridge(name, config?.dockerBridges ?? []),
+    )
     .filter(({ name }) => physical.some(({ master }) => master === name))
     .map(({ index }) => index);
 }
@@ -80,11 +84,10 @@ export function listLanBridges(
 /**
  * Returns the names of all Docker and Podman bridges. The firewall closes the routers' ports to
  * these bridges, so the list must never be truncated.
- * @param dockerBridges The value of `--docker-bridge`.
  */
 export function listContainerBridges(
   links: readonly Pick<LinkState, 'name' | 'kind'>[],
-  dockerBridges: readonly string[],
+  { dockerBridges }: BridgeNames,
 ): string[] {
   const isContainerBridge = ({ name, kind }: Pick<LinkState, 'name' | 'kind'>): boolean =>
     isPodmanBridge(name) || (kind === 'bridge' && isDockerBridge(name, dockerBridges));

@@ -94,7 +94,7 @@ export class ThirdPartyChainManager {
       networks,
       lans: { offeredLans, unmasqueraded },
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
-      dnsInterfaces: listDnsClientInterfaces(links, this.#bridge, config.dockerBridges),
+      dnsInterfaces: listDnsClientInterfaces(links, config),
     };
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(isThirdPartySnatChain);

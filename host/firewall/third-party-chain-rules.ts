@@ -8,6 +8,7 @@ import { NFT_TABLE, TRANSIT_NFT_TABLE } from '../../lib/api/host-resource-names.
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
+import type { BridgeNames } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { RoutedLanSubnets } from './host-ruleset.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
@@ -49,12 +50,10 @@ const MAX_DOCKER_BRIDGES = 64;
 /**
  * Returns the interfaces on which DNS queries are accepted: the Weave bridge, followed by Docker's
  * bridges.
- * @param dockerBridges The value of `--docker-bridge`.
  */
 export function listDnsClientInterfaces(
   links: readonly Pick<LinkState, 'name' | 'kind'>[],
-  bridge: string,
-  dockerBridges: readonly string[],
+  { bridge, dockerBridges }: BridgeNames,
 ): readonly string[] {
   const names = links.filter(({ kind }) => kind === 'bridge').map(({ name }) => name);
   const dockerBridgeNames = names.filter(

@@ -9,6 +9,7 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
+import type { SharedConfig } from '../../lib/api/router-context.js';
 import { isDockerBridge } from '../../lib/core/docker-bridges.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
@@ -83,6 +84,9 @@ export function isValidInterfaceName(name: string): boolean {
   return name.length <= MAX_INTERFACE_NAME_LENGTH && /^[A-Za-z_][A-Za-z0-9_.-]*$/.test(name);
 }
 
+/** The options that name the overlay's bridge and Docker's bridges. */
+export type BridgeNames = Pick<SharedConfig, 'bridge' | 'dockerBridges'>;
+
 /**
  * Returns whether workloads, such as containers, can send packets on this interface. LAN discovery
  * skips such interfaces. Otherwise a container could pose as a router and join a network that has
@@ -90,8 +94,7 @@ export function isValidInterfaceName(name: string): boolean {
  */
 export const isWorkloadInterface = (
   interfaceName: string,
-  bridge: string,
-  dockerBridges: readonly string[],
+  { bridge, dockerBridges }: BridgeNames,
 ): boolean =>
   interfaceName === bridge ||
   interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||

@@ -3,17 +3,16 @@
  * starts the worker threads and opens the TAP device. It also sets up kernel forwarding for
  * unencrypted connections.
  */
-
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
 import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
-import type { SleeveStatus } from '../../fastdp/io/thread-messages.js';
+import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-messages.js';
 import type { HostContext } from '../../host/context.js';
-import { DEFAULT_TAP_NAME, handleDeviceEvent, VXLAN_DEVICE_NAME } from '../../host/index.js';
+import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/single-flight.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
@@ -91,7 +90,16 @@ export class DataPlaneFeature {
     await this.#lanes?.open();
     this.sleeve.setWorkloadMtu((await host.bridgeState()).mtu);
     this.kernelForwarding = await startKernelForwarding(this.#context, this.sleeve);
-    await host.attachTap(this.kernelForwarding.transport === null ? null : VXLAN_DEVICE_NAME);
+    const { transport } = this.kernelForwarding;
+    await host.attachTap(
+      transport && {
+        repair: () => transport.repair(),
+        abandon: () => {
+          this.sleeve.stopMirroringMacs();
+          transport.abandon('the VXLAN device was deleted');
+        },
+      },
+    );
     this.flowSampler = createFlowSampler(this.kernelForwarding, env);
   }
 
@@ -194,23 +202,13 @@ async function startKernelForwarding(
   context: DataPlaneContext,
   dataPlane: SleeveTransport,
 ): Promise<KernelForwarding> {
-  const { host: network, scope, env, exit } = context;
-  const kernel = openKernelForwarding(context, (await network.bridgeState()).mtu);
+  const { host, scope } = context;
+  const kernel = openKernelForwarding(context, (await host.bridgeState()).mtu);
   const { transport } = kernel;
-  const attachTap = async (): Promise<void> => {
-    transport?.bindTap();
-    await network.attachTap();
-  };
-  dataPlane.onDeviceEvent = (event) =>
-    handleDeviceEvent(event, { attachTap, onEnd: exit, log: env.log });
+  dataPlane.onDeviceEvent = (event) => handleDeviceEvent(event, context, kernel);
   if (transport === null) return kernel;
   scope.add('kernel forwarding', () => transport.close());
   dataPlane.mirrorMacsToKernel(transport.macMapFd);
-  network.repairKernelPort = () => transport.repair();
-  network.onKernelPortLost = () => {
-    dataPlane.stopMirroringMacs();
-    transport.abandon('the VXLAN device was deleted');
-  };
   return kernel;
 }
 
@@ -223,4 +221,35 @@ function createFlowSampler({ transport }: KernelForwarding, env: Env): FlowSampl
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: transport !== null };
   const port = { interfaceName: VXLAN_DEVICE_NAME, sentOnly: false };
   return new FlowSampler(transport === null ? [tap] : [tap, port], env);
+}
+
+/** Handles events from the TAP device and the data plane that reads it. */
+function handleDeviceEvent(
+  event: DataPlaneDeviceEvent,
+  { host, exit, env: { log } }: DataPlaneContext,
+  { transport }: KernelForwarding,
+): void {
+  const attachTap = async (): Promise<void> => {
+    transport?.bindTap();
+    await host.attachTap();
+  };
+  switch (event.type) {
+    case 'tap-opened':
+      attachTap().catch((error: unknown) => {
+        const fields = { code: errorCode(error), error: errorText(error) };
+        log.error('failed to attach the new TAP device to the bridge', fields);
+      });
+      return;
+    case 'loop-ended':
+      exit(`the data plane has stopped: ${event.text}`);
+      return;
+    case 'tap-lost':
+      log.warn('TAP device has disappeared; recreating it', { code: event.code });
+      return;
+    case 'tap-down':
+      log.warn('TAP device is down: no traffic passes between workloads and the overlay');
+      return;
+    case 'tap-up':
+      log.info('TAP device is up again');
+  }
 }

@@ -27,7 +27,7 @@ export async function startLanDiscovery(
       discovery.handleDatagram(bytes, source, clock.nowMs());
       drainActions();
     },
-    isExcluded: (name) => isWorkloadInterface(name, config.bridge, config.dockerBridges),
+    isExcluded: (name) => isWorkloadInterface(name, config),
     log,
   });
   let timer: NodeJS.Timeout | undefined;

@@ -349,9 +349,7 @@ export class PeerConnectionService {
         listLocalIps: (sessionIps) =>
           config.host.length > 0
             ? config.host
-            : listAdvertisedAddresses(sessionIps, (name) =>
-                isWorkloadInterface(name, config.bridge, config.dockerBridges),
-              ),
+            : listAdvertisedAddresses(sessionIps, (name) => isWorkloadInterface(name, config)),
         ciphers: config.ciphers,
         extraFeatures: buildHandshakeFeatures(config),
       },

@@ -188,7 +188,7 @@ test("a bridge is exempt from isolation only if it has a physical port and is no
     { index, name, kind: 'bridge', master: null },
     { index: 100 + index, name: `port${index}`, kind, master: name },
   ]);
-  assert.deepEqual(listLanBridges(links, ['my']), [0, 1]);
+  assert.deepEqual(listLanBridges(links, { bridge: 'weave', dockerBridges: ['my'] }), [0, 1]);
 });
 
 test('VXLAN traffic from the underlay is accepted early unless the underlay is a container bridge', () => {

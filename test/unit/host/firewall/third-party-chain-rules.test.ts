@@ -170,7 +170,10 @@ test('the rules added to third-party input chains accept nothing but DNS queries
   const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
   const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
   const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));
-  const askers = listDnsClientInterfaces(links, 'weave', ['mybr0', 'eth0']);
+  const askers = listDnsClientInterfaces(links, {
+    bridge: 'weave',
+    dockerBridges: ['mybr0', 'eth0'],
+  });
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
