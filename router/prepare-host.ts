@@ -1,6 +1,7 @@
 /** The steps that come before the router changes the host or replaces a running router. */
 
 import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
+import { assertNoSavedRules } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { addHostNetwork, readBridgeMac } from '../host/index.js';
 import { removeStateFiles } from '../lib/api/io/state-files.js';
@@ -42,7 +43,7 @@ const RETRY_MS = 5_000;
  *   shutdown.
  */
 export async function lockAndLoadState(
-  { config, env, store, membershipStore, scope, linger }: RouterContext,
+  { config, env, store, membershipStore, hasPassword, scope, linger }: RouterContext,
   takeOver: RouterTakeOver,
   isReset: () => boolean,
 ): Promise<void> {
@@ -77,6 +78,7 @@ export async function lockAndLoadState(
   env.health.watch(() => findDamagedStateFiles(dbPrefix));
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict, formatResetCommand(dbPrefix));
+  if (!hasPassword) assertNoSavedRules(store.state, formatResetCommand(dbPrefix));
 }
 
 /**

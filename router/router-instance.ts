@@ -18,7 +18,7 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
-import { assertNoSavedRules, RuleEnforcement, startRules } from '../features/rules/index.js';
+import { RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import { StateFileName } from '../lib/api/host-resource-names.js';
@@ -43,7 +43,6 @@ import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-h
 import { createLifecycleRoutes } from './process/http-routes.js';
 import { SystemdNotifier } from './process/systemd-notifier.js';
 import { startReporting } from './report/reporter.js';
-import { formatResetCommand } from './state/check-state-files.js';
 import { RouterTakeOver } from './upgrade/take-over.js';
 
 /** The link between an instance and the `Router` that starts, stops and replaces it. */
@@ -67,23 +66,18 @@ export type RouterInstance = Awaited<ReturnType<typeof startInstance>>;
 export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const { env, store, kubernetes } = base;
 
-  // 1. Read the stored state and inspect the host, without changing either.
+  // 1. Load the stored state, and inspect the host without changing it.
   const takeOver = new RouterTakeOver(base.config, env);
   await lockAndLoadState(base, takeOver, () => lifecycle.phase === 'reset');
-  if (!base.hasPassword) assertNoSavedRules(store.state, formatResetCommand(base.config.dbPrefix));
   const { ipam, previousRange } = resolveAllocationRange(base);
   const config = { ...base.config, ipam };
-
   const hostContext = await inspectHost({ ...base, config });
   const { localPeer, host, hostDeps } = hostContext;
-
   const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
   const enforcement = new RuleEnforcement(hostContext);
-
   const dataPlane = await loadDataPlane(hostContext);
-
   const preload = async (): Promise<void> => {
     await preloadWorkloadModules(config);
     await preloadDockerModules(config);
@@ -94,6 +88,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext), {
     linger: !dataPlane.mayUseKernelForwarding,
   });
+  // The old router has saved its final state by now.
   store.load();
   const usesExitNode = existsSync(`${config.dbPrefix}${StateFileName.exitNodeMarker}`);
   await removeStaleTables(config.bridge, usesExitNode, hostDeps);
@@ -107,21 +102,15 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   setEd25519Backend(await loadEd25519Backend());
   const meshContext = createMeshContext(hostContext, { dataPlane, changeIdentity });
   const { peers } = meshContext;
-
   const gateway = await startGateway(meshContext);
-
   const sections = [cniStoreSection, dockerStateSection];
   const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
   const context = { ...meshContext, ...workloads };
-
   const multicast = startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
-
   const docker = await startDocker(context, context.linger);
-
   const rules = startRules({ ...context, lans: gateway.lans, docker }, enforcement);
   context.register({ routes: createGatewayRoutes(gateway, rules) });
-
   const membership = startMembership(context, { rules });
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
@@ -138,29 +127,17 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 5. Start the local services. Network policies come before anything that can add a pod.
   const policies = await createNetworkPolicies(context);
-
   const cluster = await watchCluster(context, policies?.watchedResources ?? []);
-
   if (cluster !== null) await policies?.start(cluster);
   const cni = new CniService({ ...context, policies });
-
   kubernetes?.registerReport(context, cni);
-
   dataPlane.startFlowSampling();
-
   const api = createRouterHttpApi(context);
-
-  const { reporter, findEndpoint } = await startReporting(context, {
-    dataPlane,
-    policies,
-    api,
-  });
+  const { reporter, findEndpoint } = await startReporting(context, { dataPlane, policies, api });
   if (policies !== null) context.register({ routes: createPolicyRoutes(policies, findEndpoint) });
   const dashboard = new Dashboard(context, { reporter, rttExchange });
-
   const peerCommands = startPeerCommands(context, { dataPlane });
   startRejoining(context, { peerCommands, changeIdentity });
-
   await cni.start();
 
   // 6. Serve the API, which makes the router ready.
@@ -197,10 +174,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     describeSettings: lifecycle.describeSettings,
   });
   await api.start([...lifecycleRoutes, ...context.features.flatMap(({ routes = [] }) => routes)]);
-
   peers.saveNameAndTargets();
   peers.startHostChecks();
-
   startHostRepairs(hostContext, (hasLegacyContainers) =>
     multicast.setReceiveAllGroups(hasLegacyContainers ? 'legacy-containers' : null),
   );
@@ -208,22 +183,13 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 7. Start the background work, such as DHCP and assigning the host's overlay address.
   dashboard.start();
-
   await workloads.serve(previousRange, context.routerInfo);
   await docker?.servePlugin();
   startRenumbering(context, { docker, cni });
-
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
   await peers.initialDialsStarted;
   lifecycle.checkIdentity();
-
-  kubernetes?.start(context, {
-    cni,
-    reporter,
-    peerCommands,
-    rotator: membership,
-  });
-
+  kubernetes?.start(context, { cni, reporter, peerCommands, rotator: membership });
   return { context, dataPlane, systemd };
 }
