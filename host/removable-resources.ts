@@ -26,8 +26,10 @@ import {
   LEGACY_CNI_CONFIG_FILE,
   NFT_TABLE,
   NPC_NFT_TABLE,
+  StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../lib/api/host-resource-names.js';
+import type { BaseContext } from '../lib/api/router-context.js';
 import { errorCode, errorText, WeaveError } from '../lib/core/errors.js';
 import {
   HOSTS_FILE,
@@ -114,14 +116,17 @@ const TABLES: readonly NftTableName[] = [
 /**
  * Deletes the tables that a saved ruleset has restored at boot, which the router would otherwise
  * trust as those of its previous run. Without the bridge and its ports, they protect nothing.
- * @param usesExitNode Whether to keep the tables that block Internet traffic during the boot.
  */
-export async function removeStaleTables(
-  bridge: string,
-  usesExitNode: boolean,
-  { ip, nft, netns: { host } }: HostDeps,
-): Promise<void> {
+export async function removeStaleTables({
+  config,
+  hostDeps,
+}: BaseContext & { readonly hostDeps: HostDeps }): Promise<void> {
+  const { ip, nft } = hostDeps;
+  const { host } = hostDeps.netns;
+  const { bridge, dbPrefix } = config;
   if (ip.links(host).some(({ name }) => name === bridge || isWorkloadBridgePort(name))) return;
+  // Keep the tables that block Internet traffic during the boot.
+  const usesExitNode = existsSync(`${dbPrefix}${StateFileName.exitNodeMarker}`);
   const stale = TABLES.filter(
     (table) =>
       !(usesExitNode && table.name === EXIT_NFT_TABLE) && nft.fingerprint(host, [table]) !== '',

@@ -22,8 +22,8 @@ import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
 import { readLocalFile } from './options/load-password.js';
-import { describeOptions } from './options/option-table.js';
 import {
+  describeOptions,
   type LoadedConfig,
   parseStartupAction,
   type RouterConfig,

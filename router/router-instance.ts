@@ -5,7 +5,6 @@
  * During an upgrade, the old router forwards until step 4, which keeps the pause in traffic short.
  */
 
-import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { Dashboard, RttExchange } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
@@ -21,7 +20,6 @@ import { startMulticast } from '../features/multicast/index.js';
 import { RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
-import { StateFileName } from '../lib/api/host-resource-names.js';
 import type { ResetReply } from '../lib/api/router-client.js';
 import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
@@ -72,7 +70,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const { ipam, previousRange } = resolveAllocationRange(base);
   const config = { ...base.config, ipam };
   const hostContext = await inspectHost({ ...base, config });
-  const { localPeer, host, hostDeps } = hostContext;
+  const { localPeer, host } = hostContext;
   const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
@@ -90,8 +88,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   });
   // The old router has saved its final state by now.
   store.load();
-  const usesExitNode = existsSync(`${config.dbPrefix}${StateFileName.exitNodeMarker}`);
-  await removeStaleTables(config.bridge, usesExitNode, hostDeps);
+  await removeStaleTables(hostContext);
   const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
   await enforcement.start();
   // If no previous router has set up this host, a slow startup does not interrupt any traffic.

@@ -1,3 +1,7 @@
+/**
+ * The entry point of the router's HTTP API. The server code is imported only when the API is
+ * started, so that loading it does not delay the first connections to peers.
+ */
 import type { Route } from '../../lib/core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
 import type { RouterContext } from '../context.js';

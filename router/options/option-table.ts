@@ -4,7 +4,6 @@
  * Source: docs/weave-net-2/cli.md 6, 7.
  */
 
-import { inspect } from 'node:util';
 import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
 import { dockerOptions } from '../../features/docker/options.js';
 import { networkPolicyOptions } from '../../features/kubernetes/network-policy/options.js';
@@ -47,8 +46,6 @@ import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import { ipamOptions } from '../../workloads/addresses/options.js';
 import { dnsOptions } from '../../workloads/names/options.js';
 import { workloadOptions } from '../../workloads/options.js';
-import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
-import type { LoadedConfig } from './router-config.js';
 
 const trustedSubnets = commaSeparatedListSchema(
   'networks like 10.1.0.0/16 or 2001:db8::/64',
@@ -365,22 +362,6 @@ export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Ma
   ...refuse(PROXY, ['H', 'tlscacert', 'tlscert', 'tlskey']),
   ...refuse(SWARM, ['plugin-v2', 'plugin-v2-multicast'], true),
 ]);
-
-// Describes the options in a form in which `weave launch` can compare two configurations.
-
-const IN_FULL = { depth: null, maxArrayLength: null, maxStringLength: null };
-
-/** Leaves out the options that only affect one start, and the source of the password. */
-const isLasting = (name: string): boolean =>
-  name === 'kubernetes' ||
-  !(name in COMMAND_LINE_ONLY_OPTIONS || name === 'resume' || name === 'password-file');
-
-export const describeOptions = (options: LoadedConfig['options']): Record<string, string> =>
-  Object.fromEntries(
-    Object.entries(options)
-      .filter(([name]) => isLasting(name))
-      .map(([name, value]) => [name, inspect(value, IN_FULL)]),
-  );
 
 // Detects options that would make two of the router's listeners use the same port or socket.
 

@@ -4,6 +4,7 @@
  * object, so that the configuration is safe to log.
  */
 
+import { inspect } from 'node:util';
 import { buildDockerConfig } from '../../features/docker/options.js';
 import { buildNetworkPolicyConfig } from '../../features/kubernetes/network-policy/options.js';
 import {
@@ -42,6 +43,7 @@ import {
   SYSTEMD_CREDENTIAL_NAME,
 } from './load-password.js';
 import {
+  COMMAND_LINE_ONLY_OPTIONS,
   checkLegacyVariables,
   mergeSettingsIntoYaml,
   parseCommandLineSettings,
@@ -591,3 +593,19 @@ function helpText(): string {
     `${optionSpecs.config.default} accepts a list of peers and the same options, without the leading dashes.\n`
   );
 }
+
+// Describes the options in a form in which `weave launch` can compare two configurations.
+
+const IN_FULL = { depth: null, maxArrayLength: null, maxStringLength: null };
+
+/** Leaves out the options that only affect one start, and the source of the password. */
+const isLasting = (name: string): boolean =>
+  name === 'kubernetes' ||
+  !(name in COMMAND_LINE_ONLY_OPTIONS || name === 'resume' || name === 'password-file');
+
+export const describeOptions = (options: LoadedConfig['options']): Record<string, string> =>
+  Object.fromEntries(
+    Object.entries(options)
+      .filter(([name]) => isLasting(name))
+      .map(([name, value]) => [name, inspect(value, IN_FULL)]),
+  );
