@@ -7,8 +7,7 @@
  */
 import { writeFileSync } from 'node:fs';
 import { availableParallelism, cpus } from 'node:os';
-import { findProgram } from '../lib/core/io/find-program.js';
-import { parseProgramOptions } from '../lib/core/io/program-options.js';
+import { findProgram, parseProgramOptions } from '../lib/core/io/developer-tools.js';
 import { type Host, ownRouter, type RouterKind } from '../test/support/lab/host.js';
 import { Lab } from '../test/support/lab/lab.js';
 import { legacyRouter } from '../test/support/lab/real-router.js';

@@ -9,7 +9,7 @@ import { spawnSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { parseProgramOptions } from '../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
 import { PASSWORD } from '../test/support/e2e.js';
 import type { Host } from '../test/support/lab/host.js';
 import { Lab } from '../test/support/lab/lab.js';

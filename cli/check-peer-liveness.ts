@@ -2,7 +2,7 @@
 
 import { LIVENESS_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import { ApiResponseError } from '../lib/api/transport.js';
-import { joinLabels } from '../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../lib/core/untrusted-text.js';
 import type { CommandContext } from './command-interface.js';
 
 const MAX_NAMED_HOSTS = 5;

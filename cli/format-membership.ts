@@ -10,7 +10,7 @@ import type {
   RotationSummary,
 } from '../lib/api/membership-endpoints.js';
 import { formatLocalTime } from '../lib/api/overview-format.js';
-import { joinLabels } from '../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../lib/core/untrusted-text.js';
 import { formatTable } from './format-table.js';
 
 /** Maximum number of hosts to name in one sentence. Tables are never truncated. */

@@ -9,9 +9,9 @@ import type { LinkSummary } from '../lib/api/network-overview.js';
 import { PING_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
 import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
 import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.js';
-import { joinLabels } from '../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../lib/core/untrusted-text.js';
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
 import {
   formatHostLabel,

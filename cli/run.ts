@@ -6,7 +6,7 @@
 import { hostname, networkInterfaces } from 'node:os';
 import { RouterClient } from '../lib/api/router-client.js';
 import type { RouterApiTransport } from '../lib/api/transport.js';
-import { escapeTerminalOutput } from '../lib/core/truncate-and-escape.js';
+import { escapeTerminalOutput } from '../lib/core/untrusted-text.js';
 import {
   CliCommandError,
   type CommandContext,

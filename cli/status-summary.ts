@@ -13,7 +13,7 @@ import {
 } from '../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { compareSeverities } from '../lib/core/problem.js';
-import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../lib/core/untrusted-text.js';
 import { formatProblemLines } from '../lib/health/problem-list.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './format-table.js';

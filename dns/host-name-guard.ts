@@ -3,7 +3,7 @@
  * lookup, so it covers all record types and channels, and does not depend on whether a record or a
  * certificate arrived first.
  */
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.js';
 import { canonicalizeDomainName } from '../lib/core/domain-name.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { DnsNameEntry } from './name-entry.js';

@@ -6,7 +6,7 @@
  */
 
 import type { Answer } from 'dns-packet';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.js';
 import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../lib/core/ip.js';
 import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';

@@ -5,7 +5,7 @@
  * The records stay in the name table, because IPv6-only clients, reverse lookups and access rules
  * need them.
  */
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
 import { ipBytes, parseIp } from '../lib/core/ip.js';
 import type { DnsNameEntry } from './name-entry.js';
 

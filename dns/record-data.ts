@@ -10,7 +10,7 @@
 import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.js';
 import { DecodeError } from '../lib/core/errors.js';
 import { parseIp } from '../lib/core/ip.js';
-import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
 
 export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
 export type DnsRecordType = (typeof DNS_RECORD_TYPES)[number];

@@ -21,8 +21,8 @@ import type {
 } from '../lib/core/multicast-group.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { DataPlaneStatus } from '../lib/core/protocol-status.js';
+import { TokenBucket } from '../lib/core/rate-limits.js';
 import type { SocketAddress } from '../lib/core/socket-address.js';
-import { TokenBucket } from '../lib/core/token-bucket.js';
 import type {
   ForwardingTables,
   LinkTraffic,

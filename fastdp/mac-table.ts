@@ -13,7 +13,7 @@
 import type { Mac } from '../lib/core/mac.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { FlappingMac, MacTableEntryStatus } from '../lib/core/protocol-status.js';
-import { TokenBucket } from '../lib/core/token-bucket.js';
+import { TokenBucket } from '../lib/core/rate-limits.js';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;

@@ -6,7 +6,7 @@
  */
 import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/token-bucket.js';
+import { TokenBucket } from '../lib/core/rate-limits.js';
 import type { PairKey } from '../mesh/overlay-transport.js';
 import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';

@@ -3,7 +3,7 @@
  * table, and tells the primary thread which source addresses it has seen.
  */
 import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/token-bucket.js';
+import { TokenBucket } from '../lib/core/rate-limits.js';
 import type { MacLookup } from './mac-table.js';
 
 /** Read-only access to the primary data plane's MAC table. */

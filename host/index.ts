@@ -4,7 +4,7 @@
  */
 import type { BaseContext } from '../lib/api/router-context.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
-import type { ContainerEngines } from '../lib/core/container-types.js';
+import type { ContainerEngines } from '../lib/core/containers.js';
 import type { Mac } from '../lib/core/mac.js';
 import type { ReportMetrics } from '../lib/core/metrics.js';
 import type { PeerName } from '../lib/core/peer-name.js';
@@ -14,7 +14,7 @@ import type { HostContext } from './context.js';
 import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import { createHostDeps } from './linux/host-deps.js';
-import { runInsideNetns } from './linux/run-inside-netns.js';
+import { runInsideNetns } from './linux/netns-manager.js';
 import type { HostConfig } from './options.js';
 import type { StoredHostState } from './state.js';
 

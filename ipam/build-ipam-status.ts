@@ -7,7 +7,7 @@ import { formatMac } from '../lib/core/mac.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
-import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../lib/core/untrusted-text.js';
 import type { AllocationState } from './allocation/allocation-state.js';
 import type { PendingAddressRequests } from './allocation/pending-requests.js';
 import type { AllocationPauseTracker } from './allocation-pause-tracker.js';

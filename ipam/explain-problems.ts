@@ -10,7 +10,7 @@ import {
 } from '../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import { formatProblem, type Problem } from '../lib/core/problem.js';
-import { escapeUnprintable, joinLabels } from '../lib/core/truncate-and-escape.js';
+import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
 import { listSpareSubnets } from './allocation/blocks.js';
 import type { IpamStatus } from './allocator-types.js';
 import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.js';

@@ -11,7 +11,7 @@
 import { equalBytes } from '../lib/core/bytes.js';
 import { DecodeError } from '../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
 import { CONTROL_TAG } from './control-message.js';
 import { MembershipExchange, type MembershipRejection } from './members/membership-exchange.js';
 import type { NetworkMembership } from './members/network-membership.js';

@@ -1,7 +1,7 @@
 /** Connects the gossip layer to sessions: decodes received gossip and sends queued gossip. */
 import { DecodeError, errorText, ProtocolError } from '../lib/core/errors.js';
+import type { RateLimitedLog } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import type { RateLimitedLog } from '../lib/core/rate-limited-log.js';
 import { toSafeWord } from '../lib/core/untrusted-text.js';
 import {
   CONTROL_TAG,

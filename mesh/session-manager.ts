@@ -10,7 +10,6 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { computeRateLimitKey } from '../lib/core/busiest-source.js';
 import { wipeBytes } from '../lib/core/bytes.js';
 import { DecodeError } from '../lib/core/errors.js';
 import {
@@ -20,11 +19,12 @@ import {
   parseEndpointIp,
   parseIpOrNull,
 } from '../lib/core/ip.js';
+import type { RateLimitedLog } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { Random } from '../lib/core/random.js';
-import type { RateLimitedLog } from '../lib/core/rate-limited-log.js';
-import { truncateForErrorMessage } from '../lib/core/truncate-and-escape.js';
+import { computeRateLimitKey } from '../lib/core/rate-limits.js';
+import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
 import {
   AdmissionControl,
   type AdmissionEvent,

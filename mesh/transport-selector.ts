@@ -12,7 +12,7 @@
 import type { Endpoint } from '../lib/core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.js';
 import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/token-bucket.js';
+import { TokenBucket } from '../lib/core/rate-limits.js';
 import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
 import type {
   ForwardingTables,

@@ -25,7 +25,7 @@ import {
   toAssetName,
 } from '../deploy/package/release-files.js';
 import { errorText } from '../lib/core/errors.js';
-import { parseProgramOptions } from '../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);

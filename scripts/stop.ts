@@ -22,7 +22,7 @@ import {
   StateFileName,
 } from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/container-types.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.js';
 import { errorCode } from '../lib/core/errors.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 

@@ -15,11 +15,11 @@ import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
 } from '../lib/api/workload-endpoints.js';
-import { isContainerId } from '../lib/core/container-types.js';
+import { isContainerId } from '../lib/core/containers.js';
 import { errorCode, errorText, RequestError } from '../lib/core/errors.js';
 import { addHostsFileEntries } from '../lib/core/etc-hosts/container-entries.js';
 import { findContainerHostsFile } from '../lib/core/etc-hosts/io/container-hosts-file.js';
-import { singleFlight } from '../lib/core/io/single-flight.js';
+import { singleFlight } from '../lib/core/io/waiting.js';
 import {
   type Cidr,
   cidrContains,

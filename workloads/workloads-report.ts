@@ -4,7 +4,7 @@ import type { ReportSection } from '../lib/api/router-feature.js';
 import type { ContainerReport } from '../lib/api/status-report.js';
 import { parseCidr } from '../lib/core/ip.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
-import { escapeUnprintable } from '../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../lib/core/untrusted-text.js';
 import { buildExtendedIpamReport, buildIpamReport } from './addresses/ipam-report.js';
 import type { ListedContainer } from './containers/container-directory.js';
 import type { FeatureContext } from './context.js';

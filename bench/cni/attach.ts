@@ -9,7 +9,7 @@
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { WEAVE_NET } from '../../test/support/lab/cni.js';
 import type { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';

@@ -8,7 +8,7 @@ import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { DURATIONS_VARIABLE, type Duration } from '../../test/support/durations.js';
 import { projectRoot } from '../../test/support/vectors.js';
 import { alignColumns, formatValue } from '../report/table.js';

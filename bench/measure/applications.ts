@@ -5,7 +5,7 @@
 import { symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { findProgram } from '../../lib/core/io/find-program.js';
+import { findProgram } from '../../lib/core/io/developer-tools.js';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { runSync } from '../../test/support/shell.js';
 import type { BenchMetricValues } from '../sample.js';

@@ -7,7 +7,7 @@
  *   run.js [--members 100,1000,5000] [--skip-idle] [--profile DIRECTORY] [--timeout SECONDS]
  */
 import { resolve } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { alignColumns, formatTargets } from '../report/table.js';
 import { hasRegression } from '../report/verdict.js';
 import { type EventCost, measureRouter } from './measure-router.js';

@@ -3,7 +3,7 @@
 import { createHash } from 'node:crypto';
 import { encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { HostKey } from '../../lib/core/crypto/host-key.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
 import type { Ip } from '../../lib/core/ip.js';

@@ -8,7 +8,7 @@
  */
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { NetlinkEventSocket, waitReadable } from '../../lib/sys/netlink/netlink-event-socket.js';
 import { parseNetlinkMessages } from '../../lib/sys/netlink/netlink-message.js';
 import { withNetns } from '../../lib/sys/netns.js';

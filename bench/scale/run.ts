@@ -9,7 +9,7 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import { describeMachine, formatMachineSummary } from '../machine.js';
 import { drawScaleChart } from './chart.js';

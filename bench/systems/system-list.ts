@@ -1,5 +1,5 @@
 /** Lists all benchmarked systems in table order, and selects the systems for a run. */
-import { findProgram } from '../../lib/core/io/find-program.js';
+import { findProgram } from '../../lib/core/io/developer-tools.js';
 import type { BenchOptions } from '../options.js';
 import type { SystemUnderTest } from '../system.js';
 import { bareVeth } from './bare.js';

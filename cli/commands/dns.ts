@@ -7,7 +7,7 @@ import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
 import { type ContainerDnsRecord, isFeatureDisabledError } from '../../lib/api/router-client.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
 import { findAttachments } from '../../lib/health/find-endpoint.js';
 import { list, required, singleValue } from '../argument-types.js';

@@ -19,7 +19,7 @@ import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import {

@@ -5,9 +5,11 @@
  */
 
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
+import {
+  type WorkloadAttachmentInfo,
+  WorkloadEndpoints,
+} from '../../lib/api/workload-endpoints.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import {
   findAttachments,
   formatHostLabel,

@@ -1,7 +1,7 @@
 /** `weave status [VIEW]` prints the state of the network. Source: docs/weave-net-2/cli.md 5. */
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterClient } from '../../lib/api/router-client.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 import { listConnections } from '../../lib/health/list-connections.js';
 import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';

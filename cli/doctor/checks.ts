@@ -29,7 +29,7 @@ import {
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
 import { CONFIG_INVALID } from '../../lib/core/problems.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import {

@@ -12,7 +12,7 @@ import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-
 import { removeStateFiles } from '../../lib/api/io/state-files.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { ApiErrorStatus } from '../../lib/api/transport.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/container-types.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
 import { errorText } from '../../lib/core/errors.js';
 import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
 import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.js';

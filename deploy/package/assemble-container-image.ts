@@ -8,7 +8,7 @@
 import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { copyRuntimeFiles, fetchNode } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
 import { writeCodeCaches } from './executables.js';

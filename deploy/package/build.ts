@@ -11,8 +11,7 @@
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { findProgram } from '../../lib/core/io/find-program.js';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { findProgram, parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { buildNodePrograms } from './build-node-programs.js';
 import { buildDebianPackage } from './debian-package.js';
 import { buildRpmPackage } from './rpm-package.js';

@@ -8,7 +8,7 @@
  * server then also listens on a fallback port for as long as another program has the usual one.
  */
 
-import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import { isDockerBridge } from '../../lib/core/containers.js';
 import { errorCode } from '../../lib/core/errors.js';
 import { readSocketsOrNone } from '../../lib/core/io/socket-table.js';
 import { describeBindError } from '../../lib/core/listen-address.js';

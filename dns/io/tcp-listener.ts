@@ -3,7 +3,7 @@
  * (RFC 7766). Clients that are too slow to send or read are disconnected.
  */
 import { createServer, type Socket } from 'node:net';
-import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
+import { listBusiestSourceEntries } from '../../lib/core/rate-limits.js';
 import type { DnsSocketListener } from './udp-listener.js';
 
 /** Maximum number of connections. Beyond it, the client with the most loses its oldest one. */

@@ -8,7 +8,7 @@ const RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024;
 /**
  * Send buffer size, which the kernel doubles. A response to a spoofed address occupies the buffer
  * for the three seconds until ARP fails, and a full buffer blocks the responses to all clients.
- * This size holds all that one workload can cause within the limits in dns-rate-limits.ts.
+ * This size holds all that one workload can cause within the firewall's DNS rate limits.
  */
 const SEND_BUFFER_BYTES = 32 * 1024 * 1024;
 /** Maximum number of responses that wait for room in the send buffer. Further ones are dropped. */

@@ -11,8 +11,8 @@ import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciph
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import type { Logger } from '../../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { SocketAddress } from '../../lib/core/socket-address.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
 import { sleepMicroseconds, yieldCpu } from '../../lib/sys/cpu-scheduling.js';
 import { Epoll } from '../../lib/sys/epoll.js';
 import type { EventFd } from '../../lib/sys/eventfd.js';

@@ -8,7 +8,7 @@
  *   other rapid traffic                   yield once, so that workloads can send more; then sleep
  *   anything else                         sleep
  */
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { DataPlaneCounters } from '../counters.js';
 
 /** The longest time to busy-poll. It is roughly the RTT between workloads on two nearby hosts. */

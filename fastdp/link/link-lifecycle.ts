@@ -18,8 +18,8 @@
  */
 import type { Family } from '../../lib/core/ip.js';
 import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
 import type { DataCipher, TransportAttributes } from '../../mesh/overlay-transport.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';

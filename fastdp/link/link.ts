@@ -5,7 +5,7 @@
  */
 import { strict as assert } from 'node:assert';
 import type { AeadCiphers } from '../../lib/core/crypto/datagram-ciphers.js';
-import { NONCE_BYTES } from '../../lib/core/crypto/nacl-sizes.js';
+import { NONCE_BYTES } from '../../lib/core/crypto/sizes.js';
 import { WeaveError } from '../../lib/core/errors.js';
 import { parseIp } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -17,7 +17,7 @@
 
 import { ByteWriter } from '../../lib/core/bytes.js';
 import type { RoundTripStats } from '../../lib/core/protocol-status.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { PeerTrafficCounters } from '../counters.js';
 import { readU32 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';

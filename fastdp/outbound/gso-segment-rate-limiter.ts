@@ -4,7 +4,7 @@
  * the connection's MSS, which is normally at least 536 bytes. UDP segments may have any size.
  * Source: RFC 9293 section 3.7.1; TCP_MIN_SND_MSS in Linux.
  */
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { DropReason } from '../drop-reason.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport-protocol.js';

@@ -4,7 +4,7 @@
  */
 import type { Mac } from '../../lib/core/mac.js';
 import type { MulticastSnoopingEvent } from '../../lib/core/multicast-group.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { Frame } from '../packet/frame.js';
 import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
 

@@ -16,7 +16,7 @@
  */
 import type { Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';

@@ -2,8 +2,11 @@
 
 import { readFile } from 'node:fs/promises';
 import { ApiPath } from '../../lib/api/http-paths.js';
-import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
-import { OverviewEndpoints } from '../../lib/api/network-overview.js';
+import {
+  type NetworkEvent,
+  type NetworkHistory,
+  OverviewEndpoints,
+} from '../../lib/api/network-overview.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
 import { sendResponse } from '../../lib/core/http/io/http-routes.js';
@@ -13,7 +16,7 @@ import {
   STATUS_LISTENER_ROUTE_OPTIONS,
 } from '../../lib/core/http/io/route-helpers.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { singleFlight } from '../../lib/core/io/single-flight.js';
+import { singleFlight } from '../../lib/core/io/waiting.js';
 import { buildDashboardOverview } from '../../lib/health/build-overview.js';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */

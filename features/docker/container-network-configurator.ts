@@ -4,14 +4,17 @@
  * gratuitous ARP and registering DNS names. It then watches their interfaces.
  */
 import { basename } from 'node:path/posix';
-import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
+import { hasFlapped, readCarrierChanges } from '../../host/linux/ip-configurator.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
+import {
+  isContainerId,
+  parseComposeReplica,
+  SHORT_CONTAINER_ID_LENGTH,
+} from '../../lib/core/containers.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import { type DockerContext, isOpen } from './context.js';
 import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';

@@ -9,11 +9,11 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/container-types.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import { type DockerContext, isWatched } from './context.js';
 import type { DockerEngineClient, ListedContainer } from './engine-client.js';
 import { type DockerLease, getOwnerKey } from './leases.js';

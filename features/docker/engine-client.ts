@@ -6,10 +6,10 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { parseComposeReplica } from '../../lib/core/containers.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
-import { parseJsonOrNull } from '../../lib/core/parse-json.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
+import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
 import {
   isContainerEngineAvailable,
   sendContainerEngineRequest,

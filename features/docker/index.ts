@@ -5,7 +5,7 @@
 
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
 import type { SharedConfig } from '../../lib/api/router-context.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/container-types.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
 import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { DockerService } from './docker-service.js';

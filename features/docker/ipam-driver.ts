@@ -20,7 +20,7 @@ import {
   parseIp,
 } from '../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import type { AddressService } from '../../workloads/addresses/address-service.js';
 import {
   type AddressPool,

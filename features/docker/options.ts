@@ -2,7 +2,7 @@
 
 import { isValidInterfaceName } from '../../host/linux/interface-names.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/container-types.js';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
 import { isSocketPath } from '../../lib/core/listen-address.js';
 import {
   commaSeparatedListSchema,

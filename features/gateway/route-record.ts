@@ -21,7 +21,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import {
   createValidatorFromParser,
   truncateForErrorMessage,
-} from '../../lib/core/truncate-and-escape.js';
+} from '../../lib/core/untrusted-text.js';
 
 /** Maximum number of networks that one gateway may advertise. */
 export const MAX_OFFERS = 32;

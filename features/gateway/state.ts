@@ -1,7 +1,7 @@
 /** The keys of LAN routes and exit nodes in `state.json`. */
 import * as z from 'zod';
 import { parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.js';
 

@@ -13,7 +13,7 @@ import {
   type OptionValuesAndPeers,
   type OptionValueWithSource,
 } from '../../lib/core/option-spec.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
 export const kubernetesOptions = {

@@ -8,7 +8,7 @@ import { networkInterfaces } from 'node:os';
 import { parseIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import type { MemberContext } from './context.js';

@@ -3,7 +3,7 @@
 import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import { quoteNickname } from '../../lib/api/host-labels.js';
 import type { RenameHostReply, RenameHostRequest } from '../../lib/api/membership-endpoints.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { isCertifiableHostName, nameSuffixOf, toDnsLabel } from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';

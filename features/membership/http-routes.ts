@@ -24,7 +24,7 @@ import {
   type Route,
 } from '../../lib/core/http/io/route-helpers.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { JoinService } from './join-service.js';
 import type { RejoinService } from './rejoin-service.js';

@@ -32,8 +32,8 @@ import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
+import { RateLimitedLog } from '../../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import type {
   JoinClientConnection,
   JoinClientHandler,

@@ -12,7 +12,7 @@ import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import {
   adviseMergingSides,
   explainLocalMemberStatus,

@@ -21,7 +21,7 @@ import { errorText, RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import type { RangeOwnerStatus } from '../../lib/core/protocol-status.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import {

@@ -1,7 +1,7 @@
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { cacheResult } from '../../lib/core/cache-result.js';
 import type { Env } from '../../lib/core/env.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { cacheResult } from '../../lib/core/promises.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { MulticastFloodReason } from './local-listeners.js';

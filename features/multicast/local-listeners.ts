@@ -18,7 +18,7 @@ import {
   type MulticastMembershipReport,
   type MulticastSnoopingEvent,
 } from '../../lib/core/multicast-group.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 
 /** The reasons why a host receives every multicast group. Hosts publish the code, not the text. */
 export const MULTICAST_FLOOD_REASONS = {

@@ -16,7 +16,7 @@ import {
   multicastGroupToMac,
 } from '../../lib/core/multicast-group.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import {
   GroupSubscriptionTable,
   type GroupSubscriptionTableDeps,

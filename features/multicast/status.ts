@@ -8,7 +8,7 @@ import { formatMac, type Mac } from '../../lib/core/mac.js';
 import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { MulticastStreamStats } from '../../lib/core/protocol-status.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 import type { MulticastStatus } from './multicast-table.js';
 
 interface MulticastReportInput {

@@ -10,7 +10,7 @@ import {
 } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { isContainerId } from '../../lib/core/container-types.js';
+import { isContainerId } from '../../lib/core/containers.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { Problem } from '../../lib/core/problem.js';

@@ -15,12 +15,16 @@
  * have its own packets pass as replies.
  */
 
-import type { Rule } from '../../host/filter/filter-rule.js';
-import { DROP_NFLOG_GROUP, hashForNftName, renderRule } from '../../host/filter/filter-rule.js';
+import {
+  DROP_NFLOG_GROUP,
+  hashForNftName,
+  type RoutedNetwork,
+  type Rule,
+  renderRule,
+} from '../../host/filter/filter-rule.js';
 import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
 import { IIF, type NftTableSpec, OIF, toIndexKey } from '../../host/firewall/nft-table-spec.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
-import type { RoutedNetwork } from '../../host/routes/routed-network.js';
 import {
   ALLOW_RULES_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,

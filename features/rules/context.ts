@@ -1,8 +1,8 @@
 /** The contexts of the access rules, and what they say about the identities of hosts. */
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { HostContext } from '../../host/context.js';
-import type { RoutedNetwork } from '../../host/routes/routed-network.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -4,7 +4,7 @@
  */
 
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import { isContainerId } from '../../lib/core/container-types.js';
+import { isContainerId } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { type Cidr, getAddressBitLength, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

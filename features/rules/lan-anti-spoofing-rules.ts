@@ -6,7 +6,7 @@
  * the LAN's gateways. Other LANs are not checked, so they add no per-packet cost.
  */
 
-import type { RoutedNetwork } from '../../host/routes/routed-network.js';
+import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';
 import type { RuleEvaluator } from './rule-evaluator.js';

@@ -14,7 +14,7 @@
 
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../lib/core/containers.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { type Ip, isIpv6 } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';

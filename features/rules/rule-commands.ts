@@ -1,7 +1,6 @@
 /** Changes and exports the access rules for `weave allow`, and predicts the effect of a change. */
 
-import type { NetnsManager } from '../../host/linux/host-deps.js';
-import { runInsideNetns } from '../../host/linux/run-inside-netns.js';
+import { type NetnsManager, runInsideNetns } from '../../host/linux/netns-manager.js';
 import type {
   AllowRuleChangeEffect,
   AllowRuleChangeReply,

@@ -11,8 +11,8 @@ import { type PolicyExplanationReply, parsePort } from '../../lib/api/network-po
 import { RequestError } from '../../lib/core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
-import { truncateText } from '../../lib/core/truncate-and-escape.js';
+import { SerialQueue } from '../../lib/core/promises.js';
+import { truncateText } from '../../lib/core/untrusted-text.js';
 import { getHostIdentity, hasDns, listHostEntries } from './context.js';
 import { type CommandContext, KnownTargets } from './known-targets.js';
 import { formatAllowRule, isNamedEndpoint } from './rule.js';

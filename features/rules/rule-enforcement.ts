@@ -6,7 +6,7 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { truncateText } from '../../lib/core/truncate-and-escape.js';
+import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
@@ -14,8 +14,7 @@ import { type EnforcementContext, hasDns, type RulesContext } from './context.js
 import { DenialCounter } from './metrics.js';
 import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
 import { AllowRuleEnforcer } from './rule-enforcer.js';
-import type { RuleFault } from './rule-faults.js';
-import { createRuleFault } from './rule-faults.js';
+import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { RuleNameTracker } from './rule-name-tracker.js';
 import { listSavedRules } from './rule-source.js';
 

@@ -17,10 +17,7 @@ import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
-import {
-  EXTERNAL_ADDRESS_ID,
-  HOST_DNS_PSEUDO_CONTAINER_ID,
-} from '../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {

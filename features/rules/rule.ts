@@ -18,7 +18,7 @@ import {
   createValidatorFromParser,
   escapeUnprintable,
   truncateForErrorMessage,
-} from '../../lib/core/truncate-and-escape.js';
+} from '../../lib/core/untrusted-text.js';
 import type { PolicyEntry } from '../../mesh/members/trust-record.js';
 
 export const ANY_SOURCE_KEYWORD = 'any';

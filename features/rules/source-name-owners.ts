@@ -11,10 +11,7 @@
 
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
-import {
-  EXTERNAL_ADDRESS_ID,
-  HOST_DNS_PSEUDO_CONTAINER_ID,
-} from '../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';

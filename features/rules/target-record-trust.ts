@@ -15,7 +15,7 @@
  */
 
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';

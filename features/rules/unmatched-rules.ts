@@ -7,7 +7,7 @@
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { cidrsOverlap } from '../../lib/core/ip.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import type { KnownTargets } from './known-targets.js';
 import {
   type AllowRule,

@@ -10,8 +10,7 @@ import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
-import type { DiscoveredNetns } from '../linux/netns-manager.js';
-import type { NetnsHandle } from '../linux/run-inside-netns.js';
+import type { DiscoveredNetns, NetnsHandle } from '../linux/netns-manager.js';
 import type { Bridge } from './bridge.js';
 
 /**

@@ -15,8 +15,7 @@ import {
   WORKLOAD_INTERFACE_GROUP,
   WORKLOAD_VETH_NAME_PREFIX,
 } from '../linux/interface-names.js';
-import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
-import type { NetworkConfigChange } from '../linux/network-config-change.js';
+import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.js';
 
 /** The minimum IPv4 MTU (RFC 791). */
 export const MIN_BRIDGE_MTU = 68;

@@ -2,9 +2,8 @@
  * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
-
 import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { fixByRunning, type Problem } from '../../lib/core/problem.js';
@@ -16,8 +15,7 @@ import {
   OVERLAY_INTERFACE_GROUP,
   VXLAN_DEVICE_NAME,
 } from '../linux/interface-names.js';
-import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
-import type { NetworkConfigChange } from '../linux/network-config-change.js';
+import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.js';
 import { BRIDGE_MISCONFIGURED } from '../problems.js';
 import {
   isDetachedWorkloadPort,
@@ -332,5 +330,72 @@ export class ExternalPortRestorer {
     this.#failures = problems;
     if (JSON.stringify(ports) !== JSON.stringify(stored)) store.update({ externalPorts: ports });
     return isRepaired;
+  }
+}
+
+const NETFILTER_MODULE = 'br_netfilter';
+/** A sysctl that exists only while br_netfilter is loaded. */
+const NETFILTER_SYSCTL = 'net/bridge/bridge-nf-call-iptables';
+
+/**
+ * Keeps netfilter enabled for bridged traffic. Packets between workloads on the same host only
+ * traverse the firewall if br_netfilter is loaded and enabled for their bridge. Network policies
+ * need this, and so does kube-proxy, which must see replies between pods on the same node.
+ *
+ * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
+ * would affect every bridge on the host.
+ */
+export class BridgeNetfilter {
+  readonly #bridge: string;
+  readonly #deps: HostDeps;
+  /** Whether the module may still be loaded. Loading is attempted only once. */
+  #mayLoadModule = true;
+  #isEnabled = false;
+  /**
+   * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
+   * if the packets are filtered.
+   */
+  problem: string | null = null;
+
+  constructor(bridge: string, deps: HostDeps) {
+    this.#bridge = bridge;
+    this.#deps = deps;
+  }
+
+  /**
+   * Enables netfilter on the bridge if necessary. Call this every second, because the kernel sends
+   * no notification when the option changes.
+   * @returns Whether another program had disabled the option.
+   */
+  check(): boolean {
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
+    try {
+      this.problem = this.#loadModule();
+      const bridge = ip.link(netns.host, this.#bridge);
+      const wasEnabled = this.#isEnabled;
+      // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
+      // enabling netfilter on the new bridge does not log a warning.
+      this.#isEnabled = bridge !== null;
+      if (bridge === null || bridge.filtersPackets) return false;
+      ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
+      if (!wasEnabled) return false;
+      const text = 're-enabled netfilter on the bridge after another program disabled it';
+      log.warn(text, { bridge: this.#bridge });
+      return true;
+    } catch (error) {
+      this.problem = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
+      return false;
+    }
+  }
+
+  #loadModule(): string | null {
+    const { netns, sysctl } = this.#deps;
+    const isLoaded = (): boolean => sysctl.read(netns.host, NETFILTER_SYSCTL) !== null;
+    if (isLoaded()) return null;
+    if (this.#mayLoadModule) netns.loadModule(NETFILTER_MODULE);
+    this.#mayLoadModule = false;
+    if (isLoaded()) return null;
+    return `the kernel module ${NETFILTER_MODULE} is not loaded; run "modprobe ${NETFILTER_MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;
   }
 }

@@ -1,13 +1,16 @@
 /**
  * Builds the rules that protect the host itself: from forged ICMP errors, from local users who
- * impersonate the router, and from packets that bypass the bridge.
+ * impersonate the router, from packets that bypass the bridge, and from DNS floods.
  */
 import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
 import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { type Cidr, type Family, type Ip, ipBytes } from '../../lib/core/ip.js';
+import { type Cidr, type Family, type Ip, ipBytes, ipFromBytes } from '../../lib/core/ip.js';
+import { Errno } from '../../lib/sys/libc.js';
+import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import type { HostDeps } from '../linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
-import type { NftChainSpec, NftChains, NftTableSpec } from './nft-table-spec.js';
+import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
 
 /**
  * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the router's path MTU
@@ -123,3 +126,73 @@ export const ARP_TABLE: NftTableSpec = {
   sets: {},
   chains: { 'port-input': buildPortInputChain('input') },
 };
+
+// Builds the nftables rules that limit what each workload can send to the router's DNS server. The
+// server shares its CPU time fairly, but only among the queries that it has read. Without these
+// rules, one workload could fill the socket's queues, or pose as thousands of clients.
+//
+// Workloads are told apart by MAC address, because a workload can have any number of IP addresses.
+
+const dynamicSet = (type: string, timeout: string, size = 65_535) => ({
+  declaration: `type ${type}; flags dynamic, timeout; timeout ${timeout}; size ${size};`,
+});
+
+const dropOver = (set: string, perSecond: number, burst: number): string =>
+  `update @${set} { ether saddr limit rate over ${perSecond}/second burst ${burst} packets } counter drop`;
+
+const isWithin = (set: string, perSecond: number, burst: number): string =>
+  `update @${set} { ether saddr limit rate ${perSecond}/second burst ${burst} packets }`;
+
+/** @param addressType The nftables type of the family's addresses, such as `ipv4_addr`. */
+export const buildDnsRateLimitSets = (addressType: string): NftSets => ({
+  'dns-clients': dynamicSet(`ether_addr . ${addressType}`, '10s'),
+  'dns-new-clients': dynamicSet('ether_addr', '10s'),
+  'dns-other-clients': dynamicSet('ether_addr', '10s'),
+  'dns-guaranteed': dynamicSet('ether_addr', '10s'),
+  'dns-preferred': dynamicSet('ether_addr', '10s'),
+  'dns-throttled': dynamicSet(addressType, '30s', 256),
+  'dns-connections': dynamicSet('ether_addr', '10s'),
+});
+
+/** Returns the chains from `dns` on, for the packets that workloads send to the server's port. */
+export const buildDnsRateLimitChain = (ip: string): NftChains => ({
+  dns: {
+    rules: [
+      // Only a few addresses of each workload, about ten at a time, get the full rate. The
+      // others share a low one, which is enough for the machines behind a gateway.
+      `ether saddr . ${ip} saddr != @dns-clients ` +
+        'update @dns-new-clients { ether saddr limit rate 1/second burst 4 packets } ' +
+        `add @dns-clients { ether saddr . ${ip} saddr }`,
+      `ether saddr . ${ip} saddr != @dns-clients ${dropOver('dns-other-clients', 150, 300)}`,
+      // A few large datagrams would fill the receive buffer. No real query is fragmented.
+      'meta l4proto 17 meta length > 1500 counter drop',
+      'meta l4proto 17 goto dns-udp',
+      `tcp flags & (syn | ack) == syn ${dropOver('dns-connections', 1000, 200)}`,
+    ],
+  },
+  // A busy router on a slow CPU reads about 6,000 datagrams per second, and a full socket drops
+  // those of all clients alike. The total must therefore be limited too. Each workload's datagrams
+  // fill three bands in turn, so that a flood displaces only other heavy traffic.
+  'dns-udp': {
+    rules: [
+      `${isWithin('dns-guaranteed', 50, 200)} accept`,
+      `${isWithin('dns-preferred', 150, 200)} limit rate 2500/second burst 1000 packets accept`,
+      'limit rate 2800/second burst 2000 packets accept',
+      `update @dns-throttled { ${ip} saddr }`,
+      'counter drop',
+    ],
+  },
+});
+
+/** Lists the clients that have recently lost queries because the total rate was too high. */
+export const listThrottledDnsClients = ({ nft, netns }: Pick<HostDeps, 'nft' | 'netns'>): Ip[] =>
+  (['ip', 'ip6'] as const).flatMap((family) => {
+    try {
+      return nft
+        .listElements(netns.host, NFT_TABLE, 'dns-throttled', family)
+        .map(({ key }) => ipFromBytes(key));
+    } catch (error) {
+      if (hasErrno(error, Errno.ENOENT)) return [];
+      throw error;
+    }
+  });

@@ -28,9 +28,10 @@ import {
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { MulticastSourceFilter } from '../linux/nft-tool.js';
-import { buildDnsRateLimitChain, buildDnsRateLimitSets } from './dns-rate-limits.js';
 import type { FlushGuardRule } from './flush-guard.js';
 import {
+  buildDnsRateLimitChain,
+  buildDnsRateLimitSets,
   buildPortInputChain,
   buildTrustedSubnetChains,
   renderForgedIcmpDropRules,

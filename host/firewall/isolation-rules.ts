@@ -10,7 +10,7 @@
  * interface.
  */
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { isDockerBridge, isPodmanBridge } from '../../lib/core/docker-bridges.js';
+import { isDockerBridge, isPodmanBridge } from '../../lib/core/containers.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
 import type { BridgeNames } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -25,7 +25,7 @@ export interface ExposedHostAddress {
   readonly open: boolean;
 }
 
-export interface IsolationInput {
+interface IsolationInput {
   readonly ip: 'ip' | 'ip6';
   readonly bridge: string;
   readonly bridgeMac: string;

@@ -7,7 +7,7 @@
 import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import type { PortSecurityReport } from '../../lib/api/status-report.js';
 import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';

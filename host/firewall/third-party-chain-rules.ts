@@ -6,14 +6,14 @@
 
 import { NFT_TABLE, TRANSIT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import { isDockerBridge } from '../../lib/core/containers.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
 import type { BridgeNames } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { RoutedLanSubnets } from './host-ruleset.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
 
-export interface ThirdPartyNftChainRef {
+interface ThirdPartyNftChainRef {
   /** The chain's full name as written in `nft` scripts: `family table chain`. */
   readonly key: string;
   readonly family: 'ip' | 'ip6' | 'inet';

@@ -5,7 +5,7 @@
 
 import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.js';
 import type { SharedConfig } from '../../lib/api/router-context.js';
-import type { ContainerEngines } from '../../lib/core/container-types.js';
+import type { ContainerEngines } from '../../lib/core/containers.js';
 import type { Env } from '../../lib/core/env.js';
 import type { Cidr } from '../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
@@ -18,12 +18,6 @@ import { createNetnsManager, type NetnsManager } from './netns-manager.js';
 import { kernelPacketTracer, type NftTool, nftTool } from './nft-tool.js';
 import { BpfOffloadGuard } from './offload-guard.js';
 import { createSysctlFiles, type SysctlFiles } from './sysctl-files.js';
-
-export type { NftTableName } from '../../lib/core/nftables-types.js';
-export type { BandwidthLimits, RateLimit } from './limit-bandwidth.js';
-export type { NetnsManager } from './netns-manager.js';
-export type { NftTool } from './nft-tool.js';
-export type { NetnsHandle } from './run-inside-netns.js';
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
 export interface HostDeps {

@@ -10,7 +10,7 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
 import type { SharedConfig } from '../../lib/api/router-context.js';
-import { isDockerBridge } from '../../lib/core/docker-bridges.js';
+import { isDockerBridge } from '../../lib/core/containers.js';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;

@@ -2,10 +2,10 @@
  * Reads and changes interfaces, addresses and routes over netlink. Unless stated otherwise, a
  * failed request throws a `SysError`. Source: rtnetlink(7).
  */
-
 import { randomInt } from 'node:crypto';
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Family, Ip } from '../../lib/core/ip.js';
 import type { Mac } from '../../lib/core/mac.js';
 import { Errno } from '../../lib/sys/libc.js';
@@ -18,12 +18,16 @@ import {
 } from '../../lib/sys/netlink/rtnetlink.js';
 import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
 import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.js';
-import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
-import type { LinkSettings, NetworkConfigChange } from './network-config-change.js';
+import {
+  type LinkSettings,
+  type LinkState,
+  MAX_BRIDGE_MTU,
+  type NetworkConfigChange,
+  type RouteState,
+} from './link-state.js';
+import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
 import { syncLanRoutes, syncReplyRoutes } from './policy-routing.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
-import { withNetlink } from './with-netlink.js';
 
 /**
  * Describes a veth pair between a host bridge and a namespace. Both ends are created in the down
@@ -371,3 +375,31 @@ export class BatchedLinkRemover {
     }
   }
 }
+
+// Detects that a link has flapped or was replaced, even if that happened between two polls.
+
+/**
+ * Returns how often a host interface has gained or lost carrier, or null if it does not exist. A
+ * workload's bridge port loses carrier when the workload sets its link down, which also deletes the
+ * workload's routes. Source: sysfs-class-net, carrier_changes.
+ */
+export const readCarrierChanges = (interfaceName: string): number | null =>
+  readAttribute(interfaceName, 'carrier_changes');
+
+/**
+ * Returns the index of a host interface, or null if it does not exist. An interface that replaces
+ * another may have the same name and carrier changes, but has a new index.
+ */
+export const readInterfaceIndex = (interfaceName: string): number | null =>
+  readAttribute(interfaceName, 'ifindex');
+
+function readAttribute(interfaceName: string, attribute: string): number | null {
+  const text = readTextOrNull(`/sys/class/net/${interfaceName}/${attribute}`);
+  return text === null ? null : Number(text);
+}
+
+/**
+ * Returns whether a veth has come up more than once. Its creation and its first carrier count as
+ * two changes.
+ */
+export const hasFlapped = (carrierChanges: number | null): boolean => (carrierChanges ?? 0) > 2;

@@ -2,9 +2,9 @@
 import { readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 import type { Ip } from '../../lib/core/ip.js';
-import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.js';
+import { ArpProbeSocket } from '../../lib/sys/ethernet/arp.js';
 import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
 export interface LanProber {
   /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */

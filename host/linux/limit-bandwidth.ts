@@ -17,8 +17,7 @@ import {
   type TbfParameters,
 } from '../../lib/sys/netlink/traffic-control.js';
 import { deriveIfbName } from './interface-names.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
-import { withNetlink } from './with-netlink.js';
+import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
 
 export interface RateLimit {
   readonly bitsPerSecond: number;

@@ -1,8 +1,7 @@
 /**
- * Finds, opens and inspects network namespaces, using procfs, /run/netns and `setns`.
+ * Finds, enters and inspects network namespaces, using procfs, /run/netns and `setns`.
  * Source: namespaces(7), ip-netns(8).
  */
-
 import {
   closeSync,
   constants,
@@ -18,10 +17,9 @@ import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
 import { libc } from '../../lib/sys/libc.js';
+import { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { getNetnsId, withNetns } from '../../lib/sys/netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
-import { withNetlink } from './with-netlink.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
 /**
@@ -36,6 +34,43 @@ const namedDirsOf = (procPath: string): readonly string[] =>
  */
 const PORT_WAIT_MS = 1500;
 const PORT_POLL_MS = 2;
+
+/**
+ * An open handle to a network namespace. It keeps the namespace alive, and is not affected by PID
+ * reuse.
+ */
+export interface NetnsHandle {
+  /**
+   * A path for `setns` that is valid while the handle is open, or null for the router's own
+   * namespace.
+   */
+  readonly path: string | null;
+  /** The namespace's 32-bit inode number, which is unique among existing namespaces. */
+  readonly inode: number;
+  /** Closes the handle. Idempotent. */
+  close(): void;
+}
+
+/**
+ * Runs `work` inside the network namespace. `work` must be synchronous, because the calling thread
+ * returns to its previous namespace as soon as `work` returns.
+ */
+export const runInsideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
+  netns.path === null ? work() : withNetns(netns.path, work);
+
+/**
+ * Calls `work` with a netlink socket in the namespace, and then closes the socket. `work` must be
+ * synchronous.
+ * @throws {SysError} If the socket cannot be opened.
+ */
+export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
+  const netlink = runInsideNetns(netns, () => new RouteNetlink());
+  try {
+    return work(netlink);
+  } finally {
+    netlink.close();
+  }
+}
 
 export interface DiscoveredNetns {
   /** The namespace's name in /run/netns, or null if it is only reachable through a process. */

@@ -17,7 +17,7 @@ import type {
   NftTraceEvent,
 } from '../../lib/core/nftables-types.js';
 import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
-import { openMemoryFile } from '../../lib/sys/memory-file.js';
+import { openMemoryFile } from '../../lib/sys/files.js';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
@@ -42,7 +42,7 @@ import {
   readNftablesRules,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;

@@ -29,7 +29,7 @@ import {
 } from '../../lib/sys/netlink/traffic-control.js';
 import { isWeaveBridgePort } from './interface-names.js';
 import type { LinkState } from './link-state.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
 const PROGRAM_NAME = 'weave_offloads';
 

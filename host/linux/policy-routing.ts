@@ -31,8 +31,7 @@ import {
 } from '../../lib/sys/netlink/route-messages.js';
 import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import type { RouteState } from './link-state.js';
-import type { NetnsHandle } from './run-inside-netns.js';
-import { withNetlink } from './with-netlink.js';
+import { type NetnsHandle, withNetlink } from './netns-manager.js';
 
 /**
  * The first `ip rule` priority and the routing tables of each purpose, in order of evaluation. The
@@ -47,7 +46,7 @@ export const POLICY_ROUTING = {
   reply: { priority: 32_762, tables: [REPLY_ROUTING_TABLE] },
 } as const;
 
-export type RoutingPurpose = keyof typeof POLICY_ROUTING;
+type RoutingPurpose = keyof typeof POLICY_ROUTING;
 const PURPOSES = Object.keys(POLICY_ROUTING) as RoutingPurpose[];
 
 export interface PolicyRoutingSpec {
@@ -70,7 +69,7 @@ export const ANY_ADDRESS: Readonly<Record<Family, Cidr>> = {
  * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
  * looks up a connection's route before it chooses a source address.
  */
-export const NO_SOURCE = parseCidr('0.0.0.0/32');
+const NO_SOURCE = parseCidr('0.0.0.0/32');
 
 /** Creates a rule that matches all of a family's packets, unless `fields` restricts it. */
 export const createRoutingRule = (
@@ -104,7 +103,7 @@ export function syncPolicyRouting(
 }
 
 /** Returns whether the installed rules are exactly the given ones. Reads no routing table. */
-export function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
+function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
   const { missing, stale } = compareRules(netlink, spec);
   return missing.length + stale.length === 0;
 }

@@ -7,9 +7,9 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode } from '../../lib/core/errors.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
+import { RateLimitedLog } from '../../lib/core/log.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
-import { type NetnsHandle, runInsideNetns } from './run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
 /**
  * Returns the last component of a sysctl path, for example `accept_ra` for

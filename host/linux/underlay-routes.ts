@@ -30,6 +30,7 @@ import {
   type RoutingRule,
 } from '../../lib/sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { type NetnsHandle, withNetlink } from './netns-manager.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
@@ -37,8 +38,6 @@ import {
   syncPolicyRouting,
   uniqueByDestination,
 } from './policy-routing.js';
-import type { NetnsHandle } from './run-inside-netns.js';
-import { withNetlink } from './with-netlink.js';
 
 /**
  * The number of consecutive priorities that the underlay routing rules occupy. The rules that match

@@ -14,7 +14,7 @@
 import { ByteWriter } from '../../lib/core/bytes.js';
 import { isSignedBy } from '../../lib/core/crypto/host-key.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { IpamDeps } from '../allocator-types.js';
 import {
   HANDSHAKE_SIGNATURE_OFFSETS,

@@ -6,7 +6,7 @@
 import { formatDuration } from '../../lib/core/duration.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.js';
@@ -19,8 +19,11 @@ import {
   MIN_DOWNTIME_BEFORE_REMOVAL_MS,
   type PeerRemovalRefusalReason,
 } from '../peers/rmpeer-check.js';
-import type { RingView } from '../ring/ring.js';
-import { PEER_LEAVE_VERSION_INCREMENT, RELEASE_VERSION_INCREMENT } from '../ring/ring.js';
+import {
+  PEER_LEAVE_VERSION_INCREMENT,
+  RELEASE_VERSION_INCREMENT,
+  type RingView,
+} from '../ring/ring.js';
 import { rangeSize } from '../space/address-range.js';
 import { RangeTakeover } from './range-takeover.js';
 import { RevokedRangeReleaser } from './revoked-range-releaser.js';

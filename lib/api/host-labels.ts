@@ -3,7 +3,7 @@
  * host chooses its own nickname, so a hostile member can copy another host's nickname, or choose
  * one that looks like part of a message.
  */
-import { truncateText } from '../core/truncate-and-escape.js';
+import { truncateText } from '../core/untrusted-text.js';
 import type { MembershipReport } from './status-report.js';
 
 const MAX_NICKNAME_CHARS = 64;

@@ -3,7 +3,7 @@
  * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
  * `hosts`.
  */
-import type { ContainerHealth } from '../core/container-types.js';
+import type { ContainerHealth } from '../core/containers.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem, Severity } from '../core/problem.js';
 import type { PeerTraffic } from '../core/protocol-status.js';

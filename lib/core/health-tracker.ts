@@ -6,7 +6,7 @@
 
 import type { Clock } from './clock.js';
 import { errorText } from './errors.js';
-import type { Logger } from './log.js';
+import { type Logger, RateLimitedLog } from './log.js';
 import {
   formatProblem,
   identifyProblem,
@@ -14,10 +14,9 @@ import {
   removeDuplicateProblems,
 } from './problem.js';
 import { OPERATION_FAILED } from './problems.js';
-import { RateLimitedLog } from './rate-limited-log.js';
 
 /** Derives problems from its owner's current state. It must be cheap, and must change nothing. */
-export type ProblemSource = () => Problem | readonly Problem[] | null;
+type ProblemSource = () => Problem | readonly Problem[] | null;
 
 /** An operation that its owner repeats. It has a problem while its latest attempt has failed. */
 export interface WatchedOperation {

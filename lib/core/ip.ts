@@ -4,7 +4,7 @@
  * sent as JSON or between threads. Source: RFC 5952, RFC 4291.
  */
 import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './truncate-and-escape.js';
+import { truncateForErrorMessage } from './untrusted-text.js';
 
 declare const ipBrand: unique symbol;
 /**

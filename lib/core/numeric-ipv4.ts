@@ -13,7 +13,7 @@ import {
   type Cidr as TextCidr,
 } from './ip.js';
 
-import { truncateForErrorMessage } from './truncate-and-escape.js';
+import { truncateForErrorMessage } from './untrusted-text.js';
 
 declare const ipv4Brand: unique symbol;
 /** An IPv4 address as an unsigned 32-bit integer, with the first octet most significant. */

@@ -3,7 +3,7 @@
  * plain numbers, so they are cheap to use as map keys and easy to sort.
  */
 import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './truncate-and-escape.js';
+import { truncateForErrorMessage } from './untrusted-text.js';
 
 declare const peerNameBrand: unique symbol;
 /** A peer name as an integer from 0 to 2^48−1. The value 0 means "unknown". */

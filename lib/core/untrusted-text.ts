@@ -9,7 +9,6 @@
  * Weave Net 2 allows any text, and because the sender may only be relaying it. The encoding leaves
  * `%` alone, so a string is the same after any number of hops.
  */
-import { truncateText } from './truncate-and-escape.js';
 
 /** Maximum nickname length. This is the length of the longest Kubernetes node name. */
 const MAX_NICKNAME_LENGTH = 253;
@@ -59,4 +58,79 @@ function percentEncode(text: string, outside: RegExp, maxLength: number): string
   const bytes = String.fromCharCode(...utf8.encode(head).subarray(0, maxLength));
   const encoded = bytes.replace(outside, (byte) => ESCAPES[byte.charCodeAt(0)] as string);
   return truncateText(encoded, maxLength);
+}
+
+// Makes untrusted text safe to store and print by limiting its length and escaping control
+// characters.
+
+/**
+ * Truncates a string to `maxLength` UTF-16 code units. The result is a copy, because a plain
+ * `slice` would keep the whole original string in memory.
+ */
+export function truncateText(text: string, maxLength: number): string {
+  if (text.length <= maxLength) return text;
+  // Avoid Buffer here, because the dashboard also runs this code in the browser.
+  return text.slice(0, maxLength).split('').join('');
+}
+
+/** Maximum number of characters of untrusted text to quote in an error message. */
+const MAX_EXCERPT_LENGTH = 100;
+
+/** Truncates untrusted text for quoting in an error message. */
+export function truncateForErrorMessage(text: string): string {
+  return truncateText(text, MAX_EXCERPT_LENGTH);
+}
+
+/**
+ * Matches C0 and C1 control characters, line separators and bidirectional marks. An attacker could
+ * use these to forge log lines or control a terminal.
+ */
+const UNPRINTABLE = /[\p{Cc}\u2028\u2029\p{Bidi_Control}]/gu;
+
+const PLAIN = /^[ -~]*$/;
+
+/** Replaces unprintable characters with escape sequences such as `\u001b`. */
+export function escapeUnprintable(text: string): string {
+  // Fast path for plain ASCII. Large reports contain millions of such strings.
+  if (PLAIN.test(text)) return text;
+  return text.replace(
+    UNPRINTABLE,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  );
+}
+
+/** Escapes unprintable characters in multi-line output, but keeps its newlines and tabs. */
+export const escapeTerminalOutput = (text: string): string =>
+  text.replace(UNPRINTABLE, (character) =>
+    character === '\n' || character === '\t' ? character : escapeUnprintable(character),
+  );
+
+/** Returns a predicate that tests whether `parse` accepts a string without throwing. */
+export function createValidatorFromParser(
+  parse: (text: string) => unknown,
+): (text: string) => boolean {
+  return (text) => {
+    try {
+      parse(text);
+      return true;
+    } catch {
+      return false;
+    }
+  };
+}
+
+/** Joins up to `limit` distinct labels with commas, and appends "and N more" for the rest. */
+export function joinLabels(labels: readonly string[], limit: number): string {
+  const distinct = [...new Set(labels)];
+  const shown = distinct.slice(0, limit).join(', ');
+  return distinct.length > limit ? `${shown} and ${distinct.length - limit} more` : shown;
+}
+
+/** Parses JSON, or returns null if the text is not valid JSON. */
+export function parseJsonOrNull(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
 }

@@ -10,12 +10,12 @@ import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID, SHORT_CONTAINER_ID_LENGTH } from '../core/container-types.js';
+import { EXTERNAL_ADDRESS_ID, SHORT_CONTAINER_ID_LENGTH } from '../core/containers.js';
 import { RequestError } from '../core/errors.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
-import { joinLabels } from '../core/truncate-and-escape.js';
+import { joinLabels } from '../core/untrusted-text.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './host-health.js';
 import { isWorkloadId, listWorkloads, type Workload } from './list-workloads.js';
 

@@ -13,7 +13,7 @@ import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem } from '../core/problem.js';
-import { joinLabels } from '../core/truncate-and-escape.js';
+import { joinLabels } from '../core/untrusted-text.js';
 import {
   adviseOnBlockedUdp,
   explainConnectionFault,

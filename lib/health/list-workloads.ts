@@ -17,7 +17,7 @@ import {
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
-} from '../core/container-types.js';
+} from '../core/containers.js';
 import { parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { compareNames, listAbsentHosts } from './host-health.js';
 

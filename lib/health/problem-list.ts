@@ -13,7 +13,7 @@ import {
   type Problem,
   removeDuplicateProblems,
 } from '../core/problem.js';
-import { joinLabels, truncateText } from '../core/truncate-and-escape.js';
+import { joinLabels, truncateText } from '../core/untrusted-text.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
 import { listConnections } from './list-connections.js';

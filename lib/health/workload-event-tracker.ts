@@ -4,7 +4,7 @@
  */
 
 import type { NetworkEvent } from '../api/network-overview.js';
-import { isContainerId } from '../core/container-types.js';
+import { isContainerId } from '../core/containers.js';
 import type { NetworkSnapshot } from './build-overview.js';
 import { ABSENT_STATES } from './host-health.js';
 import type { Workload } from './list-workloads.js';

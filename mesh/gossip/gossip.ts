@@ -5,7 +5,7 @@
  */
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {

@@ -5,7 +5,7 @@
 import { equalBytes } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Mesh } from '../mesh.js';

@@ -13,7 +13,7 @@ import {
   toDnsLabel,
 } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { CertifiedName, HostCertificate } from './trust-record.js';
 
 /** Marks a nickname that imitates a certified name. A certified name never contains a dot. */

@@ -17,7 +17,7 @@
 import { equalBytes } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,

@@ -8,7 +8,7 @@
 import { LRUCache } from 'lru-cache';
 import { DecodeError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type {
   DigestSyncState,
   GossipData,

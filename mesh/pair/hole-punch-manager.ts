@@ -32,7 +32,7 @@ import {
 import { DecodeError } from '../../lib/core/errors.js';
 import { type Endpoint, ipFamily } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { CONTROL_TAG } from '../control-message.js';
 import {
   type GossipSender,

@@ -16,7 +16,7 @@ import {
   parseEndpointIp,
 } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { SessionTable } from '../peer/session-table.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
 import { findPrivatelyLinkedPeers, toDiallableAddress } from '../topology/link-address.js';

@@ -38,7 +38,7 @@ import {
 import { DecodeError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,

@@ -9,9 +9,12 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { computeRateLimitKey, listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
 import { concatBytes } from '../../lib/core/bytes.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import {
+  computeRateLimitKey,
+  listBusiestSourceEntries,
+  TokenBucket,
+} from '../../lib/core/rate-limits.js';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;

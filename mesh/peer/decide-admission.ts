@@ -6,7 +6,7 @@
  */
 import { isIpv6, parseEndpointIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { DataCipher } from '../overlay-transport.js';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,

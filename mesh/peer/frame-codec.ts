@@ -7,7 +7,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 3.6, 3.7.
  */
 import { ByteWriter } from '../../lib/core/bytes.js';
-import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/nacl-sizes.js';
+import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/sizes.js';
 import { ProtocolError } from '../../lib/core/errors.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
 import type { InputBuffer } from './input-buffer.js';

@@ -1,6 +1,6 @@
 /** Turns the result of a failed membership check into the close reason that the user sees. */
 import { formatPeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { MembershipRejection } from '../members/membership-exchange.js';
 import { type CloseReason, createLocalCloseReason } from './close-reasons.js';
 import type { PeerHandshakeInfo } from './connection.js';

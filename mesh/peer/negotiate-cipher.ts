@@ -5,7 +5,7 @@
  *
  * The feature map is encrypted, which prevents cipher downgrade attacks.
  */
-import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { DataCipher } from '../overlay-transport.js';
 
 export type Cipher = Exclude<DataCipher, 'none'>;

@@ -30,7 +30,7 @@ import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../lib/core/crypto
 import { DecodeError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';

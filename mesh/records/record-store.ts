@@ -15,7 +15,7 @@ import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.js
 import { DecodeError } from '../../lib/core/errors.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import {
   type DigestSyncState,
   type GossipChannel,

@@ -10,9 +10,10 @@
  * the network stays connected. Until then, two hosts may each avoid a link that the other relies
  * on. Each host restores its link when it receives the other's topology update.
  */
+
+import type { RateLimitedLog } from '../../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
 import type { RecordPubSub } from '../records/signed-record.js';
 import { describeLinkCost, LinkCostTable } from './link-costs.js';

@@ -13,7 +13,7 @@ import type { HostContext } from '../../host/context.js';
 import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { singleFlight } from '../../lib/core/io/single-flight.js';
+import { singleFlight } from '../../lib/core/io/waiting.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';

@@ -18,7 +18,7 @@ import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js'
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../lib/core/errors.js';
-import { formatHelpTable } from '../../lib/core/help-table.js';
+import { formatHelpTable } from '../../lib/core/help-text.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
 import {
   formatOptionHelp,

@@ -11,7 +11,7 @@ import { WeaveError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { RouterContext } from '../context.js';
 import type { PeersState } from '../state/peers-state.js';

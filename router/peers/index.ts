@@ -2,11 +2,11 @@
 import { createAuthority, findForkWarning } from '../../features/membership/index.js';
 import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
-import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { escapeUnprintable, joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable, joinLabels } from '../../lib/core/untrusted-text.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import { RECORD_UNREADABLE } from '../../mesh/problems.js';

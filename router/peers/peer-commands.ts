@@ -11,7 +11,7 @@ import { errorText, RequestError } from '../../lib/core/errors.js';
 import { parseEndpointIp } from '../../lib/core/ip.js';
 import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { PeersState } from '../state/peers-state.js';

@@ -7,7 +7,7 @@
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import { systemClock } from '../../lib/core/clock.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Ip } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';

@@ -13,10 +13,9 @@ import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
-import { singleFlight } from '../../lib/core/io/single-flight.js';
-import { waitAtMost } from '../../lib/core/io/wait-at-most.js';
+import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type { Mesh } from '../../mesh/mesh.js';
 

@@ -10,7 +10,7 @@ import { fstatSync, writeSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import type { Clock } from '../../lib/core/clock.js';
 import type { LogFields, Logger, LogThreshold } from '../../lib/core/log.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
 export interface LogOptions {
   readonly level: LogThreshold;

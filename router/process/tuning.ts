@@ -3,7 +3,7 @@ import { setFlagsFromString } from 'node:v8';
 import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
 import type { Logger } from '../../lib/core/log.js';
 import { setAutogroupNice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
-import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/malloc-tuning.js';
+import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process-memory.js';
 
 // Tunes V8 and malloc for a small memory footprint. The router applies these settings to its own
 // process, so they do not depend on how it was started. `npm run bench -- memory` measures them.

@@ -25,7 +25,7 @@ import {
 import type { Problem } from '../../lib/core/problem.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';

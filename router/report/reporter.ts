@@ -5,14 +5,13 @@
 
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
-import { cacheResult } from '../../lib/core/cache-result.js';
-import { singleFlight } from '../../lib/core/io/single-flight.js';
+import { singleFlight } from '../../lib/core/io/waiting.js';
+import { cacheResult } from '../../lib/core/promises.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { RouterContext } from '../context.js';
 import type { PeerConnectionService } from '../peers/peer-connection-service.js';
 import { buildReport } from './build-report.js';
-import type { HealthSources } from './health-probe-handler.js';
-import { HealthProbeHandler } from './health-probe-handler.js';
+import { HealthProbeHandler, type HealthSources } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { RouterMetrics } from './metrics.js';
 

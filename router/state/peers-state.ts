@@ -4,7 +4,7 @@ import { membershipStateSchema } from '../../features/membership/state.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { parseEndpoint } from '../../lib/core/ip.js';
 import { parsePeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/truncate-and-escape.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */

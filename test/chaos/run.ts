@@ -3,7 +3,7 @@
 import { randomInt } from 'node:crypto';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, resolve } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { isolation } from '../runner/isolation.js';
 import { projectRoot } from '../support/vectors.js';
 import { generateScenario, isOutageSeed, type Scenario, type StepReference } from './generator.js';

@@ -10,7 +10,7 @@
  *                           └── NAT ══ h8 … h12
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { PASSWORD } from '../support/e2e.js';
 import { hostsBehindNat } from '../support/lab/homes.js';
 import type { Host } from '../support/lab/host.js';

@@ -10,7 +10,7 @@
  *    wn ── [hn] ──┴── switch
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { PASSWORD } from '../support/e2e.js';
 import type { Host } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';

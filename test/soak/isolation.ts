@@ -5,7 +5,7 @@
  *
  *    node dist/test/soak/isolation.js [--frames 100000] [--seed 1]
  */
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { Lab } from '../support/lab/lab.js';
 import { fuzzPolicyBypass } from '../support/policies/kernel/frame-search.js';
 import { PolicyRouters } from '../support/policies/kernel/routers.js';

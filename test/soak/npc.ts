@@ -7,7 +7,7 @@
  */
 
 import { PolicyChurnTest } from '../../bench/npc/churn.js';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { Lab } from '../support/lab/lab.js';
 import { evaluatePolicyChurnResult } from './npc-verdict.js';
 

@@ -12,7 +12,7 @@
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';

@@ -8,7 +8,7 @@
  *
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.js';
 import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
 import { Lab } from '../support/lab/lab.js';

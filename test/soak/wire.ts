@@ -7,7 +7,7 @@
  */
 import { readFileSync, statSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { PASSWORD } from '../support/e2e.js';
 import type { Host } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';

@@ -5,7 +5,7 @@
 import { spawnSync } from 'node:child_process';
 import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { findProgram } from '../../lib/core/io/find-program.js';
+import { findProgram } from '../../lib/core/io/developer-tools.js';
 import type { Family } from '../../lib/core/ip.js';
 import { BpfMap } from '../../lib/sys/bpf/bpf.js';
 import { loadAegisBackend } from '../../lib/sys/crypto/aegis.js';

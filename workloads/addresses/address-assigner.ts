@@ -18,7 +18,7 @@ import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
 import { fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import type { AddressContext, AddressService } from './address-service.js';
 
 const IPV6_NETWORK = /^[0-9a-f.]*:[0-9a-f:.]*\/\d{1,3}$/i;

@@ -13,7 +13,7 @@ import type { ReportMetrics } from '../../lib/core/metrics.js';
 import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { formatPeerName, withFormattedPeer } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 

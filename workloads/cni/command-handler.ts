@@ -30,7 +30,7 @@ import {
   isLinkLocal,
   networkOf,
 } from '../../lib/core/ip.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import type { AddressService } from '../addresses/address-service.js';
 import type { FeatureContext } from '../context.js';
 import type { PlannedRoute } from '../registry/workload-connector.js';

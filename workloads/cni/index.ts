@@ -22,9 +22,9 @@ import {
 } from '../../lib/api/io/cni-spool.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
-import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import type { WorkloadStoreSectionSpec } from '../registry/workload-store.js';
 import { CniCommandHandler, type CniContext } from './command-handler.js';
 import { cniRequestSchema, createCniApiRoutes } from './http-routes.js';

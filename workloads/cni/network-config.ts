@@ -5,7 +5,7 @@
  * Source: CNI specification 1.1.0 section 1; CNI conventions; docs/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
-import type { BandwidthLimits, RateLimit } from '../../host/linux/host-deps.js';
+import type { BandwidthLimits, RateLimit } from '../../host/linux/limit-bandwidth.js';
 import {
   CniError,
   CniErrorCode,
@@ -24,7 +24,7 @@ import {
   parseIpOrNull,
 } from '../../lib/core/ip.js';
 import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import { createValidatorFromParser } from '../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;

@@ -4,9 +4,10 @@
  */
 
 import { existsSync } from 'node:fs';
-import type { BandwidthLimits, NetnsHandle } from '../../host/linux/host-deps.js';
 import { deriveIfbName, derivePodVethName } from '../../host/linux/interface-names.js';
+import type { BandwidthLimits } from '../../host/linux/limit-bandwidth.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import type { NetnsHandle } from '../../host/linux/netns-manager.js';
 import {
   CNI_ATTACHMENT_ID_PREFIX,
   CniError,

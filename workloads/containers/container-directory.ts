@@ -15,12 +15,12 @@ import {
   fromHex,
   toHex,
 } from '../../lib/core/bytes.js';
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import {
   CONTAINER_HEALTH_STATES,
+  type ComposeReplica,
   type ContainerHealth,
   EXTERNAL_ADDRESS_ID,
-} from '../../lib/core/container-types.js';
+} from '../../lib/core/containers.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { formatCidr, ipBytes, ipFromBytes, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -5,12 +5,11 @@
  */
 
 import type { DnsNameTable } from '../../dns/name-table.js';
-import { parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { isContainerId } from '../../lib/core/container-types.js';
+import { isContainerId, parseComposeReplica } from '../../lib/core/containers.js';
 import { errorText } from '../../lib/core/errors.js';
+import { RateLimitedLog } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';

@@ -5,8 +5,7 @@
  * Source: docs/weave-net-2/weavedns.md 10.1, docs/weave-net-2/docker.md 3.
  */
 
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
-import type { ContainerInfo } from '../../lib/core/container-types.js';
+import type { ComposeReplica, ContainerInfo } from '../../lib/core/containers.js';
 import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
 import { replaceAllGoStyle } from './go-regexp.js';
 import type { ContainerNamingRules } from './options.js';

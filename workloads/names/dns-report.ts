@@ -15,11 +15,11 @@ import type {
   ExtendedDnsReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import type { ReportMetrics } from '../../lib/core/metrics.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/truncate-and-escape.js';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
 /** A series that makes the query counter exist before the first query. */
 const NO_QUERIES = { type: 'A', rcode: 'NOERROR', count: 0 };

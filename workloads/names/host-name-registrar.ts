@@ -10,7 +10,7 @@ import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import {
   canonicalizeDomainName,
   isValidHostnameLabel,

@@ -14,15 +14,15 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
-import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limits.js';
+import { listThrottledDnsClients } from '../../host/firewall/host-protection-rules.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import {
+  type ComposeReplica,
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
-} from '../../lib/core/container-types.js';
+} from '../../lib/core/containers.js';
 import { isSingleLabel } from '../../lib/core/domain-name.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import {
@@ -32,8 +32,8 @@ import {
   parseIpOrNull,
   stripPrefixLength,
 } from '../../lib/core/ip.js';
+import { RateLimitedLog } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { RateLimitedLog } from '../../lib/core/rate-limited-log.js';
 import { inspectContainer } from '../registry/container-inspector.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
 import type { StoredDnsName } from '../registry/workload-store.js';

@@ -5,7 +5,7 @@ import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { canonicalizeDomainName, isWithinDomain } from '../../lib/core/domain-name.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { defineWarning, type Problem } from '../../lib/core/problem.js';
-import { joinLabels } from '../../lib/core/truncate-and-escape.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 
 /** Maximum number of names or addresses in one warning. */
 const MAX_LISTED = 3;

@@ -9,7 +9,7 @@ import { type ClientRequest, type IncomingMessage, request } from 'node:http';
 import { basename, join } from 'node:path';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { parseJsonOrNull } from '../../lib/core/parse-json.js';
+import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
 
 const DOCKER_UNIT = 'docker.service';
 const DOCKER_PROCESS = /^dockerd/;

@@ -5,7 +5,7 @@
  */
 import { existsSync } from 'node:fs';
 import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { ContainerState } from '../../lib/core/container-types.js';
+import type { ContainerState } from '../../lib/core/containers.js';
 import { errorText } from '../../lib/core/errors.js';
 import type { Logger } from '../../lib/core/log.js';
 import {

@@ -10,7 +10,7 @@ import type {
   ContainerInfo,
   RunningContainer,
   SidecarContainer,
-} from '../../lib/core/container-types.js';
+} from '../../lib/core/containers.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { getContainerEngineJson, isContainerEngineAvailable } from './container-engine-api.js';

@@ -6,15 +6,15 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
+import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import {
   hasFlapped,
   readCarrierChanges,
   readInterfaceIndex,
-} from '../../host/linux/carrier-changes.js';
-import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
+} from '../../host/linux/ip-configurator.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { isContainerId } from '../../lib/core/container-types.js';
+import { isContainerId } from '../../lib/core/containers.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import {
   findWritableHostRoot,
@@ -31,7 +31,7 @@ import {
 } from '../../lib/core/ip.js';
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
 import {
   computeDesiredNetworkConfig,

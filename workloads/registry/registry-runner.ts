@@ -17,7 +17,7 @@ import {
   type ContainerState,
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
-} from '../../lib/core/container-types.js';
+} from '../../lib/core/containers.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Problem } from '../../lib/core/problem.js';

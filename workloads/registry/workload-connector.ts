@@ -17,13 +17,14 @@ import {
 } from '../../host/firewall/host-ruleset.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.js';
-import type { HostDeps, NetnsHandle } from '../../host/linux/host-deps.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_GROUP,
 } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import type { NetnsHandle } from '../../host/linux/netns-manager.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import {
@@ -34,7 +35,7 @@ import {
 import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../lib/core/ip.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
-import { SerialQueue } from '../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../lib/core/promises.js';
 import type { GatewayRoute } from './workload-registry.js';
 
 /**

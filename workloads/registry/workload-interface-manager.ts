@@ -3,13 +3,15 @@
  * namespace, and configures the `ethwe` interface in that namespace. Source:
  * docs/weave-net-2/host-network.md 4.
  */
-import type { HostDeps, NetnsHandle, NetnsManager } from '../../host/linux/host-deps.js';
+
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
 } from '../../host/linux/interface-names.js';
+import type { NetnsHandle, NetnsManager } from '../../host/linux/netns-manager.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import type { ContainerEngines } from '../../lib/core/container-types.js';
+import type { ContainerEngines } from '../../lib/core/containers.js';
 import { isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';

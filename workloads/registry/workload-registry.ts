@@ -13,7 +13,7 @@
 
 import * as z from 'zod';
 import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
-import { type ContainerState, isContainerId } from '../../lib/core/container-types.js';
+import { type ContainerState, isContainerId } from '../../lib/core/containers.js';
 import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';

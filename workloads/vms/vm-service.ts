@@ -8,7 +8,7 @@
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
-import { readKernelBootId } from '../../lib/core/io/boot-id.js';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';

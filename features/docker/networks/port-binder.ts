@@ -13,7 +13,7 @@ import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nf
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../../lib/core/io/waiting.js';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
 import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';

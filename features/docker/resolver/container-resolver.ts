@@ -9,8 +9,7 @@ import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream
 import { listenForDnsOverTcp } from '../../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../../dns/io/udp-listener.js';
 import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
-import type { NetnsHandle } from '../../../host/linux/host-deps.js';
-import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
+import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.js';
 import type { Clock } from '../../../lib/core/clock.js';
 import { isSingleLabel } from '../../../lib/core/domain-name.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';

@@ -6,7 +6,7 @@
 
 import type { DnsZoneLookupResult, DnsZoneRecord, LocalDnsZone } from '../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { isContainerId } from '../../../lib/core/container-types.js';
+import { isContainerId } from '../../../lib/core/containers.js';
 import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import type { ContainerDirectory } from '../../../workloads/containers/container-directory.js';

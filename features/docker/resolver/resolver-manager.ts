@@ -6,7 +6,7 @@
  */
 
 import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
-import type { NetnsHandle } from '../../../host/linux/host-deps.js';
+import type { NetnsHandle } from '../../../host/linux/netns-manager.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, isOpen } from '../context.js';

@@ -7,7 +7,6 @@ import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/host-ruleset.js';
 import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import type { NftTableName } from '../../../host/linux/host-deps.js';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
@@ -20,6 +19,7 @@ import {
   parseCidr,
 } from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import type { NftTableName } from '../../../lib/core/nftables-types.js';
 import {
   matchDestinationPort,
   matchForwarded,

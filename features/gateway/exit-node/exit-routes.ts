@@ -14,8 +14,13 @@ import {
   type NftTableSpec,
   renderTablesScript,
 } from '../../../host/firewall/nft-table-spec.js';
-import type { HostDeps, NetnsHandle } from '../../../host/linux/host-deps.js';
+import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
+import {
+  type NetnsHandle,
+  runInsideNetns,
+  withNetlink,
+} from '../../../host/linux/netns-manager.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
@@ -24,15 +29,13 @@ import {
   removePolicyRouting,
   syncPolicyRouting,
 } from '../../../host/linux/policy-routing.js';
-import { runInsideNetns } from '../../../host/linux/run-inside-netns.js';
-import { withNetlink } from '../../../host/linux/with-netlink.js';
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   NFT_TABLE,
 } from '../../../lib/api/host-resource-names.js';
-import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
+import { isDockerBridge } from '../../../lib/core/containers.js';
 import { readSockets, SocketState } from '../../../lib/core/io/socket-table.js';
 import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
 import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.js';

@@ -14,8 +14,8 @@ import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js'
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
-import { truncateForErrorMessage } from '../../../lib/core/truncate-and-escape.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
 import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';

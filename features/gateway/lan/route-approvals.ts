@@ -18,7 +18,7 @@ import type { Problem } from '../../../lib/core/problem.js';
 import {
   createValidatorFromParser,
   truncateForErrorMessage,
-} from '../../../lib/core/truncate-and-escape.js';
+} from '../../../lib/core/untrusted-text.js';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,

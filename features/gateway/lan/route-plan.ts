@@ -5,11 +5,12 @@
  * A LAN without a usable gateway gets an unreachable route, so that its traffic does not leave
  * unencrypted through the default route.
  */
+
+import type { RoutedNetwork } from '../../../host/filter/filter-rule.js';
 import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
 import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
 import type { RouteState } from '../../../host/linux/link-state.js';
 import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
-import type { RoutedNetwork } from '../../../host/routes/routed-network.js';
 import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import { RequestError } from '../../../lib/core/errors.js';

@@ -13,11 +13,11 @@ import {
   type LanRouteChangeReply,
   type LanRouteChangeRequest,
 } from '../../../lib/api/allow-and-route-endpoints.js';
-import { isDockerBridge } from '../../../lib/core/docker-bridges.js';
+import { isDockerBridge } from '../../../lib/core/containers.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
 import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.js';
 import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.js';

@@ -8,7 +8,7 @@
  * workload's own routes or its replies on published ports.
  */
 
-import { readCarrierChanges } from '../../../host/linux/carrier-changes.js';
+import { readCarrierChanges } from '../../../host/linux/ip-configurator.js';
 import {
   type AttachedWorkload,
   isDefaultRoute,

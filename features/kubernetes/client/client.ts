@@ -11,7 +11,7 @@ import { isIP, type Socket } from 'node:net';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { formatEndpoint, parseIpOrNull } from '../../../lib/core/ip.js';
-import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import {
   IPPROTO_TCP,
   setIntSocketOption,

@@ -2,7 +2,7 @@
 import * as z from 'zod';
 import { formatPodId, isStaticPodUid } from '../../../lib/api/cni-endpoint.js';
 import { type Cidr, parseCidr } from '../../../lib/core/ip.js';
-import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../../lib/core/untrusted-text.js';
 
 /**
  * The key of the Node annotation in which each node publishes the IP address of its bridge. This is

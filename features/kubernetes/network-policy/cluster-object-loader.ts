@@ -5,7 +5,7 @@
  */
 import type { HostContext } from '../../../host/context.js';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { truncateText } from '../../../lib/core/truncate-and-escape.js';
+import { truncateText } from '../../../lib/core/untrusted-text.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import type {

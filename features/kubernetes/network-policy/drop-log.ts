@@ -9,7 +9,7 @@ import { LRUCache } from 'lru-cache';
 import { type PacketFlow, parseFlow } from '../../../host/filter/parse-flow.js';
 import { formatEndpoint, type Ip } from '../../../lib/core/ip.js';
 import type { LogFields, Logger } from '../../../lib/core/log.js';
-import { TokenBucket } from '../../../lib/core/token-bucket.js';
+import { TokenBucket } from '../../../lib/core/rate-limits.js';
 
 /** The endpoints of a dropped flow, and the policies that caused the drop. */
 export interface DroppedFlowDetails {

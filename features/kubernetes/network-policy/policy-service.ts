@@ -22,12 +22,12 @@ import {
 } from '../../../host/firewall/port-security-set-elements.js';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.js';
-import { cacheResult } from '../../../lib/core/cache-result.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { type Ip, ipFromBytes } from '../../../lib/core/ip.js';
 import { ReportMetrics } from '../../../lib/core/metrics.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
+import { cacheResult } from '../../../lib/core/promises.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesApiRequest } from '../client/client.js';
 import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';

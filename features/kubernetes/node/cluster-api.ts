@@ -6,7 +6,7 @@
 
 import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import { getObject, ignoreStatus, type KubernetesClient } from '../client/client.js';
 import { BRIDGE_ADDRESS_ANNOTATION, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';

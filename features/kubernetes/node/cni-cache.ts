@@ -10,8 +10,8 @@ import { HOST_PORTS_LOST } from '../../../host/problems.js';
 import { CNI_PLUGIN_NAMES } from '../../../lib/api/host-resource-names.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { readTextIfExists } from '../../../lib/core/io/tolerant-read.js';
-import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import type { HostCommandRunner } from './host-command-runner.js';
 
 const CACHE_DIRECTORY = 'var/lib/cni/results';

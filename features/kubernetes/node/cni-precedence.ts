@@ -8,8 +8,8 @@
 
 import * as z from 'zod';
 import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../../lib/api/host-resource-names.js';
-import { parseJsonOrNull } from '../../../lib/core/parse-json.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import { CNI_NOT_IN_USE } from '../problems.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;

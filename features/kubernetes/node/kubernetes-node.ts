@@ -5,7 +5,7 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { waitAtMost } from '../../../lib/core/io/wait-at-most.js';
+import { waitAtMost } from '../../../lib/core/io/waiting.js';
 import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../../lib/core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../../workloads/context.js';

@@ -17,7 +17,7 @@ import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.
 import { errorText, RequestError } from '../../../lib/core/errors.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import type { PasswordSecret } from '../options.js';
 import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.js';

@@ -9,7 +9,7 @@ import {
   formatPodId,
 } from '../../../lib/api/cni-endpoint.js';
 import { MULTICAST_NETWORK } from '../../../lib/core/cidr-validation.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
 import type { CniService } from '../../../workloads/cni/index.js';
 import { NETWORK_NAME, type PodInterface } from '../client/second-network-annotation.js';
 import type { Sandbox } from '../runtime/cri-client.js';

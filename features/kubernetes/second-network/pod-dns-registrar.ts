@@ -5,7 +5,7 @@
 
 import { parseAddressRecord } from '../../../dns/record-data.js';
 import { parseHostName } from '../../../lib/core/domain-name.js';
-import { createValidatorFromParser } from '../../../lib/core/truncate-and-escape.js';
+import { createValidatorFromParser } from '../../../lib/core/untrusted-text.js';
 import type { NameService } from '../../../workloads/names/name-service.js';
 import { runWithConcurrencyLimit } from './pod-api.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';

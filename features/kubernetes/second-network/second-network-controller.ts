@@ -17,7 +17,7 @@ import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
 import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesClient } from '../client/client.js';

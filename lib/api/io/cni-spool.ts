@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
 import { writeAndRenameSync } from '../../core/io/replace-file.js';
 import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { parseJsonOrNull } from '../../core/parse-json.js';
+import { parseJsonOrNull } from '../../core/untrusted-text.js';
 
 const EXTENSION = '.json';
 

@@ -28,7 +28,6 @@
 
 import { concatBytes, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
 import { deriveKey } from '../../core/crypto/cpace.js';
-import { HOST_ID_BYTES } from '../../core/crypto/host-id-size.js';
 import {
   computeHostId,
   type HostKey,
@@ -36,6 +35,7 @@ import {
   SIGNING_KEY_BYTES,
 } from '../../core/crypto/host-key.js';
 import { KeyDerivationLabel, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
+import { HOST_ID_BYTES } from '../../core/crypto/sizes.js';
 import { toDnsLabel } from '../../core/domain-name.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import {

@@ -9,7 +9,7 @@
 
 import { createHmac } from 'node:crypto';
 import { concatBytes, equalBytes, toHex } from '../../core/bytes.js';
-import { HOST_ID_BYTES } from '../../core/crypto/host-id-size.js';
+import { HOST_ID_BYTES } from '../../core/crypto/sizes.js';
 import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
 import type { JoinStanding, JoinTokenReply } from './join-endpoints.js';
 

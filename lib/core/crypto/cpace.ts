@@ -19,7 +19,7 @@ import { concatBytes, encodeUtf8, equalBytes, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 import { sha512 } from './digest.js';
 import { scalarMult } from './nacl.js';
-import { NACL_KEY_BYTES } from './nacl-sizes.js';
+import { NACL_KEY_BYTES } from './sizes.js';
 
 const CPACE_SHARE_BYTES = 32;
 

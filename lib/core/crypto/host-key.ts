@@ -19,8 +19,8 @@ import {
 } from 'node:crypto';
 import { ByteWriter, concatBytes, encodeUtf8, fromHex } from '../bytes.js';
 import type { PeerName } from '../peer-name.js';
-import { HOST_ID_BYTES } from './host-id-size.js';
 import { X25519KeyPair } from './nacl.js';
+import { HOST_ID_BYTES } from './sizes.js';
 
 /** Size of a host's public key, which is a 32-byte Ed25519 key followed by a 32-byte X25519 key. */
 export const HOST_KEY_BYTES = 64;

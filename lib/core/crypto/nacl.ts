@@ -8,7 +8,7 @@ import { createHash } from 'node:crypto';
 import sodium from 'libsodium-wrappers';
 import { concatBytes, wipeBytes } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { SECRETBOX_OVERHEAD_BYTES } from './nacl-sizes.js';
+import { SECRETBOX_OVERHEAD_BYTES } from './sizes.js';
 import './await-libsodium.js';
 
 export interface KeyPair {

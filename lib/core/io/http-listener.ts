@@ -13,9 +13,9 @@ import {
 } from 'node:http';
 import type { Server as NetServer, Socket } from 'node:net';
 import { Duplex } from 'node:stream';
-import { listBusiestSourceEntries } from '../busiest-source.js';
 import { errorCode, WeaveError } from '../errors.js';
 import { describeBindError, type ListenAddress } from '../listen-address.js';
+import { listBusiestSourceEntries } from '../rate-limits.js';
 import { FairQueue } from './fair-queue.js';
 import { bindUnix, recreateUnixSocketWhenDeleted } from './unix-socket.js';
 

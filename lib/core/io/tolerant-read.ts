@@ -27,3 +27,8 @@ export function readTextIfExists(path: string): string | null {
     throw error;
   }
 }
+
+/** Returns the kernel's boot ID, or `unknown` if it cannot be read. Source: random(4). */
+export function readKernelBootId(): string {
+  return readTextOrNull('/proc/sys/kernel/random/boot_id')?.trim() ?? 'unknown';
+}

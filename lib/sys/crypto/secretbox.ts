@@ -3,7 +3,7 @@
  * WebAssembly. Their output is identical, and they take 2.3 and 5 µs for 1,400 bytes on x86-64.
  */
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { SECRETBOX_OVERHEAD_BYTES } from '../../core/crypto/nacl-sizes.js';
+import { SECRETBOX_OVERHEAD_BYTES } from '../../core/crypto/sizes.js';
 
 const TAG = SECRETBOX_OVERHEAD_BYTES;
 

@@ -17,7 +17,7 @@ import {
   type KeyPair,
   keyPairFromPrivateKey,
 } from '../../../lib/core/crypto/nacl.js';
-import { NACL_KEY_BYTES } from '../../../lib/core/crypto/nacl-sizes.js';
+import { NACL_KEY_BYTES } from '../../../lib/core/crypto/sizes.js';
 import { FrameCodec, type SessionCiphers } from '../frame-codec.js';
 import {
   decodeFeatures,

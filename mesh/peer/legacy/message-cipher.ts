@@ -9,7 +9,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 3.7.
  */
 import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
-import { NONCE_BYTES } from '../../../lib/core/crypto/nacl-sizes.js';
+import { NONCE_BYTES } from '../../../lib/core/crypto/sizes.js';
 
 const OUTBOUND_BIT = 0x80;
 const TCP_BIT = 0x40;

@@ -3,7 +3,7 @@
 import { randomInt } from 'node:crypto';
 import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { parseProgramOptions } from '../../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../../lib/core/io/developer-tools.js';
 import { requirePrograms } from '../../support/cluster/programs.js';
 import { Lab } from '../../support/lab/lab.js';
 import { projectRoot } from '../../support/vectors.js';

@@ -3,7 +3,7 @@
 import { randomInt } from 'node:crypto';
 import { copyFileSync, existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../../lib/core/io/program-options.js';
+import { parseProgramOptions } from '../../../lib/core/io/developer-tools.js';
 import { ENGINE_NAMES, findEngine } from '../../support/lab/docker-engines.js';
 import { projectRoot } from '../../support/vectors.js';
 import { holdFor } from '../../support/wait.js';

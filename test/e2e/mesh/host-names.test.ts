@@ -12,7 +12,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
 import { parseAddressRecord } from '../../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.js';
 import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import {
   encodeSignedRecords,

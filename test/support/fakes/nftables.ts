@@ -1,5 +1,7 @@
 /** Host dependencies whose nftables calls a test supplies. They do not touch the kernel. */
-import { createHostDeps, type HostDeps, type NftTool } from '../../../host/linux/host-deps.js';
+
+import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
+import type { NftTool } from '../../../host/linux/nft-tool.js';
 import type { Env } from '../../../lib/core/env.js';
 import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
 

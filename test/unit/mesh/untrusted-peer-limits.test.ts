@@ -5,9 +5,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { type Logger, silentLogger } from '../../../lib/core/log.js';
+import { type Logger, RateLimitedLog, silentLogger } from '../../../lib/core/log.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
-import { RateLimitedLog } from '../../../lib/core/rate-limited-log.js';
 import { Gossip, MAX_RELAY_ONLY_CHANNELS } from '../../../mesh/gossip/gossip.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import {

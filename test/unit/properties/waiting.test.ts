@@ -22,11 +22,11 @@ import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.js';
 import type { Env } from '../../../lib/core/env.js';
 import { DebouncedSaver } from '../../../lib/core/io/debounced-saver.js';
 import { FairQueue } from '../../../lib/core/io/fair-queue.js';
-import { singleFlight } from '../../../lib/core/io/single-flight.js';
+import { singleFlight } from '../../../lib/core/io/waiting.js';
 import { parseIp } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
-import { SerialQueue } from '../../../lib/core/serial-queue.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
 import { InitialSyncTracker } from '../../../mesh/gossip/initial-sync-tracker.js';
 import { PeerHostnameResolver } from '../../../router/peers/peer-hostname-resolver.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
@@ -301,7 +301,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'a shared call': {
-    covers: ['lib/core/io/single-flight.ts running'],
+    covers: ['lib/core/io/waiting.ts running'],
     create(world) {
       const counter = createCounter(world);
       const call = singleFlight(() => counter.write());
@@ -309,7 +309,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'a job in the serial queue': {
-    covers: ['lib/core/serial-queue.ts before', 'workloads/cni/index.ts #drain #drainNow'],
+    covers: ['lib/core/promises.ts before', 'workloads/cni/index.ts #drain #drainNow'],
     create(world) {
       const queue = new SerialQueue();
       return queueing(world, (job) => queue.run('', job));
@@ -445,7 +445,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/rollout-coordinator.ts while',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
     'host/firewall/port-security.ts waitUntilOpen #openWaiters',
-    'lib/core/io/wait-at-most.ts waitAtMost',
+    'lib/core/io/waiting.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',
     'workloads/addresses/arp-address-prober.ts #waitForReplies while',

@@ -1,8 +1,7 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import * as z from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../../lib/core/ip.js';
-import { createValidatorFromParser } from '../../../../lib/core/truncate-and-escape.js';
-import { toSafeWord } from '../../../../lib/core/untrusted-text.js';
+import { createValidatorFromParser, toSafeWord } from '../../../../lib/core/untrusted-text.js';
 import type { LabelRequirement, LabelSelector } from './cluster-objects.js';
 
 export type ObjectParseResult<T> =

@@ -7,7 +7,6 @@
 import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { computeRateLimitKey } from '../../../core/busiest-source.js';
 import { equalBytes, fromHex, toHex } from '../../../core/bytes.js';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
 import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
@@ -25,6 +24,7 @@ import {
   replaceTargetPort,
 } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
+import { computeRateLimitKey } from '../../../core/rate-limits.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/http-transport.js';
 import {
   JoinExchange,

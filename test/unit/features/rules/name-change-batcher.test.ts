@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { NameChangeBatcher } from '../../../../features/rules/rule-enforcer.js';
-import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/container-types.js';
+import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 
 const LOCAL = 1 as PeerName;

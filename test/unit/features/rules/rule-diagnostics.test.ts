@@ -10,7 +10,7 @@ import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { toNameEntry } from '../../../../features/rules/target-record-trust.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { testEnv } from '../../../support/env.js';

@@ -6,8 +6,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.js';
-import type { HostDeps, NetnsHandle } from '../../../../host/linux/host-deps.js';
-import type { DiscoveredNetns } from '../../../../host/linux/netns-manager.js';
+import type { HostDeps } from '../../../../host/linux/host-deps.js';
+import type { DiscoveredNetns, NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import { RequestError, SysError } from '../../../../lib/core/errors.js';
 import { targetNetnsExists } from '../../../../workloads/registry/workload-interface-manager.js';
 import { fake } from '../../../support/context.js';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { buildMulticastSourceFilter } from '../../../../host/firewall/host-ruleset.js';
-import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import { nftTool } from '../../../../host/linux/nft-tool.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';

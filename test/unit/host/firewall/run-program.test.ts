@@ -1,7 +1,7 @@
 /** Tests running external commands, including ones that are missing. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import { runProgram } from '../../../../host/linux/nft-tool.js';
 
 const here: NetnsHandle = { path: null, inode: 0, close: () => {} };

@@ -1,8 +1,8 @@
 /** Tests changing interfaces, addresses and routes against the real kernel. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import { createIpConfigurator } from '../../../../host/linux/ip-configurator.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import {
   describePolicyRouting,
   removePolicyRouting,

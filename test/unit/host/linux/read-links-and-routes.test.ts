@@ -1,13 +1,13 @@
 /** Tests reading interfaces and routes from the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import {
   readLinks,
   readRoutes,
   setFixedBridgeMtu,
 } from '../../../../host/linux/ip-configurator.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns } from '../../lib/sys/netns-lab.js';

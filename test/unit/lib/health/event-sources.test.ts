@@ -9,7 +9,7 @@ import {
   type NetworkEvent,
 } from '../../../../lib/api/network-overview.js';
 import { formatEvent } from '../../../../lib/api/overview-format.js';
-import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
+import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
 import { NetworkEventLog } from '../../../../lib/health/network-event-log.js';

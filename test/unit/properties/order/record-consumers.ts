@@ -33,7 +33,7 @@ import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { createPublisherCheck } from '../../../../features/rules/target-record-trust.js';
 import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/container-types.js';
+import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
 import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
 import { readMulticastGroup } from '../../../../lib/core/multicast-group.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';

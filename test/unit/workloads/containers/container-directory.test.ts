@@ -6,7 +6,7 @@ import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { toHex } from '../../../../lib/core/bytes.js';
-import type { ContainerHealth, ContainerState } from '../../../../lib/core/container-types.js';
+import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';

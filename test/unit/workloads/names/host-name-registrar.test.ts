@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { HostNameGuard } from '../../../../dns/host-name-guard.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/container-types.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.js';
 import { toDnsLabel } from '../../../../lib/core/domain-name.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';

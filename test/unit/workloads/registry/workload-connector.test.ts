@@ -3,12 +3,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/host-deps.js';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
 } from '../../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import {
   WorkloadConnector,
   type WorkloadConnectorDeps,

@@ -4,7 +4,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ContainerState } from '../../../../lib/core/container-types.js';
+import type { ContainerState } from '../../../../lib/core/containers.js';
 import { formatProblem } from '../../../../lib/core/problem.js';
 import {
   type AttachSpec,

@@ -1,7 +1,7 @@
 /** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle, NetnsManager } from '../../../../host/linux/host-deps.js';
+import type { NetnsHandle, NetnsManager } from '../../../../host/linux/netns-manager.js';
 import {
   identifyTargetWorkload,
   openTargetNetns,

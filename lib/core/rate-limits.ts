@@ -1,5 +1,7 @@
-/** A token bucket driven by the caller's clock. */
-export interface TokenBucketOptions {
+/** Limits what a client can use: token buckets, and fair eviction from shared tables. */
+import { isIpv6, networkOf, parseEndpoint } from './ip.js';
+
+interface TokenBucketOptions {
   readonly capacity: number;
   /** Time in milliseconds to refill one token. */
   readonly refillMs: number;
@@ -12,6 +14,7 @@ export interface TokenBucketOptions {
  */
 const FULL_TOKEN_THRESHOLD = 1 - 1e-9;
 
+/** A token bucket driven by the caller's clock. */
 export class TokenBucket {
   readonly #options: TokenBucketOptions;
   #tokens: number;
@@ -52,4 +55,32 @@ export class TokenBucket {
     this.#tokens = Math.min(this.#options.capacity, this.#tokens + gained);
     this.#updatedMs = Math.max(this.#updatedMs, nowMs);
   }
+}
+
+// Chooses whose entries to evict from a table that untrusted clients share.
+
+/**
+ * Returns the entries of the source that has the most, in their original order. If a full table
+ * evicts one of these instead of refusing a newcomer, a flood displaces only its own entries.
+ * @param entries Pairs of an entry and its source, such as a map from sockets to client addresses.
+ */
+export function listBusiestSourceEntries<T>(entries: Iterable<readonly [T, string]>): T[] {
+  const entriesBySource = new Map<string, T[]>();
+  let busiest: T[] = [];
+  for (const [entry, source] of entries) {
+    const own = entriesBySource.get(source) ?? [];
+    entriesBySource.set(source, own);
+    if (own.push(entry) > busiest.length) busiest = own;
+  }
+  return busiest;
+}
+
+/**
+ * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
+ * customer usually controls a whole /64.
+ */
+export function computeRateLimitKey(remoteAddr: string): string {
+  const ip = parseEndpoint(remoteAddr)?.ip ?? null;
+  if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
+  return networkOf({ address: ip, prefixLength: 64 }).address;
 }

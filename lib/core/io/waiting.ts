@@ -1,5 +1,17 @@
-/** Coalesces concurrent requests for the same expensive operation. */
+/** Waits for asynchronous work with a time limit, or together with other callers. */
 import { setTimeout as delay } from 'node:timers/promises';
+
+/**
+ * Waits until `work` settles or the timeout expires, without cancelling `work`. Unlike a race with
+ * a plain delay, it leaves no timer behind that would keep the process alive.
+ */
+export async function waitAtMost(work: Promise<unknown>, timeoutMs: number): Promise<void> {
+  let timer: NodeJS.Timeout | undefined;
+  const timeout = new Promise((resolve) => {
+    timer = setTimeout(resolve, timeoutMs);
+  });
+  await Promise.race([work, timeout]).finally(() => clearTimeout(timer));
+}
 
 /**
  * Upper limit on the pause between two executions of the wrapped function. The pause normally lasts
