@@ -112,7 +112,8 @@ class Daemon {
   async run(): Promise<void> {
     const log = this.#log;
     const logFile = LogFile.ofThisProcess();
-    // An unhandled SIGHUP would kill the process, so queue those that arrive during startup.
+    process.on('SIGHUP', () => logFile.reopen(log));
+    // Reloads that are requested during startup wait until the router is ready.
     const hangUps = on(process, 'SIGHUP');
     log.info('starting', { version, options: this.#first.optionsForLog });
     // Check the host before writing any files, so that a failed start leaves nothing behind.
@@ -132,7 +133,6 @@ class Daemon {
       this.#failToStart(error),
     );
     for await (const _ of hangUps) {
-      logFile.reopen(log);
       if (this.#isHandingOver) this.#successor.requestReload();
       else if (!this.#successor.startIfUpgraded()) void reloader.reload(router);
     }

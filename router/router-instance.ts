@@ -141,7 +141,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   /** Implements `weave reset`. The state files are deleted later, when the router stops. */
   const reset = async (): Promise<ResetReply> => {
     workloads.stopExposing();
-    lifecycle.phase = 'resetting';
+    if (lifecycle.phase !== 'reset') lifecycle.phase = 'resetting';
     context.runner.leave();
     // Remove the Docker integration first, while its containers can still be disconnected cleanly.
     const problems = (await docker?.discard()) ?? [];

@@ -168,7 +168,7 @@ export class LocalContainerTracker implements WorkloadListener {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
-        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-context to Compose`,
+        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-deps to Compose`,
       );
     });
   }
