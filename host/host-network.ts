@@ -117,7 +117,7 @@ export class HostNetwork {
    */
   async setUp(): Promise<void> {
     await this.setUpBridge();
-    await this.setUpRules();
+    await this.setUpFirewall();
   }
 
   /**
@@ -126,7 +126,7 @@ export class HostNetwork {
    * is running.
    * @param isTapHandedOver Whether an old router still has the TAP device open during a take-over.
    * @returns Whether the previous router process left its firewall rules in place. If it did,
-   *   forwarding can resume before `setUpRules` has finished.
+   *   forwarding can resume before `setUpFirewall` has finished.
    * @throws {WeaveError} `router-running`, `bridge-type-differs`, `bridge-name-taken`,
    *   `tool-missing` or `ip-failed`.
    */
@@ -145,7 +145,7 @@ export class HostNetwork {
    * Applies the firewall rules and updates workload MTUs. Call this after `setUpBridge`.
    * @throws {WeaveError} `ip-failed` or `nft-failed`.
    */
-  setUpRules(): Promise<void> {
+  setUpFirewall(): Promise<void> {
     return this.#queue.run(async () => {
       await this.#firewall.start();
       this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());

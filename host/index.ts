@@ -20,7 +20,7 @@ import type { StoredHostState } from './state.js';
 
 export { readBridgeMac } from './bridge/bridge.js';
 export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/port-security-rules.js';
-export type { HostNetwork } from './host-network.js';
+
 export { createHostDeps } from './linux/host-deps.js';
 export {
   DEFAULT_TAP_NAME,
@@ -87,6 +87,7 @@ export function startHostRepairs(
   scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
 }
 
+/** @public scripts/reference/metrics.ts finds this function by its name. */
 export function registerHostMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   metrics.addCounter({
     name: 'weave_port_frames_dropped_total',

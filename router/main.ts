@@ -241,7 +241,9 @@ class Daemon {
     void this.#scope.stop().then(() => this.#exit(fault));
   }
 
-  #failToStart(error: unknown): never {
+  async #failToStart(error: unknown): Promise<never> {
+    // A start that a shutdown has interrupted is not a failure. That shutdown exits first.
+    if (this.#scope.isStopping) await this.#scope.stop();
     const text = describeStartFailure(error, this.#first.config);
     this.#log.error('failed to start the router', { code: errorCode(error), error: text });
     this.#exit(text);

@@ -18,7 +18,7 @@ import {
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
 import { RuleEnforcement, startRules } from '../features/rules/index.js';
-import type { HostContext } from '../host/context.js';
+import type { HostContext, MeshContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import type { ResetReply } from '../lib/api/router-client.js';
 import type { RunningSettings } from '../lib/api/settings-endpoint.js';
@@ -48,8 +48,8 @@ export interface Lifecycle {
   phase: 'starting' | 'ready' | 'resetting' | 'reset';
   /** Restarts the router with another peer name or host key. */
   changeIdentity(change: IdentityChange, previous: HostContext): void;
-  /** Aborts startup by throwing a `WeaveError` if `changeIdentity` has been called. */
-  checkIdentity(): void;
+  /** Aborts startup by throwing a `WeaveError` if the router must stop or change its identity. */
+  throwIfAborted(): void;
   /** Ends the process so that a new one can take over. */
   handOver(): void;
   describeSettings(): RunningSettings;
@@ -81,6 +81,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     await preloadDockerModules(config);
   };
   if (takeOver.isPending) await preload();
+  lifecycle.throwIfAborted();
   // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
   // router cannot linger. The kernel keeps forwarding without a router.
   const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext), {
@@ -89,14 +90,15 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // The old router has saved its final state by now.
   store.load();
   await removeStaleTables(hostContext);
-  const hasOldRules = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
+  const hadFirewall = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
   await enforcement.start();
   // If no previous router has set up this host, a slow startup does not interrupt any traffic.
-  if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
+  if (!hadFirewall) await Promise.all([host.setUpFirewall(), preload()]);
   if (oldRouter === null) await dataPlane.open();
 
   // 3. Start everything that exchanges state with peers, so that it misses no message.
   setEd25519Backend(await loadEd25519Backend());
+  lifecycle.throwIfAborted();
   const meshContext = createMeshContext(hostContext, { dataPlane, changeIdentity });
   const { peers } = meshContext;
   const gateway = await startGateway(meshContext);
@@ -117,9 +119,9 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   }
   await peers.start();
   await peers.connect();
-  lifecycle.checkIdentity();
+  lifecycle.throwIfAborted();
   await workloads.dnsListening;
-  if (hasOldRules) await host.setUpRules();
+  if (hadFirewall) await host.setUpFirewall();
   peers.watchNetworkChanges();
 
   // 5. Start the local services. Network policies come before anything that can add a pod.
@@ -137,40 +139,10 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   startRejoining(context, { peerCommands, changeIdentity });
   await cni.start();
 
-  // 6. Serve the API, which makes the router ready.
-  /** Implements `weave reset`. The state files are deleted later, when the router stops. */
-  const reset = async (): Promise<ResetReply> => {
-    workloads.stopExposing();
-    if (lifecycle.phase !== 'reset') lifecycle.phase = 'resetting';
-    context.runner.leave();
-    // Remove the Docker integration first, while its containers can still be disconnected cleanly.
-    const problems = (await docker?.discard()) ?? [];
-    await workloads.discard();
-    // A running data plane would recreate the TAP device as soon as it was deleted.
-    await dataPlane.sleeve.close();
-    await policies?.stop();
-    await enforcement.stop();
-    await gateway.scope.stop();
-    await host.tearDown();
-    await context.ipam?.stop();
-    lifecycle.phase = 'reset';
-    return { dbPrefix: resolve(config.dbPrefix), problems };
-  };
-  const lifecycleRoutes = createLifecycleRoutes({
-    reset,
-    stop: () => {
-      context.names?.hostResolver.withdraw();
-      context.exit(null);
-    },
-    handOver: (mayLinger) => {
-      if (mayLinger && dataPlane.kernelForwarding.transport === null)
-        context.linger.enable(config.socketPath);
-      docker?.resolvers.prepareHandOver();
-      lifecycle.handOver();
-    },
-    describeSettings: lifecycle.describeSettings,
-  });
-  await api.start([...lifecycleRoutes, ...context.features.flatMap(({ routes = [] }) => routes)]);
+  // 6. Serve the routes that have been registered.
+  const parts = { dataPlane, enforcement, gateway, docker, policies };
+  context.register({ routes: createStopRoutes(context, parts, lifecycle) });
+  await api.start(context.features.flatMap(({ routes = [] }) => routes));
   peers.saveNameAndTargets();
   peers.startHostChecks();
   startHostRepairs(hostContext, (hasLegacyContainers) =>
@@ -186,7 +158,58 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
   await peers.initialDialsStarted;
-  lifecycle.checkIdentity();
+  lifecycle.throwIfAborted();
   kubernetes?.start(context, { cni, reporter, peerCommands, rotator: membership });
   return { context, dataPlane, systemd };
+}
+
+type Started<Start extends (...args: never[]) => unknown> = Awaited<ReturnType<Start>>;
+
+interface StoppedParts {
+  readonly dataPlane: Started<typeof loadDataPlane>;
+  readonly enforcement: RuleEnforcement;
+  readonly gateway: Started<typeof startGateway>;
+  readonly docker: Started<typeof startDocker>;
+  readonly policies: Started<typeof createNetworkPolicies>;
+}
+
+/** Serves the requests that end an instance, each of which has steps before `scope` stops. */
+function createStopRoutes(
+  context: RouterContext & MeshContext & Started<typeof startWorkloads>,
+  { dataPlane, enforcement, gateway, docker, policies }: StoppedParts,
+  lifecycle: Lifecycle,
+) {
+  const { config, host } = context;
+  /** Implements `weave reset`. The state files are deleted later, when the router stops. */
+  const reset = async (): Promise<ResetReply> => {
+    context.stopExposing();
+    if (lifecycle.phase !== 'reset') lifecycle.phase = 'resetting';
+    context.runner.leave();
+    // Remove the Docker integration first, while its containers can still be disconnected cleanly.
+    const problems = (await docker?.discard()) ?? [];
+    await context.discard();
+    // A running data plane would recreate the TAP device as soon as it was deleted.
+    await dataPlane.sleeve.close();
+    await policies?.stop();
+    await enforcement.stop();
+    await gateway.scope.stop();
+    await host.tearDown();
+    await context.ipam?.stop();
+    lifecycle.phase = 'reset';
+    return { dbPrefix: resolve(config.dbPrefix), problems };
+  };
+  return createLifecycleRoutes({
+    reset,
+    stop: () => {
+      context.names?.hostResolver.withdraw();
+      context.exit(null);
+    },
+    handOver: (mayLinger) => {
+      if (mayLinger && dataPlane.kernelForwarding.transport === null)
+        context.linger.enable(config.socketPath);
+      docker?.resolvers.prepareHandOver();
+      lifecycle.handOver();
+    },
+    describeSettings: lifecycle.describeSettings,
+  });
 }

@@ -89,10 +89,16 @@ export class Router extends EventEmitter<RouterEvents> {
    * @throws {WeaveError} If startup fails. The components that had started are stopped first.
    */
   async start(): Promise<void> {
+    const { config } = this.#context;
     try {
+      this.#throwIfAborted();
       const running = await this.#startNewInstance();
-      this.#checkIdentity();
+      this.#throwIfAborted();
       this.#instance = running;
+      // Apply a reload that has arrived in the meantime.
+      const { peers, sampleFlows } = this.#context.config;
+      if (sampleFlows !== config.sampleFlows) this.sampleFlows(sampleFlows);
+      if (peers !== config.peers) await this.setPeers(peers);
     } catch (error) {
       const change = this.#identityChange;
       if (change === null || this.#isStopping) {
@@ -136,7 +142,6 @@ export class Router extends EventEmitter<RouterEvents> {
 
   /**
    * Updates the list of peers that the router connects to, after the configured peers have changed.
-   * A router that is not ready uses them from its next restart.
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     this.#updateConfig({ peers });
@@ -181,7 +186,7 @@ export class Router extends EventEmitter<RouterEvents> {
     const lifecycle: Lifecycle = {
       phase: 'starting',
       changeIdentity: (change, previous) => this.#handleIdentityChange({ ...change, previous }),
-      checkIdentity: () => this.#checkIdentity(),
+      throwIfAborted: () => this.#throwIfAborted(),
       handOver: () => this.emit('handOver'),
       describeSettings: () => ({
         ...this.#process.describeOptions(),
@@ -206,10 +211,11 @@ export class Router extends EventEmitter<RouterEvents> {
   }
 
   /**
-   * Aborts startup if this host needs another identity.
-   * @throws {WeaveError} With code `name-taken` or `key-replaced`.
+   * Aborts startup if the router is stopping, or if this host needs another identity.
+   * @throws {WeaveError} With code `stopping`, `name-taken` or `key-replaced`.
    */
-  #checkIdentity(): void {
+  #throwIfAborted(): void {
+    if (this.#isStopping) throw new WeaveError('stopping', 'the router is stopping');
     const change = this.#identityChange;
     if (change === null) return;
     if (change.type === 'name-lost') throw createPeerNameConflictError(change.nameOwner);

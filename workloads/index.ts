@@ -43,7 +43,6 @@ export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocatio
 export { IpamFileStore } from './addresses/ipam-store.js';
 export { createContainerEngines } from './registry/container-inspector.js';
 export { startRenumbering } from './workload-renumberer.js';
-export type { AddressService, ArpAddressProber };
 
 interface Config extends WorkloadsConfig {
   /** The configuration of the allocator, or null if it is disabled. */
@@ -57,8 +56,6 @@ interface OtherFeatures {
   readonly sections: readonly WorkloadStoreSectionSpec[];
   readonly rules: WorkloadRules;
 }
-
-export type WorkloadsFeature = Awaited<ReturnType<typeof startWorkloads>>;
 
 /**
  * Loads the name service's module, unless DNS is disabled. An upgrade does this in advance, so that
@@ -90,7 +87,7 @@ export async function startWorkloads(
 
   // Containers. Their health is published before their names are restored.
   const nameModule = await preloadWorkloadModules(config);
-  const nameRegistry = dns && nameModule && nameModule.createNameRegistry(base, dns);
+  const nameRegistry = dns && (nameModule?.createNameRegistry(base, dns) ?? null);
   const containers = new ContainerDirectory(base);
   const localContainers = new LocalContainerTracker({
     ...base,

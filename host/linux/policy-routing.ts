@@ -138,11 +138,7 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
  * The reply rules for the main table are recognised by their `protocol` attribute, or else by their
  * destination, because tools that save and restore rules may drop that attribute.
  */
-export function readRules(
-  netlink: RouteNetlink,
-  purpose: RoutingPurpose,
-  family: Family,
-): RoutingRule[] {
+function readRules(netlink: RouteNetlink, purpose: RoutingPurpose, family: Family): RoutingRule[] {
   const all = netlink.rules(family);
   const tables: readonly number[] = POLICY_ROUTING[purpose].tables;
   const rules = all.filter(({ table }) => tables.includes(table));

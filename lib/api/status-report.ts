@@ -539,6 +539,7 @@ export interface InstallationReport {
  * nil in Go templates.
  */
 export interface RouterStatusReport {
+  /** Whether the router has started, as in Weave Net 2. `/readyz` also requires connectivity. */
   readonly Ready: boolean;
   readonly Version: string;
   readonly VersionCheck: {

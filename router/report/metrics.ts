@@ -21,6 +21,9 @@ const DAY_MS = 86_400_000;
  */
 const UNWANTED = /^nodejs_(active_\w+_total$|eventloop_)/;
 
+/** One gauge serves all the routers that this process starts, because its timer never stops. */
+let eventLoopDelay: Gauge | undefined;
+
 export class RouterMetrics {
   readonly #features: readonly RouterFeature[];
   readonly #metrics: ReportMetrics<RouterStatusReport>;
@@ -34,7 +37,8 @@ export class RouterMetrics {
   ) {
     this.#features = features;
     this.#metrics = new ReportMetrics(new Registry(), buildReport, log);
-    this.#metrics.registry.registerMetric(startEventLoopDelayGauge());
+    eventLoopDelay ??= startEventLoopDelayGauge();
+    this.#metrics.registry.registerMetric(eventLoopDelay);
   }
 
   /**

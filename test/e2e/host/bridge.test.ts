@@ -135,7 +135,7 @@ test('bridge setup reports whether the nftables rules of a previous run are stil
   const rig = await HostFixture.create(t);
   const first = rig.network();
   assert.equal(await first.setUpBridge(), false);
-  await first.setUpRules();
+  await first.setUpFirewall();
   await rig.end();
   const again = rig.network();
   assert.equal(await again.setUpBridge(), true);

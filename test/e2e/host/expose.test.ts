@@ -577,7 +577,7 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   const server = { addresses: ['10.32.0.1'], port: 6787, clientPort: 53 };
   // On a restart, the DNS server is configured before the rules are applied.
   await network.setDnsRedirect(server);
-  await network.setUpRules();
+  await network.setUpFirewall();
   await network.expose('10.32.0.1/12', { masquerade: false });
   assert.match(problemLines(rig.health).join(), /workloads cannot resolve DNS names .*no NAT/);
   assert.equal(await network.reconcile(), false);
