@@ -259,7 +259,7 @@ export async function launchRouter(
 
 /**
  * Reports whether the running router is not the installed one, and can be replaced without losing
- * any of its settings. See router/upgrade/installation-feature.ts.
+ * any of its settings. See router/upgrade/installation-problems.ts.
  */
 async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
   const problems = (await router.report()).WeaveNet?.problems ?? [];

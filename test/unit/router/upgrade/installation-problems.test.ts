@@ -8,7 +8,7 @@ import { readServiceUnit, type ServiceUnit } from '../../../../lib/api/io/servic
 import {
   assessInstallation,
   type InstallationFacts,
-} from '../../../../router/upgrade/installation-feature.js';
+} from '../../../../router/upgrade/installation-problems.js';
 
 const unit = (state: ServiceUnit['state']): ServiceUnit => ({
   state,
