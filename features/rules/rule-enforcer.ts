@@ -320,7 +320,7 @@ export class AllowRuleEnforcer {
         labels: this.#ruleNames.localNames.hostLabels,
       },
       hostAddresses,
-      lanBridgeIndexes: listLanBridges(allLinks),
+      lanBridgeIndexes: listLanBridges(allLinks, this.#context.config),
       formerSources: this.#trackSources(evaluator),
       hasBridgeConntrack: this.#netfilter.problem === null,
       routes: network?.lans.plan.routedNetworks ?? [],

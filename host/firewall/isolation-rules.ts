@@ -66,17 +66,14 @@ const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
 /**
  * Returns the interface indexes of the bridges that connect this host to a physical network, such
  * as a hypervisor's `br0`. They are treated like NICs, unless they belong to Docker.
- * @param config If omitted, only Docker's default bridge names are recognised.
  */
 export function listLanBridges(
   links: readonly Pick<LinkState, 'index' | 'name' | 'kind' | 'master'>[],
-  config?: BridgeNames,
+  config: BridgeNames,
 ): number[] {
   const physical = links.filter(({ kind }) => PHYSICAL_KINDS.includes(kind));
   return links
-    .filter(
-      ({ kind, name }) => kind === 'bridge' && !isDockerBridge(name, config?.dockerBridges ?? []),
-    )
+    .filter(({ kind, name }) => kind === 'bridge' && !isDockerBridge(name, config.dockerBridges))
     .filter(({ name }) => physical.some(({ master }) => master === name))
     .map(({ index }) => index);
 }

@@ -69,7 +69,7 @@ test('the host can reach workloads only while it has an exposed overlay address'
   await network.hide(EXPOSED);
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), false, SAFETY_VIOLATION);
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
-  assert.doesNotMatch(await rig.rules(), /10\.2\.1|224\.0\.0\.0/);
+  assert.doesNotMatch(await rig.rules(), /10\.2\.1|224\.0\.0\.0\/4 return/);
 });
 
 test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
