@@ -1,3 +1,11 @@
+/**
+ * Entry point of the multicast feature, which sends a group's traffic only to the hosts that have
+ * listeners for that group. It connects the membership table to the mesh and the data plane:
+ *
+ *   data plane ── IGMP and MLD reports ──> table <── record store ──> mesh
+ *        <─── queries, remote memberships ───┘
+ */
+
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { Env } from '../../lib/core/env.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

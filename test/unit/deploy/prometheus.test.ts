@@ -6,10 +6,11 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parse } from 'yaml';
+import { findSources } from '../../../scripts/reference/sources.js';
 import { requireTool } from '../../support/requirements.js';
 import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -23,20 +24,10 @@ interface Rules {
   }[];
 }
 
-/** Top-level directories that contain no source code of the router. */
-const OTHER_DIRECTORIES = /^(\..*|bench|deploy|dist|docs|node_modules|test)$/;
-
-/** Returns the metric names in every source file that has "metrics" in its name. */
+/** Returns the metric names in every source file that defines a metric. */
 function knownMetrics(): ReadonlySet<string> {
-  const texts = readdirSync(projectRoot, { withFileTypes: true })
-    .filter((entry) => entry.isDirectory() && !OTHER_DIRECTORIES.test(entry.name))
-    .map(({ name }) => join(projectRoot, name))
-    .flatMap((directory) =>
-      readdirSync(directory, { recursive: true, encoding: 'utf8' })
-        .filter((path) => /metrics[^/]*\.ts$/.test(path))
-        .map((path) => readFileSync(join(directory, path), 'utf8')),
-    );
-  return new Set(texts.join('\n').match(/\bweave(?:npc)?_[a-z_]+/g));
+  const sources = findSources(projectRoot, /\bname: 'weave(npc)?_/);
+  return new Set(sources.flatMap(({ text }) => namesIn(text)));
 }
 
 const namesIn = (expression: string): string[] =>
