@@ -1,6 +1,6 @@
 /**
  * Runs a command line: lets yargs dispatch it, and converts failures to messages and exit codes.
- * Source: docs/weave-net-2/cli.md 1, 2.
+ * Source: docs/weave-net-2/cli.md 2.
  */
 
 import { hostname, networkInterfaces } from 'node:os';

@@ -2,7 +2,7 @@
  * Answers DNS queries from the name table. The server is authoritative for the local domain and the
  * overlay's reverse zones, and forwards all other queries. It distinguishes names that do not exist
  * (NXDOMAIN) from names that have no records of the queried type (NODATA).
- * Source: docs/weave-net-2/weavedns.md 7, 8, 13; RFC 1034 4.3, RFC 2308, RFC 8020, RFC 8482.
+ * Source: RFC 1034 4.3, RFC 2308, RFC 8020, RFC 8482.
  */
 
 import type { Answer } from 'dns-packet';

@@ -1,6 +1,6 @@
 /**
  * Reads the name servers from the text of a resolv.conf. Everything else in the file is ignored and
- * never causes an error. Source: resolv.conf(5), docs/weave-net-2/weavedns.md 9.
+ * never causes an error. Source: resolv.conf(5).
  */
 
 /**

@@ -5,7 +5,6 @@
  *
  * The first successful response is relayed to the client, with the client's query ID restored. The
  * response is truncated if it exceeds the client's size limit.
- * Source: docs/weave-net-2/weavedns.md 9, 13 (11, 12).
  */
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';

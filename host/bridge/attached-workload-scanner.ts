@@ -2,7 +2,6 @@
  * Lists the workloads on the bridge, including those attached by a previous run or by Weave Net 2.
  * Any veth on the bridge whose other end is in a different network namespace counts as a workload.
  * The container engine is not queried.
- * Source: docs/weave-net-2/cli.md 9 (`ps`).
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';

@@ -3,7 +3,7 @@
  * one on a root-only Unix socket. The other three are read-only, and serve the status, the router's
  * metrics and the network policy metrics. Request size and duration are limited, and malformed
  * requests are counted.
- * Source: docs/weave-net-2/http-api.md 1, 9.
+ * Source: docs/weave-net-2/http-api.md 1.
  */
 
 import { MAX_BODY_BYTES, MAX_WAITING_API_REQUESTS } from '../../lib/api/transport.js';
@@ -127,7 +127,7 @@ export class ApiServer {
 // Creates the request handlers of the HTTP API. The handlers reject cross-site requests from web
 // pages. They also reject write requests that non-root users send over TCP. Every rejected request
 // is counted.
-// Source: docs/weave-net-2/http-api.md 1, 9.
+// Source: docs/weave-net-2/http-api.md 1.
 
 const ROUTER_UID = process.getuid?.() ?? 0;
 

@@ -238,7 +238,6 @@ function openFound(target: string, found: ResolvedTarget, deps: WorkloadTargetDe
  * Resolves the target of a command such as `weave attach` to a network namespace. The target is
  * tried as a path, as a namespace name, as a PID and as a container, in that order. A namespace
  * whose name is a number therefore takes precedence over a PID.
- * Source: docs/weave-net-2/cli.md 9.
  */
 async function resolveTarget(
   target: string,

@@ -1,7 +1,7 @@
 /**
  * Defines the policy controller's view of pods, namespaces, nodes and network policies. The objects
  * are immutable, so results can be cached by object identity.
- * Source: networking.k8s.io/v1; docs/weave-net-2/network-policy.md 8.
+ * Source: networking.k8s.io/v1.
  */
 
 import type { Protocol } from '../../../../host/filter/filter-rule.js';

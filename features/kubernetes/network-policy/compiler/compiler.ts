@@ -6,7 +6,7 @@
  *
  * The compiler caches its results for each namespace and each policy. Unchanged parts of the output
  * keep their object identity, which lets render-ruleset.ts skip them.
- * Source: networking.k8s.io/v1; docs/weave-net-2/network-policy.md 8.
+ * Source: networking.k8s.io/v1.
  */
 
 import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
