@@ -213,6 +213,8 @@ export class NodeList implements ReflectorSink {
     const unlisted = select(this.apiServerAddresses, true).filter(
       (ip) => !all.some(({ state }) => state.internalIps.includes(ip)),
     );
+    const isApiAddressUnique =
+      unlisted.length > 0 && all.filter(({ isControlPlane }) => isControlPlane).length === 1;
     return [...this.#nodes].flatMap(([name, node]) => {
       if (name === localNodeName || !node.hasRouter) return [];
       const isSameCloud = node.provider !== '' && node.provider === localProvider;
@@ -224,7 +226,9 @@ export class NodeList implements ReflectorSink {
       return {
         name,
         addresses: [...new Set(addresses.filter((ip) => ip !== undefined))],
-        hasOwnAddress: usable.length > 0 && !shared.has(node.addresses[0]),
+        hasOwnAddress:
+          (node.isControlPlane && isApiAddressUnique) ||
+          (usable.length > 0 && !shared.has(node.addresses[0])),
       };
     });
   }

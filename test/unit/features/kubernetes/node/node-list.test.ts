@@ -228,6 +228,7 @@ test('cloud nodes behind 1:1 NAT dial no home, and the subnets of their VPC stil
   assert.deepEqual(list.peers('first'), ['203.0.113.2']);
   assert.deepEqual(list.peers('second'), ['10.0.0.4', '203.0.113.1']);
   assert.deepEqual(list.peers('home'), ['192.168.1.3', '203.0.113.1', '203.0.113.2']);
+  assert.equal(list.otherNodes('home')[0]?.hasOwnAddress, true, "the API server's address");
   list.apiServerAddresses = [parseIp('10.0.0.4')];
   assert.deepEqual(list.peers('second'), ['10.0.0.4', '10.1.1.2', '192.168.1.2', '192.168.1.3']);
 });
