@@ -3,7 +3,6 @@ import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
 import { createReadStream, existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { createInterface } from 'node:readline';
 import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
@@ -13,7 +12,6 @@ import { removeStateFiles } from '../../lib/api/io/state-files.js';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
 import { ApiErrorStatus } from '../../lib/api/transport.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
-import { errorText } from '../../lib/core/errors.js';
 import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
 import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../lib/core/io/router-requirements.js';
@@ -35,6 +33,7 @@ import {
   waitForStartingService,
   withLaunchLock,
 } from './launch-daemon.js';
+import { confirm, readJoinToken } from './prompts.js';
 import { askToJoin } from './request-join.js';
 import { detectUnderlayAddresses } from './underlay-address.js';
 
@@ -230,42 +229,4 @@ async function queryDnsServer(name: string, server: string): Promise<readonly st
   // Return the IPv6 addresses only if there are no IPv4 addresses, because scripts expect one
   // address per workload.
   return v4.length > 0 ? v4 : v6;
-}
-
-// Asks the user for confirmation or for a join token. Ask before changing any state.
-
-/**
- * Reads one line from the terminal. The terminal stays in canonical mode, so Ctrl+C sends SIGINT,
- * which also stops a script that runs this command.
- * @throws {CliCommandError} If the user presses Ctrl+D instead of Enter.
- */
-async function ask(prompt: string): Promise<string> {
-  const lines = createInterface({ input: process.stdin, output: process.stderr, terminal: false });
-  const answer = await new Promise<string | undefined>((resolve) => {
-    lines.once('close', resolve).question(prompt, resolve);
-  });
-  lines.close();
-  if (answer !== undefined) return answer.trim();
-  process.stderr.write('\n');
-  throw new CliCommandError(EXIT_CODES.failed, 'nothing was changed');
-}
-
-/** Asks a yes/no question that defaults to no. Returns null if stdin is not a terminal. */
-async function confirm(question: string): Promise<boolean | null> {
-  return process.stdin.isTTY ? /^y(es)?$/i.test(await ask(`${question} [y/N] `)) : null;
-}
-
-/**
- * Reads a join token from a file, or from stdin if `file` is null.
- * @throws {CliCommandError} If the file cannot be read.
- */
-async function readJoinToken(file: string | null): Promise<string> {
-  try {
-    if (file !== null) return readFileSync(file, 'utf8').trim();
-  } catch (error) {
-    throw new CliCommandError(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
-  }
-  if (process.stdin.isTTY) return await ask('Join token: ');
-  for await (const line of createInterface({ input: process.stdin })) return line.trim();
-  return '';
 }

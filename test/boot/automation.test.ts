@@ -250,7 +250,7 @@ test('the examples set up a network unattended', async (t) => {
     await runner.reboot();
     await eventually(host2, 'ping -c 1 -W 1 runner.weave.local');
     await runner.sh('systemctl poweroff');
-    await eventually(host1, "weave report | grep 'Reason.: *.expired'");
+    await eventually(host1, "weave report | grep 'reason.: *.expired'");
     await eventually(host1, 'weave doctor');
   });
 });

@@ -10,7 +10,7 @@ const cliModule = (path: string) => new URL(`../../../cli/${path}`, import.meta.
 /** Runs a prompt, and types the keys once it is visible. Expected errors are printed as by `weave`. */
 async function typeAt(call: string, keys: string): Promise<string> {
   const program = `
-    import { confirm, readJoinToken } from '${cliModule('io/create-host-actions.js')}';
+    import { confirm, readJoinToken } from '${cliModule('io/prompts.js')}';
     import { toCliCommandError } from '${cliModule('command-interface.js')}';
     await ${call}.then(String).then(console.log, (error) => console.log(toCliCommandError(error).message));`;
   const command = 'exec "$NODE" --input-type=module --eval "$PROGRAM"';
