@@ -343,9 +343,9 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
   // The page polls until the test ends, so a request from the handler could outlast the server.
   const original = await page.evaluate<string>("fetch('overview').then((reply) => reply.text())");
   const json: NetworkOverview = {
-    ...JSON.parse(original.replaceAll(nicknameOf(6), name)),
+    ...(JSON.parse(original.replaceAll(nicknameOf(6), name)) as NetworkOverview),
     rules: [{ rule: name, origin: name, unmatchedReason: name, level: 'warning' }],
-    denied: [{ flow: name, packets: 1 }],
+    denied: [{ text: name, packets: 1 }],
     routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
     flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
     groups: [{ group: '239.0.0.1', from: [name], to: [name] }],
