@@ -3,6 +3,7 @@ import { type Command, type CommandGroup, commandName } from './command-interfac
 import { allow } from './commands/allow.js';
 import { attach, detach, expose, hide, setup } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
+import { compose } from './commands/compose.js';
 import { connect, forget } from './commands/connect.js';
 import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.js';
 import { doctor } from './commands/doctor.js';
@@ -26,7 +27,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Workloads and this host', [attach, detach, ps, expose, hide, setup]],
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
-  ['Docker', [dockerBridgeIp, bridgeType]],
+  ['Docker', [compose, dockerBridgeIp, bridgeType]],
   ['Rules and routes', [allow, route]],
   ['Network policies', [npc]],
 ];

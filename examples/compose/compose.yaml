@@ -29,7 +29,3 @@ services:
 
 volumes:
   data:
-
-# This is the only part that is specific to Weave Net.
-networks:
-  default: { driver: weavemesh, ipam: { driver: weavemesh } }

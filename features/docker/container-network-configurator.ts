@@ -8,6 +8,7 @@ import { hasFlapped, readCarrierChanges } from '../../host/linux/ip-configurator
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import {
   isContainerId,
+  parseComposeProject,
   parseComposeReplica,
   SHORT_CONTAINER_ID_LENGTH,
 } from '../../lib/core/containers.js';
@@ -19,6 +20,7 @@ import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import { type DockerContext, isOpen } from './context.js';
 import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';
 import type { DockerLease } from './leases.js';
+import { COMPOSE_ALIAS_LOST } from './problems.js';
 import type { ResolverManager } from './resolver/resolver-manager.js';
 import type { EndpointDnsSettings, LeaseOwnerContainer } from './state.js';
 import { getEndpointHostVethName, isEndpointPort } from './veth-manager.js';
@@ -78,7 +80,10 @@ export class ContainerNetworkConfigurator {
         if (lease === undefined || !isContainerId(id) || workloads.containerState(id) === 'stopped')
           return;
         const replica = parseComposeReplica(await engines.labels(engine, id)) ?? undefined;
-        await this.#setUp(lease, { id, name, engine, replica }, attachments);
+        // A one-off container has no alias, nor has one that the user connects to another network.
+        const needsAlias =
+          replica?.number != null && replica.project === parseComposeProject(network.Labels ?? {});
+        await this.#setUp(lease, { id, name, engine, replica }, attachments, needsAlias);
       }),
     );
   }
@@ -104,6 +109,7 @@ export class ContainerNetworkConfigurator {
     lease: DockerLease,
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
+    needsAlias: boolean,
   ): Promise<void> {
     const { engines, leases, veths, names } = this.#context;
     const { cidr, endpoint, container: before } = lease;
@@ -143,8 +149,10 @@ export class ContainerNetworkConfigurator {
       // The container can resolve other names even if its own could not be registered.
       const { sandbox } = endpoint;
       const dns = toDnsSettings([container.name, ...chosen, shortId], config);
+      const service = container.replica?.service ?? '';
+      const lostAlias = needsAlias && !chosen.includes(service) ? service : undefined;
       if (leases.findByEndpoint(endpoint.id)?.endpoint?.sandbox === sandbox)
-        leases.update(cidr.address, { endpoint: { ...endpoint, dns } });
+        leases.update(cidr.address, { endpoint: { ...endpoint, dns, lostAlias } });
       this.#resolvers.handleConfigured(container, sandbox, attachment.netnsPath);
     }
     if (hasLeft()) return names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
@@ -240,6 +248,7 @@ export class EndpointMonitor {
   constructor(context: DockerContext) {
     this.#context = context;
     context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
+    context.env.health.watch(() => context.leases.list().flatMap(explainLostAlias));
   }
 
   /** Finds the containers without a lease. Call this before the plugin serves requests. */
@@ -300,6 +309,16 @@ export class EndpointMonitor {
       if (attachment?.isUp) veths.addMulticastRoute(attachment);
     }
   }
+}
+
+/** Compose reconnects containers without their aliases when a network's settings change. */
+function explainLostAlias({ container, endpoint }: DockerLease): Problem | [] {
+  if (!container || !endpoint?.lostAlias) return [];
+  return COMPOSE_ALIAS_LOST.create(
+    `Docker/${container.name}`,
+    `container ${container.name} was reconnected without its aliases, such as ${endpoint.lostAlias}`,
+    `in its project's directory, run 'docker compose up -d --no-deps --force-recreate ${endpoint.lostAlias}' with your usual -f and -p options`,
+  );
 }
 
 function explainLostLease({ target }: AttachedWorkload): Problem {

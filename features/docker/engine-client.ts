@@ -49,6 +49,7 @@ const network = z.object({
   Name: z.string(),
   Driver: z.string(),
   Options: z.record(z.string(), z.string()).nullish(),
+  Labels: z.record(z.string(), z.string()).nullish(),
   Internal: z.boolean().optional(),
   IPAM: z.object({
     Driver: z.string().optional(),

@@ -1,6 +1,11 @@
 /** The kinds of problems of Docker engines and their containers. */
 import { defineFault, defineWarning } from '../../lib/core/problem.js';
 
+export const COMPOSE_ALIAS_LOST = defineFault('compose-alias-lost', {
+  meaning: "A container was reconnected to its project's network without its service's name.",
+  advice: "recreate it with 'docker compose up -d --no-deps --force-recreate SERVICE'",
+});
+
 export const CONTAINER_DNS_FAILED = defineFault('container-dns-failed', {
   meaning: 'The router could not set up DNS in a container, so some names do not resolve there.',
   advice: "look for the cause in the router's log, and restart the container",

@@ -27,6 +27,8 @@ const endpoint = z.object({
   hasMulticastRoute: z.boolean(),
   /** Absent until the container has been set up, and after it has left the network. */
   dns: dns.optional(),
+  /** The name of the container's Compose service, if it should be an alias here but is not. */
+  lostAlias: z.string().optional(),
 });
 
 const container = z.object({

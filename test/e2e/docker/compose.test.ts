@@ -97,9 +97,9 @@ class Client {
   }
 }
 
-/** Runs a command in the example's directory and returns its output. Throws if it fails. */
+/** Runs a command in the host's copy of the example and returns its output. Throws if it fails. */
 async function type(host: WholeHost, command: string): Promise<string> {
-  const { code, output } = await host.type(`cd ${EXAMPLE}; ${command}`);
+  const { code, output } = await host.type(`cd /root/compose; ${command}`);
   assert.equal(code, 0, `${command}\n${output}`);
   return output;
 }
@@ -134,6 +134,7 @@ e2e(
     const { machines: hosts, switchNetns: clientNetns } = await bootDockerHosts(lab, 3);
     lab.ip(clientNetns, ['addr add 192.0.2.100/24 dev br0']);
     await Promise.all(hosts.map((host) => installCompose(host, compose, IMAGES)));
+    await Promise.all(hosts.map((host) => host.ok(`cp -r ${EXAMPLE} /root`)));
     const [host1, host2, host3] = hosts as [WholeHost, WholeHost, WholeHost];
 
     /** The project of every replica that has ever run, by hostname. */

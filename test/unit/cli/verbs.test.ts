@@ -467,7 +467,7 @@ test('every command either changes no state, or reports "changed" and is tested 
     ...['bridge-type', 'route', 'npc', 'npc explain', 'password', 'join-token list'],
   ];
   const createsSecret = ['password rotate', 'join-token'];
-  const testedElsewhere = ['setup', 'reset', 'launch', 'join', 'join-token revoke'];
+  const testedElsewhere = ['compose', 'setup', 'reset', 'launch', 'join', 'join-token revoke'];
   const lines = [...SINGLE_HOST_COMMANDS, ...SECOND_HOST_COMMANDS, ...ADMIN_COMMANDS];
   for (const { name, command } of listCommandHelp(COMMANDS)) {
     const isReadOnly = readOnly.includes(name) || name.startsWith('status ');

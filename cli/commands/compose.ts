@@ -1,0 +1,130 @@
+/**
+ * `weave compose` writes an override file that puts a Compose project's networks on Weave Net, and
+ * prints the command that applies it. It changes no container or network itself.
+ */
+import { list, repeatedValue, value } from '../argument-types.js';
+import {
+  CliCommandError,
+  CommandUsageError,
+  defineChangeCommand,
+  EXIT_CODES,
+  joinLines,
+} from '../command-interface.js';
+import {
+  type ComposeNetwork,
+  type ComposeProject,
+  readProject,
+  writeOverride,
+} from '../io/compose-project.js';
+import { shellQuote } from '../request-join-invitation.js';
+
+const BRIDGE_NAME = 'com.docker.network.bridge.name';
+/** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
+const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
+
+export const compose = defineChangeCommand({
+  command: 'compose [NETWORK..]',
+  describe: 'write an override that moves the Compose project in this directory to Weave Net',
+  builder: (yargs) =>
+    yargs
+      .positional('NETWORK', list('a network in the Compose file (default: all)'))
+      .option('f', repeatedValue('FILE: a Compose file, as for docker compose'))
+      .option('p', value("NAME: the project's name, as for docker compose"))
+      .option('env-file', repeatedValue('FILE: an environment file, as for docker compose')),
+  resultFields: ['networks', 'next'],
+  async handler({ context, NETWORK: named, f = [], p, 'env-file': envFiles = [] }) {
+    // Without the plugin, the printed command would stop the project and fail to start it.
+    if (!(await context.router.report()).Plugin)
+      throw new CliCommandError(EXIT_CODES.absent, "the router's Docker plugin is not running");
+    const project = readProject(f, envFiles, p);
+    const keys = Object.keys(project.networks);
+    if (!named.every((key) => keys.includes(key)))
+      throw new CommandUsageError(`the project's networks are ${keys.join(', ')}`);
+
+    const networks: string[] = [];
+    const lines: string[] = [];
+    for (const [key, network] of Object.entries(project.networks)) {
+      const isWanted = named.length === 0 || named.includes(key) || network.driver === 'weavemesh';
+      const obstacle = isWanted ? findObstacle(key, network, project) : 'you did not name it';
+      if (obstacle !== null) {
+        lines.push(`Network ${key} stays as it is: ${obstacle}.`);
+        continue;
+      }
+      networks.push(key);
+      lines.push(`Network ${key} will span the hosts on which it is named ${network.name}.`);
+      if (network.ipam?.config)
+        lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
+      const bridge = network.driver_opts?.[BRIDGE_NAME];
+      if (bridge) lines.push(`  Firewall rules for the interface ${bridge} will no longer apply.`);
+    }
+    for (const [name, { network_mode: mode }] of Object.entries(project.services)) {
+      if (mode && !/^(none$|service:)/.test(mode))
+        lines.push(`Service ${name} is on none of these networks: it has network_mode ${mode}.`);
+    }
+    if (networks.length === 0)
+      throw new CliCommandError(EXIT_CODES.failed, `${joinLines(lines)}No network can move.`);
+
+    const { changed, options, note } = writeOverride(project, networks);
+    const next = planMove(project, networks, ['docker', 'compose', ...options])
+      .map((words) => words.map(shellQuote).join(' '))
+      .join(' && ');
+    lines.push(note, 'Next, run this, which (re)starts the services that it names:', `  ${next}`);
+    lines.push('Leave out those that belong on another host, and repeat these steps there.');
+    return { changed, text: joinLines(lines), fields: { networks, next } };
+  },
+});
+
+/** Returns the reason why a network cannot move, or null if it can. */
+function findObstacle(
+  key: string,
+  network: ComposeNetwork,
+  project: ComposeProject,
+): string | null {
+  const { name, driver = 'bridge', ipam, driver_opts = {} } = network;
+  if (project.drivers.get(name) === 'weavemesh') return null;
+  if (network.external)
+    return `it is external; move the project that defines it, or remove it and run 'docker network create --driver=weavemesh --ipam-driver=weavemesh ${name}'`;
+  const other = [driver, ipam?.driver ?? 'default'].find(
+    (each) => !['bridge', 'default', 'weavemesh'].includes(each),
+  );
+  if (other) return `Weave Net cannot replace its driver, ${other}`;
+  const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
+  if (option && driver === 'bridge') return `Weave Net would ignore its option ${option[0]}`;
+  if (network.enable_ipv6)
+    return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
+  const hasFixedMac = Object.values(project.services).some(
+    ({ mac_address, networks = {} }) =>
+      key in networks && (networks[key]?.mac_address ?? mac_address),
+  );
+  if (hasFixedMac && !ipam?.config) return 'a mac_address needs a subnet in its ipam.config';
+  const outsider = project.outsiders.find(({ networks }) => networks.includes(name));
+  return outsider
+    ? `Docker cannot replace it while ${outsider.name} uses it; stop that container, and recreate it after the move`
+    : null;
+}
+
+/**
+ * Returns the commands that apply the override. The obvious ones are wrong: `down` loses anonymous
+ * volumes, and `up` reconnects containers without their aliases. `up --force-recreate` fails halfway
+ * if a service that it does not name is running, and old versions keep the bridge.
+ */
+function planMove(project: ComposeProject, keys: string[], compose: string[]): string[][] {
+  const { containers, drivers } = project;
+  const listServices = (isRunning: boolean) => [
+    ...new Set(containers.flatMap((each) => (each.isRunning === isRunning ? each.service : []))),
+  ];
+  const [running, stopped] = [listServices(true), listServices(false)];
+  const bridges = keys
+    .map((key) => project.networks[key]?.name ?? key)
+    .filter((name) => drivers.get(name) === 'bridge');
+  const up = [...compose, 'up', '--no-deps', '--force-recreate'];
+  const step = (command: string[], targets: string[]) =>
+    targets.length > 0 ? [[...command, ...targets]] : [];
+  return [
+    ...step([...compose, 'stop'], bridges.length > 0 ? running : []),
+    ...step(['docker', 'network', 'rm'], bridges),
+    // A stopped container refers to its network by ID, so it could never start again.
+    ...step([...up, '--no-start'], stopped),
+    [...up, '-d', ...(running.length > 0 ? running : project.enabledServices)],
+  ];
+}

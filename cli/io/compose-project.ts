@@ -1,0 +1,169 @@
+/**
+ * Reads the Compose project in the working directory through the `docker` command, and writes its
+ * override file. The resolved configuration contains secrets, so it is never printed or stored.
+ */
+import { spawnSync } from 'node:child_process';
+import { appendFileSync, existsSync, readFileSync, realpathSync, writeFileSync } from 'node:fs';
+import { parseEnv } from 'node:util';
+import { CliCommandError, EXIT_CODES, joinLines } from '../command-interface.js';
+
+export interface ComposeNetwork {
+  /** The name in Docker, which normally starts with the project's. */
+  readonly name: string;
+  readonly external?: boolean;
+  readonly driver?: string;
+  readonly driver_opts?: Record<string, string>;
+  readonly enable_ipv6?: boolean;
+  readonly ipam?: { readonly driver?: string; readonly config?: unknown };
+}
+
+interface ComposeService {
+  readonly network_mode?: string;
+  readonly mac_address?: string;
+  readonly networks?: Record<string, { readonly mac_address?: string } | null>;
+}
+
+interface ComposeConfig {
+  readonly name: string;
+  readonly networks?: Record<string, ComposeNetwork>;
+  readonly services: Record<string, ComposeService>;
+}
+
+export type ComposeProject = ReturnType<typeof readProject>;
+
+/** The files that Compose looks for, in order. Source: compose-go, cli/options.go. */
+const BASE_FILES = ['compose.yaml', 'compose.yml', 'docker-compose.yml', 'docker-compose.yaml'];
+const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
+  `${stem}.override.yml`,
+  `${stem}.override.yaml`,
+]);
+const HEADER = "# Written by 'weave compose'.\nnetworks:\n";
+const SETTINGS = ': { driver: weavemesh, ipam: { driver: weavemesh } }';
+
+const fail = (message: string) => new CliCommandError(EXIT_CODES.failed, message);
+const read = (path: string): string => (existsSync(path) ? readFileSync(path, 'utf8') : '');
+const repeat = (option: string, values: string[]) => values.flatMap((value) => [option, value]);
+
+/** Runs `docker`, and returns the lines of its output. */
+function docker(...args: string[]): string[] {
+  const result = spawnSync('docker', args, { encoding: 'utf8', maxBuffer: Infinity });
+  if (result.status === 0) return result.stdout.split('\n').filter(Boolean);
+  throw fail(`'docker ${args[0]}' failed: ${result.error?.message ?? result.stderr.trim()}`);
+}
+
+/** @throws {CliCommandError} If the arguments do not describe the project as it was started. */
+export function readProject(givenFiles: string[], envFiles: string[], givenName?: string) {
+  const options = [...repeat('--env-file', envFiles), ...(givenName ? ['-p', givenName] : [])];
+  const query = (files: string[], ...args: string[]) =>
+    docker('compose', ...options, ...repeat('-f', files), ...args);
+  const render = (files: string[]) =>
+    query(files, '--profile=*', 'config', '--format=json').join('');
+  const config = render(givenFiles);
+  const { name, services, networks = {} } = JSON.parse(config) as ComposeConfig;
+
+  // Compose does not say which files it read, so repeat its search, and compare the results.
+  const envFile = envFiles.at(-1) ?? '.env';
+  const explicit = givenFiles.join(':') || process.env['COMPOSE_FILE'];
+  const listed = explicit || (parseEnv(read(envFile)) as NodeJS.ProcessEnv)['COMPOSE_FILE'];
+  const files = listed
+    ? listed.split(':')
+    : [BASE_FILES, OVERRIDE_FILES].flatMap((names) => names.find(existsSync) ?? []);
+  if (files.length === 0 || render(files) !== config)
+    throw fail("cannot find the project's files; run this in its directory, or pass them with -f");
+
+  const all = listContainers();
+  const containers = all.filter((each) => each.project === name && each.service in services);
+  // Recreating a container without one of its files would silently drop settings.
+  const known = [...files, ...envFiles, '.env']
+    .filter(existsSync)
+    .map((file) => realpathSync(file));
+  const isKnown = (file: string) => known.includes(realpathSync(file));
+  const mismatch =
+    containers.length > 0 || givenName
+      ? containers.find((each) => !each.files.every((file) => isKnown(file) || isGenerated(file)))
+      : all.find((each) => each.project !== name && each.files.some(isKnown));
+  if (mismatch)
+    throw fail(
+      `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same -p, -f and --env-file options`,
+    );
+
+  const drivers = docker('network', 'ls', '--format={{.Name}}\t{{.Driver}}');
+  return {
+    services,
+    networks,
+    containers,
+    /** The running containers that `docker compose stop` leaves alone. */
+    outsiders: all.filter((each) => each.isRunning && !containers.includes(each)),
+    enabledServices: query(givenFiles, 'config', '--services').sort(),
+    /** The drivers of the existing networks, by name. */
+    drivers: new Map(drivers.map((line) => line.split('\t') as [string, string])),
+    invocation: { options, files, envFile, isExplicit: !!explicit, isListed: !!listed },
+  };
+}
+
+function listContainers() {
+  const labels = [
+    'project',
+    'service',
+    'oneoff',
+    'project.config_files',
+    'project.environment_file',
+  ]
+    .map((label) => `\t{{.Label "com.docker.compose.${label}"}}`)
+    .join('');
+  return docker('ps', '-a', `--format={{.Names}}\t{{.State}}\t{{.Networks}}${labels}`).map(
+    (line) => {
+      const [name, state, networks = '', project, service = '', oneOff, ...files] =
+        line.split('\t');
+      return {
+        name,
+        project,
+        service: oneOff === 'False' ? service : '',
+        isRunning: state !== 'exited' && state !== 'created',
+        networks: networks.split(','),
+        files: files.join().split(',').filter(existsSync),
+      };
+    },
+  );
+}
+
+/** Returns the lines of an override file that set a network's drivers. */
+const readEntries = (file: string): string[] =>
+  read(file)
+    .split('\n')
+    .filter((line) => line.endsWith(SETTINGS));
+
+/** Returns whether a file is absent, or has nothing but what this command writes. */
+const isGenerated = (file: string): boolean =>
+  !existsSync(file) || read(file) === HEADER + joinLines(readEntries(file));
+
+/**
+ * Adds networks to the override file, and makes later Compose commands read it where possible.
+ * Returns the options that they need, and a note for the user.
+ */
+export function writeOverride({ invocation, networks }: ComposeProject, keys: string[]) {
+  const { options, files, envFile, isExplicit, isListed } = invocation;
+  const [base = '', override = base.replace(/\.ya?ml$/, '.override$&')] = files;
+  // Compose finds only one override file automatically.
+  const isAutomatic = !isListed && isGenerated(override);
+  const file = isAutomatic ? override : base.replace(/(\.ya?ml)?$/, '.weave$&');
+  if (!isGenerated(file)) throw fail(`${file} has your own changes; move them to another file`);
+  const added = keys
+    .filter((key) => !networks[key]?.external)
+    .map((key) => `  "${key}"${SETTINGS}`);
+  const entries = [...new Set([...readEntries(file), ...added])];
+  if (entries.length === 0) throw fail('nothing to move: the external networks use Weave Net');
+  const text = HEADER + joinLines(entries);
+  const changed = read(file) !== text;
+  writeFileSync(file, text);
+
+  const all = [...files.filter((each) => each !== file), file];
+  if (isExplicit) {
+    const note = `Wrote ${file}. Always include it in -f or COMPOSE_FILE, or Compose moves the project back.`;
+    return { changed, options: [...options, ...repeat('-f', all)], note };
+  }
+  if (isAutomatic || files.at(-1) === file) return { changed, options, note: `Wrote ${file}.` };
+  // Appending preserves the file's mode and any symlink, and the last assignment wins.
+  appendFileSync(envFile, `\nCOMPOSE_FILE="${all.join(':')}"\n`);
+  return { changed: true, options, note: `Wrote ${file}, and set COMPOSE_FILE in ${envFile}.` };
+}

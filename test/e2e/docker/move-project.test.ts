@@ -1,0 +1,151 @@
+/**
+ * Moves running Compose projects with `weave compose`, pastes what it prints, and compares what the
+ * containers see with what they saw on Docker's bridges.
+ *
+ * @tools docker iptables
+ */
+import assert from 'node:assert/strict';
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { e2e } from '../../support/e2e.js';
+import {
+  bootDockerHosts,
+  connectHosts,
+  problemsOn,
+  removeContainers,
+  requireCompose,
+  waitNoProblems,
+} from '../../support/lab/compose-hosts.js';
+import type { WholeHost } from '../../support/lab/whole-host.js';
+import { waitFor } from '../../support/wait.js';
+
+const IDLE = 'image: busybox, stop_signal: SIGKILL';
+const SMALL = `services: { db: { ${IDLE} } }`;
+const SHOP = {
+  'docker-compose.yml': `
+services:
+  web: { ${IDLE}, networks: [front] }
+  app: { ${IDLE}, networks: [front, back], depends_on: [db] }
+  db: { ${IDLE}, networks: { back: { aliases: [sql] } }, volumes: [/anonymous] }
+  debug: { ${IDLE}, networks: [front, tools], profiles: [debug] }
+  job: { ${IDLE}, networks: [back], profiles: [job] }
+networks: { front: { driver: bridge }, back: { internal: true }, tools: {} }`,
+  'docker-compose.override.yml': 'services: { db: { environment: [PASSWORD=$SECRET] } }',
+  '.env': 'SECRET=hunter2',
+};
+const OBSTACLES = `
+services:
+  db: { ${IDLE}, networks: [default, second, lan, proxy, loopback, busy, six] }
+  licensed: { ${IDLE}, networks: { mac: { mac_address: '02:00:00:00:00:01' } } }
+  agent: { ${IDLE}, network_mode: host }
+networks:
+  second: {}
+  mac: {}
+  six: { enable_ipv6: true }
+  busy: { name: busy }
+  lan: { driver: macvlan }
+  proxy: { external: true }
+  loopback: { driver_opts: { com.docker.network.bridge.host_binding_ipv4: 127.0.0.1 } }`;
+
+type Shell = (script: string) => Promise<string>;
+
+/** Writes a project's files, and returns a shell in its directory. */
+function createProject(host: WholeHost, name: string, files: Record<string, string>): Shell {
+  mkdirSync(host.pathOf(`/root/${name}`));
+  for (const [file, text] of Object.entries(files))
+    writeFileSync(host.pathOf(`/root/${name}/${file}`), text);
+  return (script) => host.ok(`set -e; cd /root/${name}; ${script}`);
+}
+
+async function move(shell: Shell, args = ''): Promise<string> {
+  const output = await shell(`weave compose ${args} 2>&1`);
+  await shell(/^ {2}(docker .*)/m.exec(output)?.[1] ?? assert.fail(output));
+  return output;
+}
+
+const listMoved = async (shell: Shell, project: string): Promise<string[]> =>
+  (await shell(`docker network ls -f driver=weavemesh -f name=${project} --format '{{.Name}}'`))
+    .trim()
+    .split('\n');
+
+/** Returns which services run, which names each one reaches, and the database's data and settings. */
+const observe = (shop: Shell): Promise<string> =>
+  shop(`docker ps -a --format '{{.Names}} {{eq .State "running"}}' | sort
+    for from in web app db debug; do
+      docker exec shop-$from-1 sh -c 'for to in web app db sql debug; do
+        ping -c1 -W2 $to >/dev/null 2>&1 && echo $0 reaches $to & done; wait' $from &
+    done | sort
+    docker exec shop-db-1 sh -c 'cat /anonymous/data; echo $PASSWORD'`);
+
+e2e('weave compose', [], async (lab, t) => {
+  const compose = requireCompose(t);
+  if (compose === null) return;
+  const { machines: hosts } = await bootDockerHosts(lab, 2);
+  const [host1, host2] = hosts as [WholeHost, WholeHost];
+  for (const host of hosts) {
+    await host.importBusyboxImages();
+    await host.ok(
+      `mkdir -p /root/.docker/cli-plugins; ln -sf ${compose} /root/.docker/cli-plugins/`,
+    );
+  }
+  await connectHosts(hosts);
+
+  await t.test('a running project behaves as it did on bridges, and spans hosts', async () => {
+    const shop = createProject(host1, 'shop', SHOP);
+    await shop(`docker compose --profile '*' up -d; docker compose stop job
+      docker exec shop-db-1 sh -c 'echo kept >/anonymous/data'`);
+    const onBridges = await observe(shop);
+    assert.match(onBridges, /app reaches sql.*kept\nhunter2/s);
+    assert.doesNotMatch(onBridges, /web reaches db/);
+    assert.doesNotMatch((await move(shop)) + (await shop('cat *.yml')), /hunter2/);
+    await shop('docker compose up -d');
+    assert.deepEqual(await listMoved(shop, 'shop'), ['shop_back', 'shop_front', 'shop_tools']);
+    assert.equal(await observe(shop), onBridges);
+    assert.match(await shop('weave compose --output=json'), /"changed":false/);
+    await shop('docker start shop-job-1');
+
+    const remote = createProject(host2, 'shop', SHOP);
+    await remote('weave compose; docker compose run --no-deps -d app');
+    await remote('docker compose run --no-deps -T app ping -c1 -w10 sql');
+    await shop('docker network connect weave shop-web-1');
+    await waitNoProblems(hosts);
+  });
+
+  await t.test('doctor reports a lost alias, and its advice restores it', async () => {
+    const blog = createProject(host1, 'blog', { 'compose.yaml': SMALL });
+    await blog('docker compose up -d; weave compose; docker compose up -d; test ! -e .env');
+    const problem = await waitFor('the fault', 20_000, async () =>
+      (await problemsOn(host1)).find(({ code }) => code === 'compose-alias-lost'),
+    );
+    await blog(/'(docker compose .*?)'/.exec(JSON.stringify(problem))?.[1] ?? 'false');
+    await blog('docker exec blog-db-1 ping -c1 db');
+    await waitNoProblems([host1]);
+  });
+
+  await t.test('requires the options with which the project was started', async () => {
+    const wiki = createProject(host1, 'wiki', { 'compose.yaml': SMALL, 'my prod.yaml': SMALL });
+    const options = "-p live -f compose.yaml -f 'my prod.yaml'";
+    await wiki(`docker compose ${options} up -d`);
+    for (const args of ['', '-p live'])
+      assert.match(await wiki(`! weave compose ${args} 2>&1`), /as project live .*my prod/);
+    assert.match(await move(wiki, options), /Always include it/);
+    assert.deepEqual(await listMoved(wiki, 'live'), ['live_default']);
+  });
+
+  await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
+    const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
+    const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+/g);
+    await odd('docker network create busy; docker run -d --net=busy --name=guest busybox');
+    assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);
+    await odd('weave compose second');
+    assert.deepEqual(await listWritten(), ['second']);
+    const output = await odd('weave compose');
+    assert.match(output, /busy stays.*guest.*lan stays.*macvlan.*loopback stays.*host_binding/s);
+    assert.match(output, /mac stays.*proxy stays.*external.*six stays.*IPv4 only.*agent.*host/s);
+    await odd('weave compose default');
+    assert.deepEqual(await listWritten(), ['second', 'default']);
+    await odd(
+      "echo '# mine' >>compose.override.yml; weave compose; grep mine compose.override.yml",
+    );
+  });
+  await removeContainers(hosts);
+});
