@@ -243,6 +243,9 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
 };
 
+/** The ports of the API server and the kubelet, which the pod network has to reach. */
+const KUBERNETES_PORTS = ['6443', '10250'];
+
 /**
  * Asks the router to send probe packets through the local firewall, and returns a problem for each
  * kind of traffic that is dropped.
@@ -265,8 +268,20 @@ async function probeFirewall(
   const affected = assessHostHealth(report).flatMap(({ problem, connection }) =>
     problem === null || connection === null ? [] : `to ${parseTargetHost(connection.address)}`,
   );
-  return diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
+  // A Kubernetes node is meant to close the ports that its cluster does not need. A warning for each
+  // of them would bury the real problems.
+  const isNode = report.WeaveNet?.podNetwork != null;
+  const closedPorts = new Set<string>();
+  const results = diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
     const { subject, message, fix } = problem;
+    const [, port] = /^services\/.* port (\d+)/.exec(subject) ?? [];
+    if (isNode && port !== undefined && !KUBERNETES_PORTS.includes(port)) {
+      closedPorts.add(port);
+      return [];
+    }
+    // These ports only add speed.
+    if (isNode && ['lanes', 'fastdp'].includes(areaOf(problem)))
+      return createPassedCheck(subject, message, fix?.text);
     if (subject.startsWith('to ')) return affected.includes(areaOf(problem)) ? problem : [];
     if (areaOf(problem) !== JOIN_AREA || isAwaitingFirstPeer(report)) return problem;
     // A host that has peers may connect to them without accepting connections itself. The result is
@@ -274,6 +289,8 @@ async function probeFirewall(
     const advice = `if other hosts need to connect to this one: ${fix?.text}`;
     return createPassedCheck(subject, message, advice);
   });
+  const note = `this node's firewall keeps pods from these TCP ports: ${[...closedPorts].join(', ')}`;
+  return closedPorts.size === 0 ? results : [...results, createPassedCheck('services', note)];
 }
 
 /** Checks whether a router responds on the remote host named in `weave doctor HOST`. */

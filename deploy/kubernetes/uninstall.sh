@@ -40,7 +40,17 @@ kubectl delete endpointslices --all-namespaces --selector endpointslice.kubernet
 
 # A client-side apply would warn about the ConfigMap, which the nodes created.
 printf '%s\n' "$manifest" | kubectl apply --server-side --force-conflicts --filename -
-kubectl rollout status --namespace kube-system daemonset/weave-net-uninstall
+until kubectl rollout status --namespace kube-system daemonset/weave-net-uninstall --timeout 15s 2>/dev/null; do
+  # This command ends the script if the cause was not the timeout.
+  kubectl get --namespace kube-system daemonset/weave-net-uninstall >/dev/null
+  kubectl get pods --namespace kube-system --selector name=weave-net-uninstall --output go-template --template '
+    {{- range $pod := .items}}{{$isReady := false}}
+    {{- range .status.conditions}}{{if and (eq .type "Ready") (eq .status "True")}}{{$isReady = true}}{{end}}{{end}}
+    {{- if not $isReady}}{{range .spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms}}
+    {{- range .matchFields}}Waiting for node {{index .values 0}}{{end}}{{end -}}
+    ; if it is up, see: kubectl -n kube-system describe pod {{$pod.metadata.name}}{{"\n"}}
+    {{- end}}{{end}}'
+done
 printf '%s\n' "$manifest" | kubectl delete --filename -
 # `helm uninstall` keeps the password Secret. A Secret that you supplied has no such label.
 kubectl delete secrets --all-namespaces --selector name=weave-net

@@ -206,7 +206,7 @@ export class KubernetesClient {
         else socket.once('lookup', () => limitHandshake(socket));
       });
       sent.on('error', (error) => {
-        if (!isConnected) return reject(new ApiUnreachableError(error.message || errorCode(error)));
+        if (!isConnected) return reject(new ApiUnreachableError(explainConnectError(error)));
         const isStale = sent.reusedSocket && errorCode(error) === 'ECONNRESET';
         reject(isStale ? new StaleConnection('the API server closed the connection') : error);
       });
@@ -235,6 +235,14 @@ export class KubernetesClient {
     this.#agent = { ca, agent };
     return agent;
   }
+}
+
+/** The kernel looks up a route before kube-proxy's rules can translate a Service's address. */
+function explainConnectError(error: Error): string {
+  const text = error.message || errorCode(error);
+  return errorCode(error) === 'ENETUNREACH'
+    ? `no route to the API server (${text}); a node needs a default route, or a route for the Service range`
+    : text;
 }
 
 function limitHandshake(socket: Socket): void {

@@ -8,9 +8,9 @@
  *   weave-net, weave-ipam ──symlink──▶ weave-plugin-HASH ──#!──▶ weave-plugin-node-VERSION
  */
 import { createHash } from 'node:crypto';
-import { existsSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
 import { mkdir, open, readdir, readFile, readlink, rename, rm, symlink } from 'node:fs/promises';
-import { basename, dirname, join } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { createCniPluginRemover } from '../../../host/removable-resources.js';
 import {
   BUNDLED_LIBC_DIRECTORY,
@@ -74,6 +74,8 @@ export class CniPluginDirectory {
   readonly #hostRunner: HostCommandRunner;
   /** The file name of the Node binary that the installed plugin needs, or null if there is none. */
   #nodeBinaryName: string | null = null;
+  /** The name or path of each installed file, and its `#stamp` when its content was verified. */
+  #stamps: readonly (readonly [string, string])[] = [];
 
   /**
    * Creates an installer. Paths are as seen from this container, except `pluginDirectoryOnHost`.
@@ -121,15 +123,25 @@ export class CniPluginDirectory {
         await rm(join(this.path, name), { force: true });
     }
     if (withReference) await this.#installReferencePlugins();
+    const libraries = nodeFile?.endsWith(BUNDLED_LIBC_SUFFIX) ? [LOADER, ...LIBRARIES] : [];
+    this.#stamps = [
+      ...CNI_PLUGIN_NAMES,
+      ...(await readdir(this.path)).filter(
+        (name) => name === nodeFile || name.startsWith(CNI_REFERENCE_PLUGIN_FILE_PREFIX),
+      ),
+      ...libraries.map((name) => join(this.#cniBinDirectory, BUNDLED_LIBC_DIRECTORY, name)),
+    ].map((name) => [name, this.#stamp(name)]);
   }
 
-  /** Returns the names of the Weave Net plugin's files that are missing from the directory. */
-  missingFiles(): readonly string[] {
-    const names = [
-      ...CNI_PLUGIN_NAMES,
-      ...(this.#nodeBinaryName === null ? [] : [this.#nodeBinaryName]),
-    ];
-    return names.filter((name) => !existsSync(join(this.path, name)));
+  /** Returns the names of the files that have been deleted or changed since `install`. */
+  damagedFiles(): readonly string[] {
+    return this.#stamps.flatMap(([name, stamp]) => (this.#stamp(name) === stamp ? [] : name));
+  }
+
+  /** Summarises a file's metadata. Node is too large to be hashed at every periodic check. */
+  #stamp(name: string): string {
+    const file = statSync(resolve(this.path, name), { throwIfNoEntry: false });
+    return `${file?.size} ${file?.mode} ${file?.mtimeMs}`;
   }
 
   /**
@@ -141,7 +153,8 @@ export class CniPluginDirectory {
     const name = `${CNI_PLUGIN_FILE_PREFIX}${digest}`;
     const path = join(this.path, name);
     const current = await readlink(join(this.path, CNI_PLUGIN_NAMES[0])).catch(() => null);
-    if (current === name && existsSync(path)) return name;
+    if (current === name && isExecutable(path) && (await readFile(path, 'utf8')) === script)
+      return name;
     await replaceFile(path, script, 0o755);
     const error = await this.#testRun(() =>
       this.#hostRunner.run([join(this.#pathOnHost, name)], { env: { CNI_COMMAND: 'VERSION' } }),
@@ -160,7 +173,8 @@ export class CniPluginDirectory {
    * and `-libc` is appended to its name.
    */
   async #copyNodeBinary(): Promise<string> {
-    if (existsSync(join(this.path, NODE_FILE))) return NODE_FILE;
+    if (this.#nodeBinaryName !== null && this.damagedFiles().length === 0)
+      return this.#nodeBinaryName;
     // Test the binary by running it without arguments. With empty stdin, Node exits with status 0.
     const testNode = (path: string) => this.#testRun(() => this.#hostRunner.runFile(path, {}));
     const runError = await testNode(process.execPath);
@@ -168,9 +182,7 @@ export class CniPluginDirectory {
       await installBinary(process.execPath, join(this.path, NODE_FILE));
       return NODE_FILE;
     }
-    // The binary does not run with the host's libraries, so switch to the glibc from this image. Do
-    // this even if a patched binary is already installed, because the copied libraries may have
-    // been deleted.
+    // The binary does not run with the host's libraries, so switch to the glibc from this image.
     const path = join(this.path, `${NODE_FILE}${BUNDLED_LIBC_SUFFIX}`);
     const isAdapted = await installNodeWithBundledLibc(path, this.#cniBinDirectory);
     const bundledError = isAdapted ? await testNode(path) : 'not available';
@@ -237,7 +249,7 @@ export class CniPluginDirectory {
  * every host allows files in that directory to be executed. Two embedded paths are then patched:
  * the ELF interpreter path in the Node binary, and the library search path in the copied dynamic
  * loader. The new paths must not be longer than the old ones.
- * @param target The path of the copy. An existing file is kept.
+ * @param target The path of the copy.
  * @param cniBinDirectory The host's `/opt/cni/bin`, as mounted in this container.
  */
 async function installNodeWithBundledLibc(
@@ -254,7 +266,6 @@ async function installNodeWithBundledLibc(
   // The loader is about 200 kB long, so the patch sees all of it.
   await installBinary(loader, join(directory, LOADER), (start) => patchSearchPath(start, folder));
   for (const name of LIBRARIES) await installBinary(join(folder, name), join(directory, name));
-  if (existsSync(target)) return true;
   await installBinary(process.execPath, target, (start) => {
     // The interpreter path follows the program headers. Source: elf(5).
     const at = start.indexOf(`${loader}\0`);
@@ -292,9 +303,12 @@ export async function installBinary(
   const buffer = Buffer.allocUnsafe(CHUNK_BYTES);
   const readSource = () => readChunks(source, buffer, patch);
   const installed = await hashChunks(readChunks(target, buffer)).catch(() => null);
-  if (installed !== null && installed === (await hashChunks(readSource()))) return;
+  if (isExecutable(target) && installed === (await hashChunks(readSource()))) return;
   await replaceFile(target, readSource(), 0o755);
 }
+
+const isExecutable = (path: string): boolean =>
+  existsSync(path) && (statSync(path).mode & 0o100) !== 0;
 
 /** Yields a file's content. Each chunk overwrites the previous one in `buffer`. */
 async function* readChunks(path: string, buffer: Buffer, patch?: (start: Buffer) => void) {

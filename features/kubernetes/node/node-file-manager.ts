@@ -254,12 +254,12 @@ export class NodeFileManager {
   }
 
   /**
-   * Returns the names of Weave Net's CNI files (plugins and configuration) that have been deleted
-   * since node setup. The configuration file is only listed if the node has no other CNI
+   * Returns the names of Weave Net's CNI files that have been deleted or changed since node setup.
+   * The configuration file is only listed if it was deleted, and the node has no other CNI
    * configuration. If it has one, the administrator may be deliberately switching to another
    * network plugin.
    */
-  async missingFiles(): Promise<readonly string[]> {
+  async damagedFiles(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredMarkerPath)) {
       // The `configured` marker file, which node setup creates, is missing. If the CNI
       // configuration still exists, Weave Net was not uninstalled, and another program must have
@@ -268,13 +268,13 @@ export class NodeFileManager {
       return [];
     }
     const isGone = !existsSync(this.#conflistPath) && !hasOtherCniConfig(await this.#configs());
-    return [...this.#plugins.missingFiles(), ...(isGone ? [CONFLIST_FILE] : [])];
+    return [...this.#plugins.damagedFiles(), ...(isGone ? [CONFLIST_FILE] : [])];
   }
 
-  /** Reinstalls the CNI plugin and configuration files that have been deleted from the host. */
+  /** Reinstalls the CNI plugin and configuration files that `damagedFiles` lists. */
   async restoreFiles(): Promise<void> {
     await this.installPlugin();
-    if ((await this.missingFiles()).length > 0) await this.writeConflist();
+    if ((await this.damagedFiles()).length > 0) await this.writeConflist();
   }
 
   async #markConfigured(): Promise<void> {

@@ -24,7 +24,7 @@ import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { CNI_NOT_IN_USE } from '../problems.js';
+import { CNI_NOT_IN_USE, PODS_BLOCKED } from '../problems.js';
 import { findContainerRuntime } from '../runtime/cri-client.js';
 import { readCachedAttachments } from './cni-cache.js';
 import type { NodeCheck, RunContext } from './context.js';
@@ -35,7 +35,7 @@ export class NodeMaintenance {
   readonly #files: NodeFileManager;
   /** The bridge's addresses in the pods' subnet, in CIDR notation. */
   #exposedCidrs: readonly string[];
-  #previouslyMissing = '';
+  #previouslyDamaged = '';
   #previousReason: string | null = null;
   #wasRuntimeFailing = false;
 
@@ -56,14 +56,21 @@ export class NodeMaintenance {
 
   async #checkFiles(): Promise<Problem | null> {
     const { env } = this.#context;
-    const missing = (await this.#files.missingFiles()).join(', ');
-    // Restore files only if they were missing in two consecutive checks. This avoids interfering
+    const damaged = (await this.#files.damagedFiles()).join(', ');
+    // Restore files only if they were damaged in two consecutive checks. This avoids interfering
     // with a manual uninstall that is in progress.
-    if (missing !== '' && missing === this.#previouslyMissing) {
+    if (damaged !== '' && damaged === this.#previouslyDamaged) {
       await this.#files.restoreFiles();
-      env.log.warn('restored CNI files that other software had deleted', { missing });
+      env.log.warn('restored CNI files that other software had deleted or changed', { damaged });
+    } else if (damaged !== '') {
+      this.#previouslyDamaged = damaged;
+      return PODS_BLOCKED.create(
+        'pods/CNI files',
+        `CNI files have been deleted or changed: ${damaged}`,
+        'the router will restore them within a minute',
+      );
     }
-    this.#previouslyMissing = missing;
+    this.#previouslyDamaged = '';
     return await this.#files.precedenceProblem();
   }
 

@@ -12,6 +12,10 @@ import type {
 } from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import {
+  EXPOSE_PSEUDO_CONTAINER_ID,
+  type WorkloadAttachmentInfo,
+} from '../../../lib/api/workload-endpoints.js';
+import {
   defineFault,
   defineWarning,
   identifyProblem,
@@ -546,4 +550,29 @@ test('weave doctor says that the network depends on one host only if a second co
     /^warning .*one host, one,.*if two .*weave connect \$address' on home,/,
   );
   assert.equal(await check(...homes, second, 'home two 203.0.113.2'), '');
+});
+
+test('on a Kubernetes node, a closed port is a warning only if the cluster needs it', async () => {
+  const refusal = { isReply: false, chain: 'ip filter INPUT', rule: null, isRouted: true };
+  const sources: Partial<DoctorDataSources> = {
+    hasDefaultRoute: () => false,
+    listeningPorts: () => [22, 6443, 6782, 10_250],
+    attachments: async () => [
+      fake<WorkloadAttachmentInfo>({ target: EXPOSE_PSEUDO_CONTAINER_ID, cidrs: ['10.32.0.1/12'] }),
+    ],
+    probeFirewall: async (packets) => packets.map(() => ({ refusal, source: null })),
+  };
+  assert.equal((await problemsIn(sources)).length, 4);
+  const report = async () =>
+    fake<RouterStatusReport>({
+      ...emptyReport(),
+      WeaveNet: { connections: [], podNetwork: { role: 'only' } },
+    });
+  const results = await runDoctorChecks({ ...HEALTHY, ...sources, report }, null, true);
+  assert.deepEqual(
+    results
+      .filter(({ subject }) => subject.startsWith('services'))
+      .map(({ severity, message }) => `${severity} ${message.match(/\d+/g)}`),
+    ['warning 6443', 'warning 10250', 'ok 22,6782'],
+  );
 });

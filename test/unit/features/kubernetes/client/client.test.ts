@@ -194,3 +194,9 @@ test('a watch whose token is rejected advises deleting this pod, until a token i
   await waitFor('the list', LIMIT_MS, () => watcher.isSynced);
   assert.equal(client.tokenAdvice, undefined);
 });
+
+test('names the missing route to the Services', async () => {
+  // On any machine, Linux refuses TCP to a multicast address with ENETUNREACH.
+  const client = new KubernetesClient({ KUBE_API: 'http://224.0.0.1' });
+  await assert.rejects(client.requestJson(LIST_NODES), /224\.0\.0\.1.*route for the Service range/);
+});

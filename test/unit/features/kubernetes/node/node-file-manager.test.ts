@@ -3,6 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import {
+  chmodSync,
   copyFileSync,
   existsSync,
   mkdirSync,
@@ -170,7 +171,7 @@ test('on a host without glibc, the CNI plugin is installed with a bundled copy o
     assertPluginRuns(host);
     await files.writeConflist();
     rmSync(join(bin, installed));
-    assert.deepEqual(await files.missingFiles(), [installed]);
+    assert.deepEqual(await files.damagedFiles(), [installed]);
     await files.remove();
     assert.deepEqual(readdirSync(bin), []);
   } finally {
@@ -242,27 +243,58 @@ test('when Weave Net is a secondary network, the CNI plugin is installed only if
 
 test('the router detects when other software deletes its CNI files after node setup', async (t) => {
   const { files, conflist, bin, run } = fakeHost(t);
-  assert.deepEqual(await files.missingFiles(), []);
+  assert.deepEqual(await files.damagedFiles(), []);
   await files.installPlugin();
   await files.writeConflist();
-  assert.deepEqual(await files.missingFiles(), []);
+  assert.deepEqual(await files.damagedFiles(), []);
   // Clearing /run removes nothing that pods need.
   rmSync(run, { recursive: true });
-  assert.deepEqual(await files.missingFiles(), []);
+  assert.deepEqual(await files.damagedFiles(), []);
   // Dangling symlinks count as missing.
   for (const name of readdirSync(bin)) {
     if (name.startsWith('weave-plugin-')) rmSync(join(bin, name));
   }
   rmSync(conflist);
-  assert.deepEqual(await files.missingFiles(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
+  assert.deepEqual(await files.damagedFiles(), ['weave-net', 'weave-ipam', '10-weave.conflist']);
   assert.match(describe(await files.precedenceProblem()), /10-weave\.conflist was deleted/);
   // If another network is configured, the administrator may have deleted the Weave Net
   // configuration on purpose.
   writeFileSync(join(conflist, '../20-other.conflist'), '{"plugins":[{"type":"bridge"}]}');
-  assert.deepEqual(await files.missingFiles(), ['weave-net', 'weave-ipam']);
+  assert.deepEqual(await files.damagedFiles(), ['weave-net', 'weave-ipam']);
   await files.remove();
-  assert.deepEqual(await files.missingFiles(), [], 'removed on purpose');
+  assert.deepEqual(await files.damagedFiles(), [], 'removed on purpose');
   assert.equal(await files.precedenceProblem(), null);
+});
+
+test('a plugin file that is emptied, overwritten or not executable is noticed and restored', async (t) => {
+  const { files, bin, plugin } = fakeHost(t);
+  mkdirSync(join(plugin, '../reference'));
+  writeFileSync(join(plugin, '../reference/portmap'), 'first');
+  await files.installPlugin();
+  await files.writeConflist();
+  for (const path of [join(bin, 'weave-net'), join(bin, 'portmap')]) {
+    for (const damage of [
+      () => writeFileSync(path, ''),
+      () => writeFileSync(path, 'garbage'),
+      () => chmodSync(path, 0o644),
+    ]) {
+      damage();
+      assert.notDeepEqual(await files.damagedFiles(), []);
+      await files.restoreFiles();
+      assert.deepEqual([readFileSync(path, 'utf8'), statSync(path).mode & 0o777], ['first', 0o755]);
+      assert.deepEqual(await files.damagedFiles(), []);
+    }
+  }
+});
+
+test('a router that starts replaces an emptied copy of Node', async (t) => {
+  const { files, bin, plugin } = fakeHost(t);
+  const copy = join(bin, `weave-plugin-node-${process.versions.node}`);
+  writeFileSync(plugin, '#!/usr/bin/env node\n');
+  mkdirSync(bin, { recursive: true });
+  writeFileSync(copy, '', { mode: 0o755 });
+  await files.installPlugin();
+  assert.equal(statSync(copy).size, statSync(process.execPath).size);
 });
 
 test('after a reboot, the node awaits setup unless pods are still attached', async (t) => {

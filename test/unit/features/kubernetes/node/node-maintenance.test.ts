@@ -35,7 +35,7 @@ const HEALTHY: NodeState = {
 };
 
 class FakeNode {
-  missingFiles: string[] = [];
+  damagedFiles: string[] = [];
   restored = 0;
   isReadOnly = false;
   precedenceProblem: Problem | null = null;
@@ -56,11 +56,11 @@ class FakeNode {
   constructor() {
     this.deps = {
       files: fake<NodeFileManager>({
-        missingFiles: async () => this.missingFiles,
+        damagedFiles: async () => this.damagedFiles,
         restoreFiles: async () => {
           if (this.isReadOnly) throw new Error('EROFS');
           this.restored += 1;
-          this.missingFiles = [];
+          this.damagedFiles = [];
         },
         precedenceProblem: async () => this.precedenceProblem,
         invalidConfig: async () => this.invalid,
@@ -114,15 +114,15 @@ class FakeNode {
 
 test('deleted CNI files are restored after the deletions have stopped', async () => {
   const node = new FakeNode();
-  node.missingFiles = ['weave-net'];
-  await node.look();
-  node.missingFiles = ['weave-net', 'weave-ipam'];
+  node.damagedFiles = ['weave-net'];
+  assert.match(await node.look(), /CNI files have been deleted or changed: weave-net/);
+  node.damagedFiles = ['weave-net', 'weave-ipam'];
   await node.look();
   assert.equal(node.restored, 0);
-  await node.look();
+  assert.equal(await node.look(), '');
   assert.equal(node.restored, 1);
   node.isReadOnly = true;
-  node.missingFiles = ['weave-net'];
+  node.damagedFiles = ['weave-net'];
   await node.look();
   assert.match(await node.look(), /^failed to maintain the CNI files: EROFS;/);
 });
