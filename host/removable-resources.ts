@@ -109,6 +109,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
   { family: 'bridge', name: DOCKER_NFT_TABLE },
+  { family: 'ip', name: DOCKER_NFT_TABLE },
   { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
   { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
 ];

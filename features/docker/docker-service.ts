@@ -111,6 +111,9 @@ export class DockerService implements WorkloadListener {
     });
     every(CHECK_INTERVAL_MS, 'bind Docker ports', () => this.#binder.poll());
     every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () => this.#endpointMonitor.check());
+    every(MONITOR_INTERVAL_MS, 'route to Docker containers', () =>
+      this.#coordinator.updateHostAccess(),
+    );
     every(MONITOR_INTERVAL_MS, 'check Docker engines', () => outageMonitor.check());
     every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () => this.#reconnector.retry());
     every(RETRY_INTERVAL_MS, 'start Docker containers', () => this.#deferredStarts.retry());

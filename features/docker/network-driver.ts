@@ -2,7 +2,7 @@
  * The plugin's network driver, which connects containers to the bridge on behalf of their engine.
  *
  *   CreateEndpoint          creates a veth pair and attaches one end to the bridge
- *   Join                    the engine moves the other end into the container as ethwe0
+ *   Join                    the engine moves the other end into the container as eth0 or ethwe0
  *   Leave, DeleteEndpoint   removes the veth pair
  *
  * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
@@ -50,8 +50,6 @@ export interface DockerInterfaceAddresses {
 const DOCKER_ADDRESS_SPACES = ['LocalDefault', 'GlobalDefault'];
 const USER_OPTIONS = 'com.docker.network.generic';
 const INTERNAL_OPTION = 'com.docker.network.internal';
-/** The prefix of the interface name in the container. The engine appends a number. */
-const INTERFACE_PREFIX = 'ethwe';
 /** The libnetwork route type for a directly connected route, which has no next hop. */
 const ROUTE_TYPE_CONNECTED = 1;
 
@@ -185,11 +183,14 @@ export class NetworkDriver {
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
+    const lease = leases.findByEndpoint(EndpointID);
     return {
       InterfaceName: {
         SrcName: getContainerVethName(EndpointID),
         DstName: '',
-        DstPrefix: INTERFACE_PREFIX,
+        // The engine appends a number, and adds the gateway bridge after the first network. The
+        // open network keeps the name that it has in Weave Net 2.
+        DstPrefix: lease !== null && isOpen(this.#context, lease) ? 'ethwe' : 'eth',
       },
       Gateway: '',
       GatewayIPv6: '',

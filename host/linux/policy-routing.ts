@@ -6,6 +6,7 @@
  */
 
 import {
+  CONTAINER_ROUTING_TABLE,
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
@@ -18,6 +19,7 @@ import {
   FAMILIES,
   type Family,
   formatCidr,
+  type Ip,
   ipFamily,
   networkOf,
   parseCidr,
@@ -40,6 +42,7 @@ import { type NetnsHandle, withNetlink } from './netns-manager.js';
 export const POLICY_ROUTING = {
   /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
   underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },
+  containers: { priority: 32_759, tables: [CONTAINER_ROUTING_TABLE] },
   lan: { priority: 32_760, tables: [LAN_ROUTING_TABLE] },
   exit: { priority: 32_761, tables: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE] },
   /** Four priorities. Three of the rules look up the main table. */
@@ -252,6 +255,35 @@ const ruleKey = (rule: RoutingRule): string =>
 
 const routeKey = ({ destination, interfaceIndex, gateway }: KernelRouteEntry): string =>
   `${formatCidr(destination)} ${interfaceIndex} ${gateway}`;
+
+/**
+ * Replaces the routes to local containers. They apply only to new outgoing connections and to the
+ * host's overlay address, so the host forwards nothing along them.
+ */
+export const syncContainerRoutes = (
+  netns: NetnsHandle,
+  bridge: string,
+  address: Ip | undefined,
+  destinations: readonly Cidr[],
+): boolean =>
+  withNetlink(netns, (netlink) => {
+    const table = CONTAINER_ROUTING_TABLE;
+    const { priority } = POLICY_ROUTING.containers;
+    const interfaceIndex = netlink.link(bridge).index;
+    const sources = address === undefined ? [] : [NO_SOURCE, { address, prefixLength: 32 }];
+    return syncPolicyRouting(netlink, {
+      purpose: 'containers',
+      families: [4],
+      routes: {
+        [table]: destinations.map((destination) => ({
+          destination,
+          interfaceIndex,
+          gateway: null,
+        })),
+      },
+      rules: sources.map((source) => createRoutingRule(4, { priority, table, source })),
+    });
+  });
 
 // Maintains a separate routing table for the LANs behind other hosts (`weave route`). Packets that
 // this host sends from its underlay address do not use the table. This way, adding a route does not

@@ -5,6 +5,7 @@
  * table contains the host's underlay routes, including any route that the user's route replaced.
  */
 import {
+  CONTAINER_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
@@ -53,7 +54,12 @@ const PORTS = 3;
 /** The ports below the kernel's default range of ephemeral ports. */
 const SERVER_PORTS: PortRange = { first: 1, last: 32_767 };
 const LOOPBACK = 1;
-const KNOWN_TABLES = [...BUILTIN_ROUTING_TABLE_IDS, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
+const KNOWN_TABLES = [
+  ...BUILTIN_ROUTING_TABLE_IDS,
+  CONTAINER_ROUTING_TABLE,
+  REPLY_ROUTING_TABLE,
+  UNDERLAY_ROUTING_TABLE,
+];
 /**
  * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
  */

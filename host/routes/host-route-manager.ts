@@ -18,6 +18,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { syncContainerRoutes } from '../linux/policy-routing.js';
 import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.js';
 import {
   describeAddressConflicts,
@@ -102,6 +103,20 @@ export class HostRouteManager {
     const isKnown = this.#peerEndpoints.has(key);
     this.#peerEndpoints.set(key, endpoint);
     if (!isKnown) this.onNewPeerEndpoint();
+  }
+
+  /**
+   * Routes this host's own connections to these addresses over the bridge. A container on a fixed
+   * subnet may have any address, so those of peers and of the host's other networks are left out.
+   */
+  setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): void {
+    if (this.#isStopped || this.#hasTooManyRoutes) return;
+    const foreign = this.#nonOverlayRoutes();
+    const destinations = addresses
+      .filter((address) => !this.#neighbours.includes(address))
+      .map((address) => ({ address, prefixLength: 32 }))
+      .filter((cidr) => describeAddressConflicts(cidr, foreign).length === 0);
+    syncContainerRoutes(this.#context.netns.host, this.#bridge, source, destinations);
   }
 
   /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */

@@ -87,6 +87,8 @@ export const REPLY_ROUTING_TABLE = 0x574e;
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
 /** ID of the routing table for `weave route`. See host/linux/policy-routing.ts. */
 export const LAN_ROUTING_TABLE = 0x5750;
+/** ID of the routing table for local Docker containers. See host/linux/policy-routing.ts. */
+export const CONTAINER_ROUTING_TABLE = 0x5754;
 /**
  * IDs of the routing tables for `weave route use`. See features/gateway/exit-node/exit-routes.ts.
  */

@@ -128,6 +128,15 @@ function explainClosed(
           .map(({ Address }) => Address);
   const closed = report.WeaveNet?.docker?.closedSubnets ?? [];
   if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
+  // A host reaches its own containers.
+  const owner = report.DNS?.Entries?.find(({ Address }) => Address === destination.address)?.Origin;
+  const own = hostAddressesOf(owner ?? null);
+  if (
+    own.some((address) =>
+      source.address === null ? source.peer === owner : source.address === address,
+    )
+  )
+    return null;
   const isInside = ({ address, peer }: ResolvedEndpoint): boolean =>
     (address === null ? hostAddressesOf(peer) : [address])
       .flatMap((each) => parseIpOrNull(each) ?? [])

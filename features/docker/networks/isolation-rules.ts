@@ -21,7 +21,10 @@ import type {
   NftTableSpec,
 } from '../../../host/firewall/nft-table-spec.js';
 import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
-import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
+import {
+  DOCKER_VETH_NAME_PREFIXES,
+  OVERLAY_INTERFACE_GROUP,
+} from '../../../host/linux/interface-names.js';
 import {
   DOCKER_NFT_TABLE,
   DOCKER_PORT_NFT_TABLE,
@@ -42,7 +45,11 @@ import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import type { NetworkKind, SubnetClaim } from '../network-directory.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
 
-export const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
+const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
+export const ISOLATION_TABLES = [
+  ISOLATION_TABLE,
+  { family: 'ip', name: DOCKER_NFT_TABLE },
+] as const;
 
 /** The first two bytes of derived MAC addresses. 0x0e means locally administered and unicast. */
 const MAC_PREFIXES = { open: 0x0e77, automatic: 0x0e78, explicit: 0x0e79 };
@@ -87,11 +94,12 @@ function formatMacRange(identity: NetworkIdentity, { address, prefixLength }: Ci
 export function buildIsolationTable(
   ports: readonly IsolatedPort[],
   claims: readonly Pick<SubnetClaim, 'kind' | 'subnet'>[],
+  access: HostAccess | null = null,
 ): NftTableSpec {
   if ([...ports, ...claims].every(({ kind }) => kind === 'open'))
     return { ...ISOLATION_TABLE, sets: {}, chains: {} };
   const explicit = claims.filter(({ kind }) => kind === 'explicit').map(({ subnet }) => subnet);
-  const chains = buildCommonChains();
+  const chains = buildCommonChains(access);
   const verdicts = { from: [] as string[], to: [] as string[] };
   for (const port of ports) {
     const name = JSON.stringify(port.name);
@@ -106,7 +114,8 @@ export function buildIsolationTable(
     }
     const subnet = networkOf(port.cidr);
     const id = hashForNftName(`${port.kind} ${port.network} ${formatCidr(subnet)}`);
-    Object.assign(chains, buildNetworkChains(id, port, subnet));
+    const host = access?.containers.includes(port.cidr.address) ? access.host : null;
+    Object.assign(chains, buildNetworkChains(id, port, subnet, host));
     for (const side of ['from', 'to'] as const)
       verdicts[side].push(`${name} : ${port.isBlocked ? 'drop' : `goto ${side}-${id}`}`);
   }
@@ -118,7 +127,9 @@ export function buildIsolationTable(
   return { ...ISOLATION_TABLE, sets, chains };
 }
 
-function buildCommonChains(): NftChains {
+function buildCommonChains(access: HostAccess | null): NftChains {
+  const ownPorts = `"${DOCKER_VETH_NAME_PREFIXES[0]}*"`;
+  const replies = access === null ? [] : [`iifname ${ownPorts} ip daddr ${access.host} accept`];
   const dispatch = (port: 'iif' | 'oif', map: string): string[] => [
     `meta ${port}group ${OVERLAY_INTERFACE_GROUP} accept`,
     `${port}name vmap @${map}`,
@@ -129,7 +140,16 @@ function buildCommonChains(): NftChains {
     enter: { hook: hook('prerouting', -245), rules: dispatch('iif', 'from-ports') },
     // This runs after the access rules, so that `weave doctor` can test those on their own.
     leave: { hook: hook('postrouting', -235), rules: dispatch('oif', 'to-ports') },
-    host: { hook: hook('input', -245), rules: ['ether type arp accept', 'goto outside'] },
+    host: {
+      hook: hook('input', -245),
+      rules: ['ether type arp accept', ...replies, 'goto outside'],
+    },
+    ...(access !== null && {
+      'from-host': {
+        hook: hook('output', -245),
+        rules: [`arp saddr ip ${access.host} oifname ${ownPorts} meta mark set ${HOST_MARK}`],
+      },
+    }),
     outside: {
       rules: AUTOMATIC_RANGES.map(
         (range) => `ether saddr ${formatMacRange(AUTOMATIC, range)} drop`,
@@ -145,7 +165,12 @@ const buildOpenRules = (subnets: readonly string[]): string[] => [
   'drop',
 ];
 
-function buildNetworkChains(id: string, identity: NetworkIdentity, subnet: Cidr): NftChains {
+function buildNetworkChains(
+  id: string,
+  identity: NetworkIdentity,
+  subnet: Cidr,
+  host: Ip | null,
+): NftChains {
   const own = formatCidr(subnet);
   const ownMacs = formatMacRange(identity, subnet);
   // Checking the destination too covers a sender that has a fixed MAC address.
@@ -164,6 +189,7 @@ function buildNetworkChains(id: string, identity: NetworkIdentity, subnet: Cidr)
     [`from-${id}`]: {
       rules: [
         ...checkFrame,
+        ...(host === null ? [] : translateToHost(subnet, host)),
         `ip saddr ${own} ip daddr ${own} accept`,
         `ip saddr ${own} ip daddr { 224.0.0.0/4, 255.255.255.255 } accept`,
         acceptArp,
@@ -172,6 +198,7 @@ function buildNetworkChains(id: string, identity: NetworkIdentity, subnet: Cidr)
     },
     [`to-${id}`]: {
       rules: [
+        ...(host === null ? [] : translateFromHost(subnet)),
         // Routers send IGMP (protocol 2) queries, and ARP probes for `weave ping`.
         ...['ip protocol 2', 'arp saddr ip 0.0.0.0'].map(
           (match) =>
@@ -182,6 +209,64 @@ function buildNetworkChains(id: string, identity: NetworkIdentity, subnet: Cidr)
         acceptArp,
         'drop',
       ],
+    },
+  };
+}
+
+// A host reaches its own containers, although it has no address on their networks. It sends from
+// its overlay address, which the container's port translates to the subnet's lowest address:
+//
+//   10.32.0.1 > 10.48.7.2 ── access rules ── port ── 10.48.7.0 > 10.48.7.2
+//
+// That address is never allocated and never leaves the port, so all hosts can use it, and the
+// container needs no route. Linux treats it as unicast from version 5.14. The translation is
+// stateless, because conntrack's NAT would run before the access rules and hide the host from them.
+
+export interface HostAccess {
+  /** The host's overlay address. */
+  readonly host: Ip;
+  /** The addresses of the local containers that the host reaches by translation. */
+  readonly containers: readonly Ip[];
+}
+
+/**
+ * The packet mark of translated traffic. The source address would not identify the host's own
+ * packets, because the host masquerades those that it forwards.
+ */
+const HOST_MARK = '0x57000100';
+
+const translateFromHost = (subnet: Cidr): string[] => [
+  `meta mark ${HOST_MARK} ip daddr ${formatCidr(subnet)} ip saddr set ${subnet.address} accept`,
+  `meta mark ${HOST_MARK} arp daddr ip ${formatCidr(subnet)} arp saddr ip set ${subnet.address} accept`,
+];
+
+const translateToHost = ({ address }: Cidr, host: Ip): string[] => [
+  // Packet type 0 means that the frame is addressed to the host.
+  `ip daddr ${address} meta pkttype 0 meta mark set ${HOST_MARK} ip daddr set ${host} accept`,
+  `arp daddr ip ${address} arp daddr ip set ${host}`,
+];
+
+/** Returns the table that limits the translation to connections that the host itself opens. */
+export function buildHostAccessTable(access: HostAccess | null): NftTableSpec {
+  if (access === null) return { ...ISOLATION_TABLES[1], sets: {}, chains: {} };
+  const isOwn = `ct original ip saddr ${access.host}`;
+  return {
+    ...ISOLATION_TABLES[1],
+    sets: { containers: { declaration: 'type ipv4_addr;', elements: access.containers } },
+    chains: {
+      requests: {
+        hook: hook('output', 300),
+        rules: [`ip daddr @containers ${isOwn} meta mark set ${HOST_MARK}`],
+      },
+      // This runs after conntrack, and before DNAT and other programs' rules for marks.
+      replies: {
+        hook: hook('prerouting', -190),
+        rules: [
+          `meta mark != ${HOST_MARK} accept`,
+          `ct direction reply ${isOwn} meta mark set 0 accept`,
+          'drop',
+        ],
+      },
     },
   };
 }

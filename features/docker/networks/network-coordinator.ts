@@ -9,7 +9,14 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  isIpv6,
+  networkOf,
+  parseCidr,
+} from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, getNetworkKind } from '../context.js';
@@ -24,7 +31,12 @@ import {
 } from '../network-directory.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
-import { buildIsolationTable, ISOLATION_TABLE } from './isolation-rules.js';
+import {
+  buildHostAccessTable,
+  buildIsolationTable,
+  type HostAccess,
+  ISOLATION_TABLES,
+} from './isolation-rules.js';
 
 const SYNC_POLL_MS = 50;
 
@@ -43,8 +55,8 @@ export class NetworkCoordinator {
       onRemoteChange: () => this.updateRules(),
     });
     this.#table = context.host.nftTables.manage({
-      tables: [ISOLATION_TABLE],
-      rules: { compile: () => [this.#buildTable()], ...NFT_TABLE_RENDERER },
+      tables: ISOLATION_TABLES,
+      rules: { compile: () => this.#buildTables(), ...NFT_TABLE_RENDERER },
     });
     context.scope.add('Docker isolation rules', () => {
       this.#isStopped = true;
@@ -88,6 +100,14 @@ export class NetworkCoordinator {
     if (this.#isStopped) return;
     if (!this.#table.isRunning && isNeeded()) this.#table.start();
     if (isSynced()) this.#table.handleSynced();
+    this.#table.handleChange();
+  }
+
+  /** Routes the host to its containers. Call this every few seconds, to follow its address. */
+  updateHostAccess(): void {
+    if (!this.#table.isRunning) return;
+    const access = this.#findHostAccess();
+    this.#context.host.routes.setContainerRoutes(access?.host, access?.containers ?? []);
     this.#table.handleChange();
   }
 
@@ -149,6 +169,11 @@ export class NetworkCoordinator {
    */
   async waitUntilIsolated(): Promise<void> {
     if (!this.#table.isRunning) return;
+    try {
+      this.updateHostAccess();
+    } catch {
+      // The container works without the host's route. The periodic call reports the error.
+    }
     this.#table.handleSynced();
     await this.#table.settle();
   }
@@ -188,7 +213,7 @@ export class NetworkCoordinator {
     );
   }
 
-  #buildTable(): NftTableSpec {
+  #buildTables(): NftTableSpec[] {
     const { leases, networks } = this.#context;
     const blocked = this.#findConflicts().filter(({ kind }) => kind === 'blocked');
     const ports = leases.list().flatMap((lease) => {
@@ -202,7 +227,25 @@ export class NetworkCoordinator {
       const name = getEndpointHostVethName(endpoint.id);
       return [{ name, network, kind: getNetworkKind(this.#context, lease), cidr, isBlocked }];
     });
-    return buildIsolationTable(ports, this.directory.claims);
+    const access = this.#findHostAccess();
+    return [
+      buildIsolationTable(ports, this.directory.claims, access),
+      buildHostAccessTable(access),
+    ];
+  }
+
+  /** Returns null if the host has no overlay address, or is already in every container's subnet. */
+  #findHostAccess(): HostAccess | null {
+    const { hostDeps, config, leases } = this.#context;
+    const addresses = hostDeps.ip.link(hostDeps.netns.host, config.bridge)?.addresses ?? [];
+    // The kernel chooses the first address as the source.
+    const host = addresses.find(({ address }) => !isIpv6(address))?.address;
+    const containers = leases
+      .list()
+      .filter((lease) => lease.endpoint !== null && getNetworkKind(this.#context, lease) !== 'open')
+      .filter(({ cidr }) => !addresses.some(({ address }) => cidrContains(cidr, address)))
+      .map(({ cidr }) => cidr.address);
+    return host === undefined || containers.length === 0 ? null : { host, containers };
   }
 
   #explainConflicts(): Problem[] {

@@ -159,7 +159,7 @@ function generateService(
     containerName: isSingle && random.chance(0.3) ? `${base.name}-of-${base.project}` : undefined,
     hostname: random.chance(0.25) ? random.pick(HOSTNAMES) : undefined,
     hasHealthCheck: random.chance(isSingle ? 0.1 : 0.4),
-    publishedPort: isSingle && random.chance(0.3) ? port : undefined,
+    publishedPort: isSingle && random.chance(0.8) ? port : undefined,
   };
 }
 

@@ -84,6 +84,56 @@ export function listAttacks(situation: Situation, attacker: Container): Question
   ];
 }
 
+/**
+ * Lists attempts by the LAN and by other hosts to use a host's access to its own containers. They
+ * must reach nothing, although Docker before version 28 may route the LAN to a bridge.
+ */
+export function listIntrusions(situation: Situation): Question[] {
+  const { application, weave, outside } = situation;
+  return listRunning(situation).flatMap((victim) => {
+    const { host } = victim.replica;
+    const others = application.hosts
+      .filter((other) => other !== host)
+      .map((key) => ({ key, netns: netnsOf(weave.machineOf(key)) }));
+    return [outside, ...others].map(
+      ({ key, netns }): Question => ({
+        kind: 'attack',
+        subject: `${key} to ${victim.key} as or through its host`,
+        async ask(site) {
+          if (site !== weave) return NOTHING;
+          const gateways = listInterfaces(netnsOf(site.machineOf(host))).filter(isShared);
+          // A deliberate difference: hosts may take an address in a subnet that the user chose.
+          const closed = application.networks
+            .filter(
+              ({ name, subnet }) => key === outside.key || (name !== WEAVE && subnet === null),
+            )
+            .map(({ name }) => victim.addresses.get(name));
+          const targets = victim.interfaces.filter(({ address }) => closed.includes(address));
+          const interfaces = listInterfaces(netns).filter(isShared);
+          const arrived = await attack({ netns, interfaces }, victim, victim.key, (own) =>
+            targets.flatMap((target) => listAsHost(own, target, gateways)),
+          );
+          return arrived.join('\n') || NOTHING;
+        },
+      }),
+    );
+  });
+}
+
+/** Returns whether a machine's interface leads to other machines. */
+const isShared = ({ device }: Interface): boolean => ['br0', 'eth0', WEAVE].includes(device);
+
+function listAsHost(own: Interface, target: Interface, gateways: readonly Interface[]): Attempt[] {
+  const sources = [own, ...gateways].map(({ address }) => address);
+  return [...sources, target.address.replace(/\d+$/, '0')].flatMap((from) =>
+    [target, ...gateways].map(({ mac }) => ({
+      title: `as ${from} through ${mac}`,
+      macs: { from: own.mac, to: mac },
+      ips: { from, to: target.address },
+    })),
+  );
+}
+
 const listHonest = (own: Interface, { interfaces }: Container): Attempt[] =>
   interfaces.map(({ mac, address }) => ({
     title: 'honest',
@@ -171,7 +221,7 @@ function buildDatagram(
  * request from a new address has arrived if the victim's neighbour table contains that address.
  */
 async function attack(
-  attacker: Container,
+  attacker: Pick<Container, 'netns' | 'interfaces'>,
   victim: Container | undefined,
   victimKey: string,
   list: (own: Interface) => Attempt[],

@@ -4,7 +4,7 @@ import { recoveryLimitMs, type Timer } from '../recovery.js';
 import { type Stage, settle } from '../settle.js';
 import { type Check, type Violation, violation } from '../violation.js';
 import { type Application, HOSTS, type HostName, replicasOf } from './application.js';
-import { listAttacks } from './attacks.js';
+import { listAttacks, listIntrusions } from './attacks.js';
 import {
   checkAddresses,
   checkDoctor,
@@ -15,7 +15,9 @@ import {
   unless,
 } from './checks.js';
 import {
+  listClientAddresses,
   listConnections,
+  listInterfaceNames,
   listLookups,
   listRunning,
   NOTHING,
@@ -82,6 +84,8 @@ export class Comparison implements Situation {
     const stages: Stage[] = [
       () => [orViolation('engine-silent', 'a host', () => this.#compareContainers(kept))],
       () => listConnections(this).map((question) => this.#compare(question)),
+      () => listInterfaceNames(this).map((question) => this.#compare(question)),
+      () => listClientAddresses(this).map((question) => this.#compare(question)),
       () => listLookups(this).map((question) => this.#compare(question)),
       () => this.#listAttacks().map((question) => this.#compare(question)),
       () => HOSTS.map((host) => checkStatus(this.#testbed, host)),
@@ -140,7 +144,8 @@ export class Comparison implements Situation {
     const first = this.#stepCount * ATTACKERS;
     return running
       .filter((_, index) => (index + first) % running.length < ATTACKERS)
-      .flatMap((attacker) => listAttacks(this, attacker));
+      .flatMap((attacker) => listAttacks(this, attacker))
+      .concat(listIntrusions(this));
   }
 
   /** Returns a check that asks a question on both sides. */

@@ -2,7 +2,7 @@
  * Sends and answers probes and DNS queries. This process opens the sockets itself, inside the
  * network namespace of a container or host, so a probe starts no process.
  */
-import { createServer } from 'node:net';
+import { createServer, isIPv6 } from 'node:net';
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import dns from 'dns-packet';
 import { withNetns } from '../../../lib/sys/netns.js';
@@ -29,6 +29,12 @@ export interface Station {
   readonly netns: string;
 }
 
+interface Receipt {
+  readonly receiver: string;
+  /** The source address that the receiver saw. */
+  readonly client: string;
+}
+
 export type RecordType = 'A' | 'AAAA' | 'PTR';
 
 export interface DnsResult {
@@ -46,11 +52,11 @@ export async function waitForProbes(ms = TIMEOUT_MS): Promise<void> {
 }
 
 /** The receivers of each outstanding datagram, by its payload. */
-const receipts = new Map<string, (receiver: string) => void>();
+const receipts = new Map<string, (receiver: string, client: string) => void>();
 let datagramCount = 0;
 
 /** Returns a unique payload, and reports each station that receives it until `forget` is called. */
-export function trackDatagram(onReceived: (receiver: string) => void) {
+export function trackDatagram(onReceived: (receiver: string, client: string) => void) {
   const payload = `${datagramCount++}`;
   receipts.set(payload, onReceived);
   return { payload: Buffer.from(payload), forget: () => void receipts.delete(payload) };
@@ -59,8 +65,12 @@ export function trackDatagram(onReceived: (receiver: string) => void) {
 /** Answers probes in a namespace, and returns a function that stops doing so. */
 export function listen({ key, netns }: Station): () => void {
   const servers = withNetns(netns, () => [
-    createServer((socket) => socket.on('error', ignore).resume().end(key)).listen(PORT),
-    openUdpSocket(PORT, 'udp6').on('message', (data) => receipts.get(`${data}`)?.(key)),
+    createServer((socket) =>
+      socket.on('error', ignore).resume().end(`${key} ${socket.remoteAddress}`),
+    ).listen(PORT),
+    openUdpSocket(PORT, 'udp6').on('message', (data, { address }) =>
+      receipts.get(`${data}`)?.(key, address),
+    ),
   ]);
   return () => {
     for (const server of servers) server.close();
@@ -98,23 +108,27 @@ export class Prober {
   }
 
   /** Returns the station that accepted a TCP connection or received a datagram, or null. */
-  probe(from: Station, protocol: string, address: string, port: number): Promise<string | null> {
+  probe(from: Station, protocol: string, address: string, port: number): Promise<Receipt | null> {
     return new Promise((resolve) => {
       let close = ignore;
-      const finish = (receiver: string | null): void => {
+      const finish = (receiver: string | null = null, client = ''): void => {
         close();
         close = ignore;
-        resolve(receiver);
+        resolve(receiver === null ? null : { receiver, client: client.replace('::ffff:', '') });
       };
       void waitForProbes().then(() => finish(null));
       try {
         if (protocol === 'TCP') {
           const socket = connectFrom(from.netns, address, port);
           close = () => void socket.destroy();
-          socket.on('data', (data) => finish(`${data}`)).on('error', () => finish(null));
+          socket
+            .on('data', (data) => finish(...`${data}`.split(' ')))
+            .on('error', () => finish(null));
           return;
         }
-        const socket = withNetns(from.netns, () => openUdpSocket(0));
+        const socket = withNetns(from.netns, () =>
+          openUdpSocket(0, isIPv6(address) ? 'udp6' : 'udp4'),
+        );
         const { payload, forget } = trackDatagram(finish);
         close = () => {
           forget();

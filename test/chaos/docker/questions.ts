@@ -2,6 +2,7 @@
 import {
   ALIASES,
   type Application,
+  type HostName,
   LINK_ALIASES,
   PORT,
   type Replica,
@@ -12,11 +13,11 @@ import {
 import { type DnsResult, PUBLIC_NAME, type RecordType, type Station } from './probes.js';
 import { type Container, listInterfaces, netnsOf, type Site } from './site.js';
 import { NEW_NAMES } from './steps.js';
-import { OUTSIDE_ADDRESS } from './testbed.js';
+import { OUTSIDE_ADDRESS, toIpv6 } from './testbed.js';
 
 /** Something that can be asked on either side. The answers contain no address or ID. */
 export interface Question {
-  readonly kind: 'connection' | 'attack' | 'lookup' | 'reverse-lookup';
+  readonly kind: 'connection' | 'attack' | 'lookup' | 'reverse-lookup' | 'interface' | 'client';
   readonly subject: string;
   /** Whether Weave Net may also answer NOTHING, because no user relies on this path. */
   readonly isOptional?: boolean;
@@ -48,26 +49,33 @@ export function listConnections(situation: Situation): Question[] {
   const { weave, outside } = situation;
   const containers = listRunning(situation);
   const questions: Question[] = [];
+  const stationOn = (site: Site, from: Station | HostName): Station => {
+    if (typeof from === 'string') return { key: from, netns: netnsOf(site.machineOf(from)) };
+    return from === outside ? outside : on(site, from);
+  };
   const add = (
-    from: Station,
+    from: Station | HostName,
     target: string,
     addressesOn: (site: Site) => readonly string[],
     { port = PORT, isOptional = false } = {},
   ): void => {
     for (const protocol of ['TCP', 'UDP']) {
       const ask = async (site: Site): Promise<string> => {
-        const source = from === outside ? outside : on(site, from);
-        const receivers = await Promise.all(
+        const source = stationOn(site, from);
+        const receipts = await Promise.all(
           addressesOn(site).map((address) => site.prober.probe(source, protocol, address, port)),
         );
-        return unique(receivers.filter((key) => key !== null)).join(', ') || NOTHING;
+        return unique(receipts.flatMap((each) => each?.receiver ?? [])).join(', ') || NOTHING;
       };
-      const subject = `${from.key} to ${target} over ${protocol}`;
+      const subject = `${stationOn(weave, from).key} to ${target} over ${protocol}`;
       questions.push({ kind: 'connection', subject, isOptional, ask });
     }
   };
   for (const to of containers) {
     const { host, service } = to.replica;
+    for (const network of to.addresses.keys()) {
+      add(host, `${to.key} on ${network}`, (site) => [on(site, to).addresses.get(network) ?? '']);
+    }
     for (const from of containers.filter((other) => other !== to)) {
       for (const network of to.addresses.keys()) {
         add(from, `${to.key} on ${network}`, (site) => [on(site, to).addresses.get(network) ?? '']);
@@ -83,7 +91,7 @@ export function listConnections(situation: Situation): Question[] {
     }
     const port = service.publishedPort;
     if (port === undefined) continue;
-    for (const from of [...containers, outside]) {
+    for (const from of [...containers, outside, host]) {
       add(from, `the published port of ${to.key}`, (site) => [site.machineOf(host).address], {
         port,
       });
@@ -101,6 +109,49 @@ export function listConnections(situation: Situation): Question[] {
   }
   return questions;
 }
+
+/** Asks what `eth0` is. With several networks, Docker itself may choose any of them. */
+export const listInterfaceNames = (situation: Situation): Question[] =>
+  listRunning(situation)
+    // A deliberate difference: `weave` is `ethwe0`, which may leave `eth0` to the gateway bridge.
+    .filter(({ key, addresses }) => !addresses.has(WEAVE) && !situation.weave.disconnected.has(key))
+    .map((container) => ({
+      kind: 'interface',
+      subject: `eth0 of ${container.key}`,
+      async ask(site) {
+        const { interfaces, addresses } = on(site, container);
+        const address = interfaces.find(({ device }) => device === 'eth0')?.address ?? NOTHING;
+        return [...addresses.values()].includes(address) ? 'one of its networks' : address;
+      },
+    }));
+
+/** Asks which address a container sees when the outside uses its published port. */
+export const listClientAddresses = (situation: Situation): Question[] =>
+  listRunning(situation).flatMap(({ key, replica: { host, service } }) => {
+    const port = service.publishedPort;
+    if (port === undefined) return [];
+    return ['TCP', 'UDP'].flatMap((protocol) =>
+      [(address: string) => address, toIpv6].map(
+        (inFamily): Question => ({
+          kind: 'client',
+          subject: `${inFamily(OUTSIDE_ADDRESS)} as ${key} sees it over ${protocol}`,
+          async ask(site) {
+            const machine = site.machineOf(host);
+            const receipt = await site.prober.probe(
+              situation.outside,
+              protocol,
+              inFamily(machine.address),
+              port,
+            );
+            const isHost = listInterfaces(netnsOf(machine)).some(
+              ({ address }) => address === receipt?.client,
+            );
+            return isHost ? 'an address of its host' : (receipt?.client ?? NOTHING);
+          },
+        }),
+      ),
+    );
+  });
 
 /** A name to look up. Generated names and IDs differ between the sides. */
 interface Name {

@@ -90,7 +90,14 @@ const print = (text: string): void =>
 const seconds = (ms: number): string => (ms / 1000).toFixed(1);
 const indent = (text: string): string => `    ${text.trim().replaceAll('\n', '\n    ')}`;
 
-const counts: Counts = { connection: 0, lookup: 0, 'reverse-lookup': 0, attack: 0 };
+const counts: Counts = {
+  connection: 0,
+  lookup: 0,
+  'reverse-lookup': 0,
+  attack: 0,
+  interface: 0,
+  client: 0,
+};
 /** The recovery times of each operation. */
 const recoveries = new Map<string, number[]>();
 const failedSeeds = new Set<number>();

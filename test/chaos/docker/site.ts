@@ -76,6 +76,8 @@ export class Site {
   readonly prober = new Prober();
   /** The running containers at the last `refresh`, by their replica's key. */
   containers: ReadonlyMap<string, Container> = new Map();
+  /** The keys of the containers that have ever been disconnected from a network. */
+  readonly disconnected = new Set<string>();
   readonly #application: Application;
   /** The engine that runs everything on bridges, or the hosts on Weave Net. */
   readonly #machines: Machine | Readonly<Record<HostName, Machine>>;
@@ -145,6 +147,7 @@ export class Site {
 
   /** Runs `docker COMMAND CONTAINER SUFFIX`. */
   async docker({ key, host }: Replica, command: string, suffix: string): Promise<void> {
+    if (command.startsWith('network disconnect')) this.disconnected.add(key);
     await this.machineOf(host).host.ok(`docker ${command} ${this.idOf(key)} ${suffix}`);
   }
 

@@ -11,7 +11,7 @@ import { IMAGE, packImage } from '../../support/lab/docker.js';
 import type { EngineName } from '../../support/lab/docker-engines.js';
 import { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { NEAR } from '../../support/lab/underlay.js';
+import { addAddresses, NEAR } from '../../support/lab/underlay.js';
 import { WholeHost } from '../../support/lab/whole-host.js';
 import { connectFrom, send } from '../../support/traffic/netns-sockets.js';
 import { holdFor } from '../../support/wait.js';
@@ -20,6 +20,8 @@ import { listen, type Station, serveUpstreamDns } from './probes.js';
 import { finishAll, type Machine, netnsOf } from './site.js';
 
 export const OUTSIDE_ADDRESS = '192.0.2.100';
+/** Returns the IPv6 address of the machine with this IPv4 address. */
+export const toIpv6 = (address: string): string => address.replace('192.0.2.', NEAR.ipv6);
 const ROUTER_API_PORT = 6784;
 /** How long a killed router stays down, so that the closed paths are probed without it. */
 const DOWNTIME_MS = 1500;
@@ -54,7 +56,8 @@ export class Testbed {
     const lab = new Lab();
     const network = { ...NEAR, ipv4: '192.0.2.' };
     const { hosts, switchNetns } = switchedHosts(lab, 4, { network, underlay: '4' });
-    lab.ip(switchNetns, [`addr add ${OUTSIDE_ADDRESS}/24 dev br0`]);
+    lab.ip(switchNetns, addAddresses([OUTSIDE_ADDRESS, toIpv6(OUTSIDE_ADDRESS)], 'br0'));
+    for (const { netns, address } of hosts) lab.ip(netns, addAddresses([toIpv6(address)], 'eth0'));
     const outside = { key: 'outside', netns: `/run/netns/${switchNetns}` };
     lab.onClose(listen(outside));
     lab.onClose(serveUpstreamDns(outside.netns));

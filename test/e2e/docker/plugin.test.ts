@@ -158,6 +158,36 @@ function assertCannotForge(
   );
 }
 
+/** Checks that the host's path to a container carries only the host's own connections. */
+async function assertOnlyHostReaches(
+  { host, docker }: Rig,
+  name: string,
+  address: string,
+): Promise<void> {
+  const own = findNic(`/run/netns/${host.netns}`, '10.36.0.0/21');
+  const target = findNic(`/proc/${await docker.pidOf(name)}/ns/net`, address);
+  const other = findNic(`/proc/${await docker.pidOf('c1')}/ns/net`, '10.36.0.0/21');
+  assert.equal(target.device, 'eth0');
+  shellIn(own, 'sysctl net.ipv4.ip_forward=1 net.ipv4.conf.weave.rp_filter=1');
+  shellIn(own, `ping -c1 -w${secondsUnderLoad(5)} ${address}`);
+  const count = () => [own, target, other].map((nic) => shellIn(nic, 'nstat -asz UdpNoPorts'));
+  const send = (from: Nic, to: string): void => {
+    const ips = { from: from.ipv4, to };
+    const packet = ipv4(ips, Protocol.udp, udp(ips, [9, 9], Buffer.alloc(0)));
+    const frame = ethernet({ from: from.mac, to: own.mac }, EtherType.ipv4, packet);
+    withNetns(from.netns, () => sendFrame(from.device, frame));
+  };
+  const before = count();
+  const hostAsSeen = address.replace(/\d+$/, '0');
+  for (const to of [hostAsSeen, own.ipv4]) send(target, to);
+  // With this route, the host masquerades a request as its own, and the container then replies.
+  shellIn(own, `ip route add ${address} dev weave`);
+  send(other, address);
+  send(target, hostAsSeen);
+  shellIn(own, `ip route delete ${address}`);
+  assert.deepEqual(count(), before, SAFETY_VIOLATION);
+}
+
 pluginTest("no port can use another container's addresses", async ({ host, docker, args }) => {
   const outside = '172.30.0.0/24';
   await docker.ok(
@@ -335,7 +365,7 @@ pluginTest(
     assert.match(await host.weaveOk('trace', 'c3', 'c1'), /^c1 \(10\.36\.8\.9\) on/m);
     assert.match((await host.weave('trace', 'c3', 'c2')).stdout, /FAULT: .* different subnets/);
     assert.doesNotMatch(await docker.exec('c3', 'ip', 'route'), /224/);
-    assert.match(await docker.exec('c3', 'ip', 'link', 'show', 'ethwe0'), /mtu 1200/);
+    assert.match(await docker.exec('c3', 'ip', 'link', 'show', 'eth0'), /mtu 1200/);
     const taken = await docker.docker('run', '--net=own', '--ip=10.36.8.9', IMAGE, 'true');
     assert.match(taken.stderr, /10\.36\.8\.9\/24 is already in use on this host by c1/);
     await docker.ok('network', 'disconnect', 'own', 'c1');
@@ -348,7 +378,7 @@ pluginTest(
     for (const name of ['shop', 'blog']) {
       await docker.ok(...create, name);
       await docker.run(`in-${name}`, `--net=${name}`, '--cap-add=NET_ADMIN');
-      await docker.exec(`in-${name}`, 'ip', 'route', 'add', '10.0.0.0/8', 'dev', 'ethwe0');
+      await docker.exec(`in-${name}`, 'ip', 'route', 'add', '10.0.0.0/8', 'dev', 'eth0');
       closed.push(await docker.addressOf(`in-${name}`, name));
     }
     const [inShop = '', inBlog = ''] = closed;
@@ -362,6 +392,8 @@ pluginTest(
       );
     assert.match((await host.weave('trace', 'in-shop', 'in-blog')).stdout, /FAULT: /);
     assert.match(await host.weaveOk('trace', 'in-shop', 'c2'), /^c2 \(10\.48\./m);
+    await assertOnlyHostReaches({ host, docker, args }, 'in-shop', inShop);
+    await assertOnlyHostReaches({ host, docker, args }, 'c3', await docker.addressOf('c3', 'own'));
     await docker.ok('network', 'disconnect', 'shop', 'c2');
     await docker.ok('rm', '-f', 'in-shop', 'in-blog');
 

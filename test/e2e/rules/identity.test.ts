@@ -182,6 +182,26 @@ async function testContainers(
     assert.doesNotMatch((await h1.weave('status')).stdout, /ignoring the label/);
   });
 
+  await t.test('a host needs a rule to reach its own container on a closed network', async () => {
+    await docker.ok(
+      'network',
+      'create',
+      '--internal',
+      '--driver=weavemesh',
+      '--ipam-driver=weavemesh',
+      'back',
+    );
+    await allow(h1, 'admin', 'safe');
+    await docker.run('safe', '--net=back');
+    const address = await docker.addressOf('safe', 'back');
+    const hostReaches = async (): Promise<boolean> =>
+      (await h1.lab.exec(h1.netns, [...PING, address])).code === 0;
+    await waitFor('its name', SOON_MS, async () => (await resolve(h2, 'safe')).includes(address));
+    assert.equal(await hostReaches(), false);
+    await allow(h1, 'h1', 'safe');
+    await waitFor('the rule to admit h1', SOON_MS, hostReaches);
+  });
+
   /** Each of these starts the container `tool`, which tries to be shop's `app` or `db`. */
   const attacks: Record<string, () => Promise<unknown>> = {
     "an image with a source's Compose labels": () => start('tool', 'claims-app'),

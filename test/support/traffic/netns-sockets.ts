@@ -1,7 +1,7 @@
 /** Opens sockets in this process that belong to the network namespace of a host or workload. */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { type RequestOptions, request } from 'node:http';
-import { connect, type Socket } from 'node:net';
+import { connect, isIP, type Socket } from 'node:net';
 import { text } from 'node:stream/consumers';
 import { withNetns } from '../../../lib/sys/netns.js';
 
@@ -11,7 +11,7 @@ export const REQUEST_TIMEOUT_MS = 10_000;
 const lookUpNow =
   (address?: string) =>
   (name: string, _options: unknown, callback: (error: null, ip: string, family: number) => void) =>
-    callback(null, address ?? name, 4);
+    callback(null, address ?? name, isIP(address ?? name));
 
 /** Opens a socket in the current namespace, and ignores its errors. Call it in `withNetns`. */
 export const openUdpSocket = (port: number, type: 'udp4' | 'udp6' = 'udp4'): UdpSocket =>
@@ -20,7 +20,9 @@ export const openUdpSocket = (port: number, type: 'udp4' | 'udp6' = 'udp4'): Udp
     .bind(port);
 
 export const connectFrom = (netns: string, address: string, port: number): Socket =>
-  withNetns(netns, () => connect({ host: 'peer', port, family: 4, lookup: lookUpNow(address) }));
+  withNetns(netns, () =>
+    connect({ host: 'peer', port, family: isIP(address) || 4, lookup: lookUpNow(address) }),
+  );
 
 /** Returns the body of an HTTP response. Throws unless the request succeeds. */
 export function send(options: RequestOptions, body?: string): Promise<string> {

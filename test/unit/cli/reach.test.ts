@@ -15,7 +15,7 @@ import { syntheticReport } from '../../support/browser/synthetic-network.js';
 import { fake } from '../../support/context.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
-import { composeContainer, withWorkloads } from '../../support/fakes/workload-report.js';
+import { composeContainer, dnsEntry, withWorkloads } from '../../support/fakes/workload-report.js';
 import { type CliFixture, fixture } from './fixture.js';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
@@ -493,6 +493,7 @@ test('weave trace fails between a host and a container that is only on closed ne
     composeContainer(H2, 'shop', 'db', ['10.50.1.2/24']),
     composeContainer(H2, 'shop', 'web', ['10.40.1.3/12', '10.50.1.3/24']),
     composeContainer(H2, 'shop', 'own', ['10.46.0.2/16']),
+    { entries: [dnsEntry(H2, 'weave:expose', 'host2', '10.40.0.0')] },
   ];
   const report = withWorkloads(meshReport(), containers);
   const docker = { containers: [], closedSubnets: ['10.50.1.0/24', '10.46.0.0/16'] };
@@ -502,6 +503,8 @@ test('weave trace fails between a host and a container that is only on closed ne
   for (const [from, to, code] of [
     ['host3', 'db.shop', 1],
     ['db.shop', 'host3', 1],
+    ['host2', 'db.shop', 0],
+    ['db.shop', 'host2', 1],
     ['host3', '10.50.1.3', 1],
     ['host3', 'own.shop', 1],
     ['host1', 'own.shop', 1],
