@@ -7,9 +7,10 @@
  *   SRV    10 60 8080 web.weave.local. priority, weight, port, target (RFC 2782)
  */
 
+import { toHex } from '../lib/core/bytes.js';
 import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.js';
 import { DecodeError } from '../lib/core/errors.js';
-import { parseIp } from '../lib/core/ip.js';
+import { ipv6Bytes, parseIp } from '../lib/core/ip.js';
 import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
 
 export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
@@ -106,12 +107,6 @@ function formatSrv({ priority, weight, port, target }: SrvData): string {
  */
 export function toReverseLookupName({ type, data }: DnsRecordData): string {
   if (type === 'A') return `${data.split('.').reverse().join('.')}.in-addr.arpa.`;
-  const [head = '', tail] = data.split('::');
-  const groupsOf = (part: string | undefined): string[] =>
-    part === undefined || part === '' ? [] : part.split(':');
-  const front = groupsOf(head);
-  const back = groupsOf(tail);
-  const zeros = new Array<string>(8 - front.length - back.length).fill('0');
-  const nibbles = [...front, ...zeros, ...back].map((group) => group.padStart(4, '0')).join('');
+  const nibbles = toHex(ipv6Bytes(data) as Uint8Array);
   return `${[...nibbles].reverse().join('.')}.ip6.arpa.`;
 }

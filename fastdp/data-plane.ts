@@ -50,7 +50,12 @@ import { DecryptResult } from './keys/aead-keys.js';
 import type { Pong } from './link/rtt-prober.js';
 import { TCP_SOURCE } from './link/tcp-fallback.js';
 import { LinkSupervisor } from './link-supervisor.js';
-import { type MacLookup, MacTable, type MacTableObserver } from './mac-table.js';
+import {
+  type MacLookup,
+  MacTable,
+  type MacTableObserver,
+  type MacTableOptions,
+} from './mac-table.js';
 import { ArpUnicastConverter } from './outbound/arp-unicast-converter.js';
 import { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
 import { EndToEndFrameSealer } from './outbound/end-to-end-frame-sealer.js';
@@ -65,17 +70,12 @@ import { isRunOfPieces } from './packet/pieces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
 
-export interface DataPlaneOptions {
-  readonly localPeer: PeerName;
+export interface DataPlaneOptions extends MacTableOptions {
   /**
    * A random key for the tokens in path probes, so that even the neighbour cannot answer a probe
    * that went to a third party. Simulations omit it.
    */
   readonly pathSecret?: string;
-  /** Maximum size of the MAC table. Defaults to 65,536. */
-  readonly maxMacs?: number;
-  /** Maximum number of MAC table entries per peer. Defaults to 16,384. */
-  readonly maxMacsPerPeer?: number;
   /**
    * Whether to accept unencrypted frames only from the address that the neighbour's heartbeats come
    * from. Defaults to true. Encrypted frames are accepted from any address.

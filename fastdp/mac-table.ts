@@ -17,7 +17,9 @@ import { TokenBucket } from '../lib/core/rate-limits.js';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;
+  /** Maximum size of the table. Defaults to 65,536. */
   readonly maxMacs?: number;
+  /** Maximum number of entries per peer. Defaults to 16,384. */
   readonly maxMacsPerPeer?: number;
 }
 

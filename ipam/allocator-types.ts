@@ -1,6 +1,5 @@
 /**
- * Defines the allocator's inputs and outputs. Persistence, the API, workloads and the mesh depend
- * only on these types. `Allocator` in allocator.ts implements `IpamStateMachine`.
+ * Defines the allocator's inputs and outputs. The state machine is `Allocator` in allocator.ts.
  *
  * The caller provides the clock, storage and sockets. After every input, including gossip, it must
  * call `pollAction` until that returns null, and finish each action before polling the next. A
@@ -14,10 +13,9 @@ import type { LogFields } from '../lib/core/log.js';
 import type { Mac } from '../lib/core/mac.js';
 import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../lib/core/peer-name.js';
-import type { Problem } from '../lib/core/problem.js';
 import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
 import type { Random } from '../lib/core/random.js';
-import type { GossipChannel, GossipData } from '../mesh/gossip-channel.js';
+import type { GossipData } from '../mesh/gossip-channel.js';
 import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
 
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */
@@ -456,16 +454,11 @@ export interface IpamStatus {
    * around the end of the allocation range is listed as two ranges. The list is empty if there is
    * no ring yet.
    */
-  readonly entries: readonly {
-    readonly token: Ipv4;
+  readonly entries: readonly (RingEntry & {
     readonly size: number;
-    /** The free addresses that the owner last reported for the whole ring entry. */
-    readonly free: number;
-    readonly peer: PeerName;
     readonly nickname: string;
     readonly known: boolean;
-    readonly version: number;
-  }[];
+  })[];
   /** Range owners, with the local peer first and the rest sorted by peer name. */
   readonly owners: readonly RangeOwnerStatus[];
   readonly pendingClaims: readonly { readonly ident: string; readonly cidr: NumericIpv4Cidr }[];
@@ -498,139 +491,3 @@ export type LocalConflictStatus = Pick<
   IpamStatus,
   'stranded' | 'duplicates' | 'moved' | 'conflict'
 >;
-
-/**
- * The allocator's state machine. It is declared as an interface so that API tests can substitute a
- * fake allocator.
- */
-export interface IpamStateMachine extends GossipChannel {
-  /**
-   * Starts the allocator. Call this once, before any other input and before registering the
-   * channel.
-   * @param snapshot The last persisted state, or null. A snapshot from another peer or allocation
-   *   range is ignored, and the return value says so.
-   * @param preClaims Addresses that are already in use, for example on the bridge.
-   */
-  start(
-    snapshot: IpamSnapshot | null,
-    preClaims: readonly ExistingAllocation[],
-    nowMs: number,
-  ): SnapshotRestoreOutcome;
-
-  /**
-   * Requests a free address, and returns the ID of the request. The result arrives later, when
-   * `pollAction` returns a `complete` action with that ID. `claim`, `prime` and `takeOver` deliver
-   * their results in the same way.
-   */
-  allocate(request: AllocateAddressRequest, nowMs: number): IpamRequestId;
-  claim(request: ClaimAddressRequest, nowMs: number): IpamRequestId;
-  /**
-   * Starts the vote that divides the allocation range among peers, if it is still needed. The
-   * request completes once the range has been divided.
-   */
-  prime(nowMs: number): IpamRequestId;
-  /**
-   * Takes over the ranges of a dead peer, provided that all reachable v3 peers agree that it is
-   * dead. Always fails while the peer is in the topology.
-   * @param peer The peer's nickname or formatted peer name.
-   */
-  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): IpamRequestId;
-  /** Cancels a request. Does nothing if the request has already completed. */
-  cancel(id: IpamRequestId, nowMs: number): void;
-
-  /**
-   * Records an address that was found in use on this host, regardless of which peer owns its range.
-   */
-  adopt(found: ExistingAllocation, nowMs: number): void;
-  /**
-   * Releases one address immediately.
-   * @throws {RequestError} `ipam-not-found` if the address is not allocated to the workload
-   *   `ident`.
-   */
-  free(ident: string, address: Ipv4, nowMs: number): void;
-  /**
-   * Releases all addresses that are allocated to the workload `ident`.
-   * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
-   */
-  freeAll(ident: string, nowMs: number): void;
-  /**
-   * Returns the addresses of the workload `ident` that are within `subnet`. If `subnet` is null,
-   * the default subnet is used. The subnet's network and broadcast addresses are never returned.
-   */
-  lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[];
-  list(): readonly OwnedAddresses[];
-  /**
-   * Returns the ID of the local workload that the address is allocated to, or null if the address
-   * is not allocated on this host.
-   */
-  findOwner(address: Ipv4): string | null;
-
-  /**
-   * Returns up to `count` free addresses in this peer's address ranges that are higher than
-   * `after`. These addresses are likely to be allocated next.
-   */
-  nextFree(after: Ipv4, count: number): readonly Ipv4[];
-  /**
-   * Records that a device answers ARP requests for an address that no allocator assigned to it.
-   * Returns false if the report is ignored because too many such addresses are already recorded.
-   */
-  recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean;
-  /**
-   * Returns the addresses that devices were found to be using although IPAM did not assign them.
-   * The caller should probe these addresses again periodically.
-   */
-  unmanagedAddresses(): readonly UnmanagedAddressStatus[];
-  /** Forgets an unmanaged address that no longer answers ARP requests. */
-  forgetUnmanaged(address: Ipv4, nowMs: number): void;
-
-  /**
-   * Cancels the pending requests of a workload that has exited. Its addresses stay allocated for
-   * now.
-   */
-  cancelRequestsFor(ident: string, nowMs: number): void;
-  /**
-   * Handles the permanent removal of a workload. Its addresses are released if they were requested
-   * with the `watched` option.
-   */
-  handleWorkloadRemoved(ident: string, nowMs: number): void;
-
-  /**
-   * Leaves the network permanently. Cancels pending requests and transfers all of this peer's
-   * address ranges, including allocated addresses, to another peer. Later requests fail with
-   * `ipam-leaving`.
-   */
-  leave(nowMs: number): void;
-  /** Handles peers joining or leaving. It is cheap enough to call after every topology change. */
-  handlePeersChanged(nowMs: number): void;
-
-  /**
-   * Pauses allocation after the process has stalled or the host has been suspended. Other peers may
-   * have taken over this peer's address ranges in the meantime. Allocation resumes when another
-   * range owner confirms that they have not.
-   * @param isCertain False if the only evidence of a stall is a jump in the wall clock. In that
-   *   case, the pause has a short timeout.
-   */
-  handleStall(nowMs: number, isCertain: boolean): void;
-
-  handleTimeout(nowMs: number): void;
-  nextTimeoutMs(): number;
-  /**
-   * Returns the next action for the caller to perform, such as a disk write or a message to send.
-   * Returns null if there is none. The caller must finish each action before it polls for the next.
-   */
-  pollAction(): IpamAction | null;
-
-  status(nowMs: number): IpamStatus;
-  localConflicts(): LocalConflictStatus;
-  /** Event counters for metrics, keyed by a stable name. */
-  readonly counters: Readonly<Record<string, number>>;
-  /**
-   * Whether the address conflict check is still running. The host must not send traffic until it
-   * finishes.
-   */
-  readonly isCheckingConflicts: boolean;
-  /**
-   * Returns all problems and blocked requests, with their causes.
-   */
-  listProblems(nowMs: number): readonly Problem[];
-}

@@ -15,7 +15,7 @@ import { formatMac } from '../lib/core/mac.js';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
-import type { DigestSyncState, GossipData } from '../mesh/gossip-channel.js';
+import type { DigestSyncState, GossipChannel, GossipData } from '../mesh/gossip-channel.js';
 import { IpamActionQueue } from './action-queue.js';
 import { AddressConflictCheck } from './address-conflict-check.js';
 import { AllocationState } from './allocation/allocation-state.js';
@@ -33,7 +33,6 @@ import {
   type IpamRequestId,
   type IpamSnapshot,
   type IpamStateDelta,
-  type IpamStateMachine,
   type IpamStatus,
   type LocalConflictStatus,
   type OwnedAddresses,
@@ -77,7 +76,10 @@ import {
 import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.js';
 
-export class Allocator implements IpamStateMachine {
+/** The allocator's public members, for which tests can substitute a fake. */
+export type IpamStateMachine = Omit<Allocator, keyof GossipChannel> & GossipChannel;
+
+export class Allocator implements GossipChannel {
   readonly name = IPAM_CHANNEL;
   /**
    * Provides a hash of the IPAM state. Neighbours compare hashes, and only exchange the state if
@@ -87,6 +89,7 @@ export class Allocator implements IpamStateMachine {
     digests: () => new Map([[0, this.#sender.digestState()]]),
     stateOf: () => this.#gossipData,
   };
+  /** Event counters for metrics, keyed by a stable name. */
   readonly counters: Record<string, number> = {};
   readonly #options: IpamOptions;
   readonly #peers: IpamPeerTable;
@@ -241,6 +244,13 @@ export class Allocator implements IpamStateMachine {
     this.#requests = requests;
   }
 
+  /**
+   * Starts the allocator. Call this once, before any other input and before registering the
+   * channel.
+   * @param snapshot The last persisted state, or null. A snapshot from another peer or allocation
+   *   range is ignored, and the return value says so.
+   * @param preClaims Addresses that are already in use, for example on the bridge.
+   */
   start(
     snapshot: IpamSnapshot | null,
     preClaims: readonly ExistingAllocation[],
@@ -280,6 +290,11 @@ export class Allocator implements IpamStateMachine {
     return outcome;
   }
 
+  /**
+   * Requests a free address, and returns the ID of the request. The result arrives later, when
+   * `pollAction` returns a `complete` action with that ID. `claim`, `prime` and `takeOver` deliver
+   * their results in the same way.
+   */
   allocate(request: AllocateAddressRequest, nowMs: number): IpamRequestId {
     const subnet = request.subnet ?? this.#options.defaultSubnet;
     const what = `Allocate request for ${request.ident}`;
@@ -296,6 +311,9 @@ export class Allocator implements IpamStateMachine {
     return this.#startRequest(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
   }
 
+  /**
+   * Records an address that was found in use on this host, regardless of which peer owns its range.
+   */
   adopt({ ident, cidr, watched }: ExistingAllocation, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#unmanagedAddresses.forget(cidr.address);
@@ -305,10 +323,19 @@ export class Allocator implements IpamStateMachine {
     this.#finishInput(nowMs);
   }
 
+  /**
+   * Starts the vote that divides the allocation range among peers, if it is still needed. The
+   * request completes once the range has been divided.
+   */
   prime(nowMs: number): IpamRequestId {
     return this.#startRequest('Prime request', nowMs, (id) => this.#requests.prime(id));
   }
 
+  /**
+   * Takes over the ranges of a dead peer, provided that all reachable v3 peers agree that it is
+   * dead. Always fails while the peer is in the topology.
+   * @param peer The peer's nickname or formatted peer name.
+   */
   takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): IpamRequestId {
     this.handlePeersChanged(nowMs);
     return this.#startRequest('Takeover', nowMs, (id) =>
@@ -316,11 +343,17 @@ export class Allocator implements IpamStateMachine {
     );
   }
 
+  /** Cancels a request. Does nothing if the request has already completed. */
   cancel(id: IpamRequestId, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#requests.cancel(id);
   }
 
+  /**
+   * Releases one address immediately.
+   * @throws {RequestError} `ipam-not-found` if the address is not allocated to the workload
+   *   `ident`.
+   */
   free(ident: string, address: Ipv4, nowMs: number): void {
     const key = ident === ANONYMOUS_OWNER_ID ? formatIpv4(address) : ident;
     if (!this.#allocationState.release(key, address)) {
@@ -330,6 +363,10 @@ export class Allocator implements IpamStateMachine {
     this.#handleAddressesReleased(nowMs);
   }
 
+  /**
+   * Releases all addresses that are allocated to the workload `ident`.
+   * @throws {RequestError} `ipam-not-found` if the workload has no addresses.
+   */
   freeAll(ident: string, nowMs: number): void {
     if (this.#allocationState.allocations.cidrsOf(ident).length === 0) {
       throw new RequestError('ipam-not-found', `Delete: no addresses for ${ident}`);
@@ -338,6 +375,10 @@ export class Allocator implements IpamStateMachine {
     this.#handleAddressesReleased(nowMs);
   }
 
+  /**
+   * Returns the addresses of the workload `ident` that are within `subnet`. If `subnet` is null,
+   * the default subnet is used. The subnet's network and broadcast addresses are never returned.
+   */
   lookup(ident: string, subnet: NumericIpv4Cidr | null): readonly NumericIpv4Cidr[] {
     const range = cidrToHostRange(subnet ?? this.#options.defaultSubnet);
     return this.#allocationState.allocations
@@ -349,14 +390,26 @@ export class Allocator implements IpamStateMachine {
     return this.#allocationState.allocations.list();
   }
 
+  /**
+   * Returns the ID of the local workload that the address is allocated to, or null if the address
+   * is not allocated on this host.
+   */
   findOwner(address: Ipv4): string | null {
     return this.#allocationState.allocations.findOwner(address) ?? null;
   }
 
+  /**
+   * Returns up to `count` free addresses in this peer's address ranges that are higher than
+   * `after`. These addresses are likely to be allocated next.
+   */
   nextFree(after: Ipv4, count: number): readonly Ipv4[] {
     return this.#allocationState.space.nextFree(after, count);
   }
 
+  /**
+   * Records that a device answers ARP requests for an address that no allocator assigned to it.
+   * Returns false if the report is ignored because too many such addresses are already recorded.
+   */
   recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean {
     const isNew = !this.#unmanagedAddresses.list.some(
       ({ address }) => address === unmanaged.address,
@@ -379,21 +432,34 @@ export class Allocator implements IpamStateMachine {
     return isCredible;
   }
 
+  /**
+   * Returns the addresses that devices were found to be using although IPAM did not assign them.
+   * The caller should probe these addresses again periodically.
+   */
   unmanagedAddresses(): readonly UnmanagedAddressStatus[] {
     return this.#unmanagedAddresses.list;
   }
 
+  /** Forgets an unmanaged address that no longer answers ARP requests. */
   forgetUnmanaged(address: Ipv4, nowMs: number): void {
     this.#unmanagedAddresses.forget(address);
     this.#requests.retry(nowMs);
     this.#finishInput(nowMs);
   }
 
+  /**
+   * Cancels the pending requests of a workload that has exited. Its addresses stay allocated for
+   * now.
+   */
   cancelRequestsFor(ident: string, nowMs: number): void {
     this.#requests.cancelRequestsFor(ident);
     this.#finishInput(nowMs);
   }
 
+  /**
+   * Handles the permanent removal of a workload. Its addresses are released if they were requested
+   * with the `watched` option.
+   */
   handleWorkloadRemoved(ident: string, nowMs: number): void {
     this.#requests.cancelRequestsFor(ident);
     if (!this.#allocationState.allocations.isWatched(ident)) return;
@@ -401,6 +467,11 @@ export class Allocator implements IpamStateMachine {
     this.#handleAddressesReleased(nowMs);
   }
 
+  /**
+   * Leaves the network permanently. Cancels pending requests and transfers all of this peer's
+   * address ranges, including allocated addresses, to another peer. Later requests fail with
+   * `ipam-leaving`.
+   */
   leave(nowMs: number): void {
     this.#nowMs = nowMs;
     this.#localRanges.markLeaving();
@@ -434,6 +505,7 @@ export class Allocator implements IpamStateMachine {
     });
   }
 
+  /** Handles peers joining or leaving. It is cheap enough to call after every topology change. */
   handlePeersChanged(nowMs: number): void {
     this.#nowMs = nowMs;
     const owners = this.#allocationState.ring.owners();
@@ -444,6 +516,13 @@ export class Allocator implements IpamStateMachine {
     this.#releaseRevokedRanges(nowMs);
   }
 
+  /**
+   * Pauses allocation after the process has stalled or the host has been suspended. Other peers may
+   * have taken over this peer's address ranges in the meantime. Allocation resumes when another
+   * range owner confirms that they have not.
+   * @param isCertain False if the only evidence of a stall is a jump in the wall clock. In that
+   *   case, the pause has a short timeout.
+   */
   handleStall(nowMs: number, isCertain: boolean): void {
     this.#nowMs = nowMs;
     this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
@@ -519,6 +598,10 @@ export class Allocator implements IpamStateMachine {
     );
   }
 
+  /**
+   * Returns the next action for the caller to perform, such as a disk write or a message to send.
+   * Returns null if there is none. The caller must finish each action before it polls for the next.
+   */
   pollAction(): IpamAction | null {
     return this.#outbox.poll();
   }
@@ -531,11 +614,18 @@ export class Allocator implements IpamStateMachine {
     return buildLocalConflictStatus(this.#statusInputs());
   }
 
+  /**
+   * Whether the address conflict check is still running. The host must not send traffic until it
+   * finishes.
+   */
   get isCheckingConflicts(): boolean {
     const { allocations, ring } = this.#allocationState;
     return !this.#conflictCheck.isFinished && allocations.allocatedWithin([ring.range]).length > 0;
   }
 
+  /**
+   * Returns all problems and blocked requests, with their causes.
+   */
   listProblems(nowMs: number): readonly Problem[] {
     return explainIpamProblems(this.#statusInputs(), this.status(nowMs), nowMs);
   }

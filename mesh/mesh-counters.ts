@@ -16,10 +16,6 @@ export class MeshCounters {
     this.#counts.set(key, (this.#counts.get(key) ?? 0) + 1);
   }
 
-  get(name: string): number {
-    return this.#counts.get(name) ?? 0;
-  }
-
   all(): Record<string, number> {
     return Object.fromEntries(this.#counts);
   }

@@ -8,6 +8,7 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { TransportAttributes } from './overlay-transport.js';
 import type { HolePunchFailure } from './pair/hole-punch-manager.js';
+import type { PeerIdentity } from './topology/peer-entry.js';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;
@@ -18,13 +19,8 @@ export interface PeerConnectionStatus {
   readonly established: boolean;
 }
 
-export interface PeerStatus {
-  readonly name: PeerName;
-  readonly nickname: string;
-  readonly uid: bigint;
+export interface PeerStatus extends PeerIdentity {
   readonly version: bigint;
-  /** The 12-bit ID that identifies the peer in VXLAN headers, or null if it has none. */
-  readonly shortId: number | null;
   readonly connections: readonly PeerConnectionStatus[];
 }
 

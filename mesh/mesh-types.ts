@@ -96,19 +96,6 @@ export interface MeshDeps {
   readonly log: Logger;
 }
 
-/** An accepted or dialled TCP connection. Addresses are formatted as `ip:port`. */
-export interface NewTcpConnection {
-  /** A connection ID that is unique within this process and never reused. */
-  readonly connId: number;
-  readonly remoteAddr: string;
-  readonly localAddr: string;
-  /**
-   * For an outbound connection, the `target` value of the `dial` action that opened it. Defaults to
-   * `remoteAddr`.
-   */
-  readonly target?: string;
-}
-
 export type MeshAction =
   | DialAction
   /**

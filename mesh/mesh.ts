@@ -29,13 +29,14 @@ import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from '.
 import { TrustRecordChannel } from './members/trust-record-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshStatus } from './mesh-status-types.js';
-import type { MeshAction, MeshDeps, MeshOptions, NewTcpConnection } from './mesh-types.js';
+import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.js';
 import { NeighbourManager } from './neighbour-manager.js';
 import type { DataCipher } from './overlay-transport.js';
 import { HostEndpoints } from './pair/host-endpoints.js';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
+import type { NewTcpConnection } from './peer/connection.js';
 import {
   decideIdentityChange,
   type IdentityChallenge,

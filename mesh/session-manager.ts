@@ -20,11 +20,10 @@ import {
   parseIpOrNull,
 } from '../lib/core/ip.js';
 import type { RateLimitedLog } from '../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import type { PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { Random } from '../lib/core/random.js';
 import { computeRateLimitKey } from '../lib/core/rate-limits.js';
-import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
 import {
   AdmissionControl,
   type AdmissionEvent,
@@ -32,13 +31,14 @@ import {
 } from './admission-control.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshCounters } from './mesh-counters.js';
-import type { MeshAction, MeshOptions, NewTcpConnection } from './mesh-types.js';
+import type { MeshAction, MeshOptions } from './mesh-types.js';
 import type { DataCipher } from './overlay-transport.js';
 import { AcceptRateLimiter } from './peer/accept-rate-limiter.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
-import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
-import type { PeerAdmittedDecision } from './peer/decide-admission.js';
+import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from './peer/connection.js';
+import { describePeer, type PeerAdmittedDecision } from './peer/decide-admission.js';
 import { buildOpenConnectionsHandshakeField } from './peer/detect-stale-connection.js';
+import type { DialError } from './peer/dial-target.js';
 import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.js';
 import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.js';
 import type { RekeyAction } from './peer/session-rekeyer.js';
@@ -143,10 +143,7 @@ export class SessionManager {
   readonly #refusals = new RefusedConnectionLog();
   readonly admission: AdmissionControl;
   /** The last close reason for each peer. */
-  readonly #lastCloseReasons = new LRUCache<
-    PeerName,
-    { readonly code: string; readonly text: string }
-  >({
+  readonly #lastCloseReasons = new LRUCache<PeerName, DialError>({
     max: MAX_REMEMBERED_ENDS,
   });
   /** The sessions that may outlive their sockets, with the peer's current address. */
@@ -179,7 +176,7 @@ export class SessionManager {
   }
 
   /** Returns the error that ended the last session with a peer, unless a newer session works. */
-  lastErrorOf(peer: PeerName): { readonly code: string; readonly text: string } | null {
+  lastErrorOf(peer: PeerName): DialError | null {
     return this.#lastCloseReasons.peek(peer) ?? null;
   }
 
@@ -367,7 +364,7 @@ export class SessionManager {
         : { code: 'data-path-lost', text: 'the data path has stopped working' };
     const { connId, remoteAddr, introduction } = session;
     const text = 'connection is not carrying data';
-    const peer = `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`;
+    const peer = describePeer(introduction);
     this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
     this.#endMove(session, nowMs);
     // Probe the TCP connection too. If that connection is dead, redialling may find another path to
@@ -654,12 +651,7 @@ export class SessionManager {
     nowMs: number,
   ): void {
     const { connId, remoteAddr, outbound, introduction } = session;
-    const peer =
-      introduction === null
-        ? {}
-        : {
-            peer: `${formatPeerName(introduction.name)}(${truncateForErrorMessage(introduction.nickname)})`,
-          };
+    const peer = introduction === null ? {} : { peer: describePeer(introduction) };
     const kind = introduction === null ? `${text}: stranger` : text;
     this.#deps.log.info(kind, text, { connId, remoteAddr, outbound, ...peer, ...fields }, nowMs);
   }

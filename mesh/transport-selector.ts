@@ -39,7 +39,6 @@ export type TransportSelectorAction =
       readonly overlay: string;
       readonly udpFault?: string;
     }
-  | Extract<TransportEvent, { type: 'datagram' }>
   /** No overlay transport currently works in both directions. The transports keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
   /** Traffic has moved to a different overlay transport. */
@@ -62,9 +61,7 @@ export type TransportSelectorAction =
    * `epoch` is the key's sequence number.
    */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
-  /** The neighbour has reported the source address from which it receives this host's datagrams. */
-  | Extract<TransportEvent, { type: 'seen' }>
-  | Extract<TransportEvent, { type: 'cost' | 'moved' }>
+  | Extract<TransportEvent, { type: 'cost' | 'datagram' | 'moved' | 'seen' }>
   | TransportPeerEvent;
 
 /**
@@ -244,9 +241,8 @@ export class TransportSelector {
   }
 
   confirm(connId: number): void {
-    for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
-      if (state !== 'failed') transport.confirm(connId);
-    }
+    for (const transport of liveTransports(this.#connections.get(connId)))
+      transport.confirm(connId);
   }
 
   /**
@@ -305,10 +301,9 @@ export class TransportSelector {
    * that key.
    */
   useNewKey(connId: number): void {
-    const { isEncrypted = false, candidates = [] } = this.#connections.get(connId) ?? {};
-    for (const { transport, state } of candidates) {
-      if (isEncrypted && state !== 'failed') transport.useNewKey?.(connId);
-    }
+    const connection = this.#connections.get(connId);
+    if (!connection?.isEncrypted) return;
+    for (const transport of liveTransports(connection)) transport.useNewKey?.(connId);
   }
 
   /** Moves a connection's datagrams to TCP, and stops the transports that can only use UDP. */
@@ -329,9 +324,8 @@ export class TransportSelector {
 
   /** Makes every transport of a connection check that its path still works. */
   testPath(connId: number, isTcpLost?: boolean): void {
-    for (const { transport, state } of this.#connections.get(connId)?.candidates ?? []) {
-      if (state !== 'failed') transport.testPath?.(connId, isTcpLost);
-    }
+    for (const transport of liveTransports(this.#connections.get(connId)))
+      transport.testPath?.(connId, isTcpLost);
   }
 
   setEndpoints(connId: number, endpoints: readonly Endpoint[]): void {
@@ -342,9 +336,7 @@ export class TransportSelector {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
     this.#connections.delete(connId);
-    for (const { transport, state } of connection.candidates) {
-      if (state !== 'failed') transport.stop(connId, isFinal);
-    }
+    for (const transport of liveTransports(connection)) transport.stop(connId, isFinal);
   }
 
   setForwarding(tables: ForwardingTables): void {
@@ -424,9 +416,8 @@ export class TransportSelector {
         this.#actions.push(event);
         break;
       case 'traffic':
-        for (const { transport: other, state } of connection.candidates) {
-          if (state !== 'failed') other.noteTraffic?.(event.connId, event.traffic);
-        }
+        for (const other of liveTransports(connection))
+          other.noteTraffic?.(event.connId, event.traffic);
         break;
       case 'path-in-doubt':
         this.testPath(event.connId);
@@ -582,4 +573,10 @@ function explainChoice(connection: ConnectionTransports, inUse: TransportCandida
   if (connection.candidates.length === 1)
     return `${name} is the only transport that both ends support.`;
   return `${name} is the best working transport${suffix}.`;
+}
+
+/** Yields the transports of a connection that have not failed. */
+function* liveTransports(connection?: ConnectionTransports): Iterable<OverlayTransport> {
+  for (const { transport, state } of connection?.candidates ?? [])
+    if (state !== 'failed') yield transport;
 }

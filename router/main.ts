@@ -14,7 +14,7 @@ import { HealthTracker } from '../lib/core/health-tracker.js';
 import { readPackageVersion } from '../lib/core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
-import { type Logger, SwitchableLogger, silentLogger } from '../lib/core/log.js';
+import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { Scope } from '../lib/core/scope.js';
 import { LogFile } from '../lib/sys/files.js';
@@ -85,7 +85,11 @@ const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
 /** The process in which a router runs: its log, its signals and the ways in which it exits. */
 class Daemon {
   readonly #first: LoadedConfig;
-  readonly #log: SwitchableLogger;
+  /** The logger for the current settings, which a reload replaces. */
+  #logTarget: Logger;
+  readonly #log = createForwardingLogger((level, text, fields) =>
+    this.#logTarget[level](text, fields),
+  );
   readonly #exitReason: ExitReasonRecorder;
   readonly #successor: SuccessorProcess;
   readonly #scope: Scope;
@@ -96,7 +100,7 @@ class Daemon {
   /** @param first The configuration without the settings that come from a Kubernetes cluster. */
   constructor(first: LoadedConfig) {
     this.#first = first;
-    this.#log = new SwitchableLogger(createLog(first.config));
+    this.#logTarget = createLog(first.config);
     this.#exitReason = new ExitReasonRecorder(first.config.dbPrefix);
     this.#scope = new Scope(this.#log);
     this.#successor = new SuccessorProcess({
@@ -165,7 +169,7 @@ class Daemon {
       health,
       startSuccessor: () => successor.start(),
       applyLogOptions: (changed) => {
-        log.target = createLog(changed);
+        this.#logTarget = createLog(changed);
       },
     });
     const installation = createInstallationFeature(loaded, {

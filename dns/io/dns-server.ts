@@ -141,7 +141,7 @@ export class DnsServer {
     });
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
     this.#forwarder = new DnsForwarder(
-      { timeoutMs, ...(upstreamPort === undefined ? {} : { upstreamPort }) },
+      { timeoutMs, upstreamPort },
       { upstreams: this.#upstreams, counters: this.#counters, clock, random },
     );
     const zone = { domain: options.domain, ttlSeconds };

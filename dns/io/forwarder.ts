@@ -33,7 +33,7 @@ const TC = 0x02;
 export interface DnsForwarderOptions {
   /** Timeout for each query to an upstream resolver. */
   readonly timeoutMs: number;
-  readonly upstreamPort?: number;
+  readonly upstreamPort?: number | undefined;
 }
 
 export interface DnsForwarderDeps {

@@ -2,6 +2,8 @@
  * Serves DNS over TCP on one address. Messages are length-prefixed and may be answered in any order
  * (RFC 7766). Clients that are too slow to send or read are disconnected.
  */
+
+import { once } from 'node:events';
 import { createServer, type Socket } from 'node:net';
 import { listBusiestSourceEntries } from '../../lib/core/rate-limits.js';
 import type { DnsSocketListener } from './udp-listener.js';
@@ -46,14 +48,9 @@ export async function listenForDnsOverTcp(
     serve(socket, client, handle);
     if (clients.size > MAX_CONNECTIONS) listBusiestSourceEntries(clients)[0]?.destroy();
   });
-  await new Promise<void>((resolve, reject) => {
-    server.once('error', reject);
-    const target = fd === undefined ? { host: address, port, ipv6Only: true } : { fd };
-    server.listen({ ...target, exclusive: true }, () => {
-      server.removeListener('error', reject);
-      resolve();
-    });
-  });
+
+  const target = fd === undefined ? { host: address, port, ipv6Only: true } : { fd };
+  await once(server.listen({ ...target, exclusive: true }), 'listening');
   // Ignore accept errors. The client will retry.
   server.on('error', () => undefined);
   const bound = server.address();

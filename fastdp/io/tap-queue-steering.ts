@@ -106,7 +106,7 @@ export class SharedMacTable implements MacTableObserver, ReadonlyMacTable {
 
   constructor(localPeer: PeerName, { macMapFd, macMapChangeCount }: QueueSteeringHandles) {
     this.#localPeer = localPeer;
-    this.#map = BpfMap.adopt(macMapFd, 'weave_where', SHAPE);
+    this.#map = new BpfMap(macMapFd, 'weave_where', SHAPE);
     this.#changeCount = new Int32Array(macMapChangeCount);
   }
 

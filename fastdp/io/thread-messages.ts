@@ -15,7 +15,6 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type {
   ForwardingTables,
-  LinkTraffic,
   PairKey,
   TransportConnectionParams,
   TransportEvent,
@@ -63,22 +62,14 @@ export interface DataPlaneThreadOptions {
 export type DataPlaneCommand =
   | { readonly type: 'prepare'; readonly peering: TransportConnectionParams }
   | { readonly type: 'confirm'; readonly connId: number }
-  | {
-      readonly type: 'control';
-      readonly connId: number;
-      readonly subTag: number;
-      readonly data: Uint8Array;
-    }
+  | Extract<TransportEvent, { type: 'control' | 'datagram' | 'traffic' }>
   | {
       readonly type: 'renew-key';
       readonly connId: number;
       readonly epoch: number;
       readonly key: Uint8Array;
     }
-  /** Delivers a datagram that arrived over the connection's TCP session. */
-  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   | { readonly type: 'use-new-key'; readonly connId: number }
-  | { readonly type: 'traffic'; readonly connId: number; readonly traffic: LinkTraffic }
   | { readonly type: 'endpoints'; readonly connId: number; readonly endpoints: readonly Endpoint[] }
   | { readonly type: 'test-path'; readonly connId: number; readonly isTcpLost: boolean }
   | { readonly type: 'force-tcp'; readonly connId: number }

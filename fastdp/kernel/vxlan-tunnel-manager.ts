@@ -89,7 +89,7 @@ export interface RecordedHeartbeats {
   readonly lengthAndVersion: Uint8Array;
 }
 
-/** Cumulative number of frames and bytes that the kernel has exchanged with a peer. */
+/** Cumulative traffic counters for a peer. A GSO frame counts as the number of its segments. */
 export interface FrameCounts {
   readonly framesSent: number;
   readonly framesReceived: number;

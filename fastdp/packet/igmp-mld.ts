@@ -2,10 +2,11 @@
  * Classifies multicast frames, parses IGMP and MLD reports, and builds queries.
  * Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761 (PIM).
  */
+
+import type { Family } from '../../lib/core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.js';
 import {
-  type IpFamily,
   isSnoopedGroup,
   type MulticastMembershipQuery,
   type MulticastMembershipReport,
@@ -72,7 +73,7 @@ const INCLUDE = [1, 3];
 const BLOCK_OLD_SOURCES = 6;
 
 /** Returns the address family of a frame, which must have an IP header. */
-export const getFrameIpFamily = ({ kind }: Frame): IpFamily => (kind === FrameKind.ipv4 ? 4 : 6);
+export const getFrameIpFamily = ({ kind }: Frame): Family => (kind === FrameKind.ipv4 ? 4 : 6);
 
 /** Returns the buffer offset of the frame's destination IP address. */
 export const getMulticastDestinationOffset = ({ kind, offset, ipOffset }: Frame): number =>

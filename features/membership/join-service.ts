@@ -111,7 +111,7 @@ export class JoinService {
    */
   readonly #queuedConnections = new Map<number, QueuedJoinConnection>();
   #nextConnId = 0;
-  #acceptTimer: NodeJS.Timeout | null = null;
+  #acceptTimer: NodeJS.Timeout | undefined;
   #joinedCount = 0;
   #refusedCount = 0;
 
@@ -379,8 +379,7 @@ export class JoinService {
    */
   #startQueuedConnections(): void {
     const nowMs = this.#context.env.clock.nowMs();
-    if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
-    this.#acceptTimer = null;
+    clearTimeout(this.#acceptTimer);
     if (this.#queuedConnections.size > 0 && this.#mayLackRevocations()) {
       this.#acceptTimer = setTimeout(() => this.#startQueuedConnections(), SYNC_POLL_MS).unref();
       return;

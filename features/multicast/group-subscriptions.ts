@@ -11,9 +11,9 @@
  */
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
+import type { Family } from '../../lib/core/ip.js';
 import {
   getMulticastGroupFamily,
-  type IpFamily,
   type MulticastGroup,
   multicastGroupToBytes,
   readMulticastGroup,
@@ -139,7 +139,7 @@ export function encodeMulticastSubscriptions({ uid, subscription }: GroupRecord)
   if (typeof subscription === 'string')
     return writer.u8(1).bytes(encodeUtf8(subscription)).finish();
   const groups = [...subscription].sort();
-  const ofFamily = (family: IpFamily): MulticastGroup[] =>
+  const ofFamily = (family: Family): MulticastGroup[] =>
     groups.filter((group) => getMulticastGroupFamily(group) === family);
   writer.u8(0).u16be(ofFamily(4).length);
   for (const group of [...ofFamily(4), ...ofFamily(6)]) writer.bytes(multicastGroupToBytes(group));
@@ -160,7 +160,7 @@ export function decodeMulticastSubscriptions(content: Uint8Array): GroupRecord {
     };
   }
   const groups = new Set<MulticastGroup>();
-  const read = (family: IpFamily): void => {
+  const read = (family: Family): void => {
     groups.add(readMulticastGroup(reader.bytes(family === 4 ? 4 : 16), 0, family));
     if (groups.size > MAX_MULTICAST_GROUPS) {
       throw new DecodeError(

@@ -9,10 +9,11 @@
  * be incomplete. That is the case after startup, after a limit has been exceeded, and while a local
  * workload acts as a multicast router.
  */
+
+import { FAMILIES } from '../../lib/core/ip.js';
 import type { Mac } from '../../lib/core/mac.js';
 import {
   getMulticastGroupFamily,
-  type IpFamily,
   type MulticastGroup,
   type MulticastMembershipQuery,
   type MulticastMembershipReport,
@@ -40,7 +41,6 @@ export const MAX_MULTICAST_GROUPS = 1_024;
 const MAX_LISTENERS = 16_384;
 const MAX_ROUTERS = 64;
 
-const FAMILIES: readonly IpFamily[] = [4, 6];
 /** Interval between general queries. */
 const QUERY_INTERVAL_MS = 60_000;
 /** Maximum response time advertised in general queries. */

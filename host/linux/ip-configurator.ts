@@ -13,6 +13,7 @@ import { hasErrno } from '../../lib/sys/netlink/netlink.js';
 import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import {
   type InterfaceAddress,
+  ignoreMissingLink,
   type NetlinkLink,
   RouteNetlink,
 } from '../../lib/sys/netlink/rtnetlink.js';
@@ -216,30 +217,10 @@ export const readLinks = (netns: NetnsHandle): LinkState[] =>
  */
 export const readLink = (netns: NetnsHandle, nameOrIndex: string | number): LinkState | null =>
   withNetlink(netns, (netlink) => {
-    const link = findLink(netlink, nameOrIndex);
+    const link = netlink.findLink(nameOrIndex);
     if (link === null) return null;
-    return toLinkState(
-      link,
-      (index) => findLink(netlink, index)?.name ?? null,
-      netlink.addresses(),
-    );
+    return toLinkState(link, (index) => netlink.findLink(index)?.name ?? null, netlink.addresses());
   });
-
-const findLink = (netlink: RouteNetlink, nameOrIndex: string | number): NetlinkLink | null =>
-  nameOrIndex === 0 ? null : ignoreMissing(() => netlink.link(nameOrIndex));
-
-/**
- * Returns the result of `work`, or null on ENODEV. The kernel deletes a veth automatically when its
- * peer's namespace is destroyed.
- */
-function ignoreMissing<T>(work: () => T): T | null {
-  try {
-    return work();
-  } catch (error) {
-    if (hasErrno(error, Errno.ENODEV)) return null;
-    throw error;
-  }
-}
 
 // Copy the fields explicitly, because object spread is too slow for thousands of interfaces.
 const toLinkState = (
@@ -277,7 +258,7 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
     const routes = netlink.routes(family);
     const devices = new Set(routes.map(({ interfaceIndex }) => interfaceIndex));
     const names = new Map(
-      [...devices].map((index) => [index, findLink(netlink, index)?.name ?? '']),
+      [...devices].map((index) => [index, netlink.findLink(index)?.name ?? '']),
     );
     return routes.map(({ destination, interfaceIndex, gateway }) => ({
       destination,
@@ -366,7 +347,7 @@ export class BatchedLinkRemover {
     const group = randomInt(FIRST_GROUP, GROUPS_END);
     const netlink = this.#openNetlink();
     try {
-      for (const index of indexes) ignoreMissing(() => netlink.setGroup(index, group));
+      for (const index of indexes) ignoreMissingLink(() => netlink.setGroup(index, group));
       await netlink.deleteGroup(group);
     } catch (error) {
       if (!hasErrno(error, Errno.ENODEV)) throw error;

@@ -17,8 +17,8 @@ import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
 import { libc } from '../../lib/sys/libc.js';
-import { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { getNetnsId, withNetns } from '../../lib/sys/netns.js';
+import { RouteNetlink, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { withNetns } from '../../lib/sys/netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
@@ -273,7 +273,7 @@ function idOf(netns: NetnsHandle): number | null {
   if (netns.path === null) return null;
   const fd = openSync(netns.path, constants.O_RDONLY);
   try {
-    return getNetnsId(fd);
+    return withRouteNetlink((netlink) => netlink.netnsId(fd));
   } finally {
     closeSync(fd);
   }

@@ -249,8 +249,8 @@ export const nftTool = {
    * Adds and deletes set elements over netlink, without running `nft`.
    * @throws {SysError} If the kernel rejects the update.
    */
-  changeElements: (netns: NetnsHandle, { removed, added, hooks }: NftSetElementUpdate) =>
-    elementSocket(netns).changeElements(removed, added, hooks),
+  changeElements: (netns: NetnsHandle, update: NftSetElementUpdate) =>
+    elementSocket(netns).changeElements(update),
 
   /**
    * Returns the elements of a set. The table's family is `bridge` by default.

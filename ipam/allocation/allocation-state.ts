@@ -62,7 +62,6 @@ type SpaceView = Pick<
   | 'isInUse'
   | 'nextFree'
   | 'countFree'
-  | 'countOwned'
 >;
 /** The allocation table without the methods that change which addresses are allocated. */
 type AllocationsView = Omit<

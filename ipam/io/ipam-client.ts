@@ -19,11 +19,11 @@ import {
   toIpv4Cidr,
 } from '../../lib/core/numeric-ipv4.js';
 import { formatProblem, type Problem } from '../../lib/core/problem.js';
+import type { IpamStateMachine } from '../allocator.js';
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
   IpamRequestId,
-  IpamStateMachine,
   IpamStatus,
   LocalConflictStatus,
   OwnedAddresses,

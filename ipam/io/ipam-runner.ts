@@ -15,6 +15,7 @@ import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
+import type { IpamStateMachine } from '../allocator.js';
 import type {
   AddressInPeerRangeStatus,
   ExistingAllocation,
@@ -23,7 +24,6 @@ import type {
   IpamResult,
   IpamSnapshot,
   IpamStateDelta,
-  IpamStateMachine,
 } from '../allocator-types.js';
 import { ALLOCATION_UNSAVED } from '../problems.js';
 import { mergeIpamChanges } from '../snapshot.js';
@@ -108,7 +108,7 @@ export class IpamRunner {
    */
   readonly #diskFailureCallbacks = new Set<(error: RequestError) => void>();
   #sender: GossipSender | null = null;
-  #timer: NodeJS.Timeout | null = null;
+  #timer: NodeJS.Timeout | undefined;
   #saveInProgress: Promise<void> | null = null;
   #isStopped = false;
   /**
@@ -188,7 +188,7 @@ export class IpamRunner {
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#stopSignal.abort();
-    if (this.#timer !== null) clearTimeout(this.#timer);
+    clearTimeout(this.#timer);
     await this.#saveInProgress;
   }
 
@@ -376,8 +376,7 @@ export class IpamRunner {
   }
 
   #setTimer(): void {
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#timer = null;
+    clearTimeout(this.#timer);
     const atMs = this.#allocator.nextTimeoutMs();
     if (atMs === Infinity || this.#isStopped) return;
     const sleepMs = Math.min(Math.max(0, atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);

@@ -8,7 +8,6 @@ import { GobDecoder, gob } from '../../lib/core/gob/index.js';
 import type { Ipv4, NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../allocator-types.js';
-import { decodeRing } from '../peers/message-codec.js';
 
 /**
  * Maximum number of workloads to decode from the stored allocations. The limit is far above what
@@ -36,15 +35,6 @@ export interface LegacyAllocation {
  */
 export function decodePeerName(bytes: Uint8Array): PeerName {
   return peerNameFromNumber(new GobDecoder(bytes).next(gob.uint48));
-}
-
-/**
- * Decodes the IPAM ring, which the Weave Net 2 database stores under the key `ring`. The ring is
- * empty if the allocation range had not been divided among peers yet.
- * @throws {DecodeError} If the value is malformed.
- */
-export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {
-  return decodeRing(bytes);
 }
 
 /**

@@ -5,11 +5,14 @@
  * Source: docs/weave-net-2/ipam.md 2.5.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type OwnedAddresses } from '../allocator-types.js';
+import {
+  ANONYMOUS_OWNER_ID,
+  type IpamSnapshot,
+  type OwnedAddresses,
+  type StoredAllocation,
+} from '../allocator-types.js';
 import { type AddressRange, mergeAdjacentRanges, rangeContains } from './address-range.js';
 import { isAddressInRanges } from './local-address-space.js';
-
-type StoredEntry = IpamSnapshot['owned'][number];
 
 interface Allocation {
   watched: boolean;
@@ -18,7 +21,7 @@ interface Allocation {
    * A cached copy of this allocation in the format that is written to disk. Null if the copy must
    * be rebuilt.
    */
-  cachedStoredEntry: StoredEntry | null;
+  cachedStoredEntry: StoredAllocation | null;
 }
 
 export class AllocationTable {
@@ -211,7 +214,7 @@ export class AllocationTable {
   }
 
   snapshot(): IpamSnapshot['owned'] {
-    const owned: StoredEntry[] = [];
+    const owned: StoredAllocation[] = [];
     for (const [ident, allocation] of this.#allocations) {
       allocation.cachedStoredEntry ??= this.#store(ident, allocation);
       owned.push(allocation.cachedStoredEntry);
@@ -223,8 +226,8 @@ export class AllocationTable {
    * Returns the allocations that have changed since the last call, keyed by workload ID. A null
    * value means that the workload has no addresses left.
    */
-  takeChanged(): Map<string, StoredEntry | null> {
-    const changed = new Map<string, StoredEntry | null>();
+  takeChanged(): Map<string, StoredAllocation | null> {
+    const changed = new Map<string, StoredAllocation | null>();
     for (const ident of this.#changedIdents) {
       const allocation = this.#allocations.get(ident);
       if (allocation !== undefined) allocation.cachedStoredEntry ??= this.#store(ident, allocation);
@@ -257,7 +260,7 @@ export class AllocationTable {
     this.#changedIdents.add(ident);
   }
 
-  #store(ident: string, { watched, cidrs }: Allocation): StoredEntry {
+  #store(ident: string, { watched, cidrs }: Allocation): StoredAllocation {
     const anycast = cidrs
       .map(({ address }) => address)
       .filter((a) => this.#anycastAddresses.has(a));

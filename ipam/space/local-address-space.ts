@@ -48,18 +48,11 @@ export class LocalAddressSpace {
 
   /** Returns the allocated addresses as ranges, in ascending order. */
   usedRanges(): AddressRange[] {
-    const used = new RangeSet();
-    for (const range of this.#owned.ranges) used.add(range);
-    for (const range of this.#free.ranges) used.remove(range);
-    return [...used.ranges];
+    return subtractRanges(this.#owned.ranges, this.#free.ranges);
   }
 
   owns(address: number): boolean {
     return this.#owned.has(address);
-  }
-
-  isFree(address: number): boolean {
-    return this.#free.has(address);
   }
 
   /** Returns whether any address in the range is allocated or not locally owned. */
@@ -91,10 +84,6 @@ export class LocalAddressSpace {
 
   countFree(range: AddressRange): number {
     return this.#free.countWithin(range);
-  }
-
-  countOwned(range: AddressRange): number {
-    return this.#owned.countWithin(range);
   }
 
   /**

@@ -65,11 +65,6 @@ export class RangeSet {
     for (const range of rest) this.#addressCount += range.end - range.start;
   }
 
-  clear(): void {
-    this.#ranges = [];
-    this.#addressCount = 0;
-  }
-
   /** Yields the parts of the set within a range, in ascending order. */
   *within(range: AddressRange): Iterable<AddressRange> {
     for (let i = this.#indexFor(range.start); i < this.#ranges.length; i++) {

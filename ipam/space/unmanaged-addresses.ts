@@ -6,6 +6,7 @@
 
 import type { Mac } from '../../lib/core/mac.js';
 import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { UnmanagedAddressStatus } from '../allocator-types.js';
 import type { AddressRange } from './address-range.js';
 
 const AVOID_MS = 10 * 60_000;
@@ -15,11 +16,6 @@ const AVOID_MS = 10 * 60_000;
  */
 export const MAX_UNMANAGED_ADDRESSES = 256;
 
-export interface UnmanagedAddress {
-  readonly address: Ipv4;
-  readonly mac: Mac;
-}
-
 export class UnmanagedAddresses {
   /**
    * The MAC address and expiry time for each unmanaged address. Holds at most
@@ -28,7 +24,7 @@ export class UnmanagedAddresses {
   readonly #entries = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
   #ranges: readonly AddressRange[] = [];
 
-  get list(): readonly UnmanagedAddress[] {
+  get list(): readonly UnmanagedAddressStatus[] {
     return [...this.#entries].map(([address, { mac }]) => ({ address, mac }));
   }
 
@@ -38,7 +34,7 @@ export class UnmanagedAddresses {
   }
 
   /** Records an unmanaged address. Returns false if the table is full. */
-  record({ address, mac }: UnmanagedAddress, nowMs: number): boolean {
+  record({ address, mac }: UnmanagedAddressStatus, nowMs: number): boolean {
     if (this.#entries.size >= MAX_UNMANAGED_ADDRESSES && !this.#entries.has(address)) return false;
     this.#entries.set(address, { mac, untilMs: nowMs + AVOID_MS });
     this.#rebuildRanges();

@@ -50,13 +50,6 @@ export interface TextChangeReply {
   readonly changed: boolean;
 }
 
-export interface RequestTimeoutOptions {
-  /** The request timeout, or null to wait indefinitely. */
-  readonly timeoutMs: number | null;
-}
-
-const FOREVER: RequestTimeoutOptions = { timeoutMs: null };
-
 /**
  * Options for removing a peer and reclaiming its IP addresses. Normally the router first checks
  * that the peer is permanently gone. These options skip parts of that check.
@@ -86,14 +79,13 @@ export class RouterClient {
   async call<Request, Reply>(
     endpoint: JsonEndpoint<Request, Reply>,
     request: NoInfer<Request>,
-    wait?: RequestTimeoutOptions,
   ): Promise<Reply> {
     const { method, path, timeoutMs, disabledMessage } = endpoint;
     const payload =
       method === 'GET'
         ? { query: Object.entries(request as object).filter(([, value]) => value !== undefined) }
         : { json: request, timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS };
-    const timeout = wait ?? (timeoutMs === undefined ? {} : { timeoutMs });
+    const timeout = timeoutMs === undefined ? {} : { timeoutMs };
     return parseReply(
       await this.#sendRequest({ method, path, ...payload, ...timeout }, disabledMessage),
     );
@@ -193,7 +185,7 @@ export class RouterClient {
 
   /** Waits until IPAM is ready to allocate addresses. Returns false if it already was. */
   async waitForAllocator(): Promise<boolean> {
-    const request = { method: 'GET', path: ApiPath.ring, ...FOREVER } as const;
+    const request = { method: 'GET', path: ApiPath.ring, timeoutMs: null } as const;
     return (await this.#sendChange(request, IPAM_DISABLED_MESSAGE)).changed;
   }
 
@@ -215,7 +207,7 @@ export class RouterClient {
 
   /** Transfers this router's address ranges to another peer. */
   async leaveRing(): Promise<void> {
-    await this.#sendWithWriteTimeout({ method: 'DELETE', path: ApiPath.ownPeer });
+    await this.#sendChange({ method: 'DELETE', path: ApiPath.ownPeer });
   }
 
   /**
@@ -256,7 +248,7 @@ export class RouterClient {
    * deletes the state files.
    */
   async reset(): Promise<ResetReply> {
-    const text = await this.#sendWithWriteTimeout({ method: 'POST', path: ApiPath.reset });
+    const { text } = await this.#sendChange({ method: 'POST', path: ApiPath.reset });
     return parseReply(text) as ResetReply;
   }
 
@@ -276,13 +268,6 @@ export class RouterClient {
 
   #get(path: string, unknownRouteMessage?: string): Promise<string> {
     return this.#sendRequest({ method: 'GET', path }, unknownRouteMessage);
-  }
-
-  #sendWithWriteTimeout(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
-    return this.#sendRequest(
-      { timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request },
-      unknownRouteMessage,
-    );
   }
 
   async #sendChange(request: ApiRequest, unknownRouteMessage?: string): Promise<TextChangeReply> {

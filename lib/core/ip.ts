@@ -196,7 +196,7 @@ function ipv4Bytes(text: string): Uint8Array | null {
  * Parses an IPv6 address: eight groups, or fewer with one `::`. The last two groups may be written
  * as an IPv4 address.
  */
-function ipv6Bytes(text: string): Uint8Array | null {
+export function ipv6Bytes(text: string): Uint8Array | null {
   const halves = text.split('::');
   const lastPart = halves.length - 1;
   const parts = halves.map((half, index) => groupsOf(half, index === lastPart));

@@ -7,6 +7,8 @@
  * An interface may have both addresses or only one. The allocator always tracks the IPv4 address,
  * even for an IPv6-only interface.
  */
+
+import { cidrListIncludesAddress, cidrListIncludesCidr } from './cidr-validation.js';
 import { sha256TruncatedTo64Bits } from './crypto/digest.js';
 import { RequestError } from './errors.js';
 import {
@@ -104,20 +106,18 @@ export class Ipv4ToIpv6Mapping {
    * @param given The addresses that Weave Net assigned to the interface.
    */
   diffDerived(present: readonly Cidr[], given: readonly Cidr[]) {
-    const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
-      list.some((entry) => entry.address === address);
-    const assigned = present.filter((cidr) => has(given, cidr));
+    const assigned = present.filter((cidr) => cidrListIncludesAddress(given, cidr));
     const expected = this.withDerived(assigned);
     const wasDerived = (cidr: Cidr): boolean => {
       const former = new Ipv4ToIpv6Mapping(isIpv6(cidr.address) ? cidr : null);
       const derived = assigned.flatMap((entry) =>
         isIpv6(entry.address) ? [] : (former.toIpv6(entry) ?? []),
       );
-      return derived.some((candidate) => formatCidr(candidate) === formatCidr(cidr));
+      return cidrListIncludesCidr(derived, cidr);
     };
     return {
-      missing: expected.filter((cidr) => !has(present, cidr)),
-      stale: present.filter((cidr) => wasDerived(cidr) && !has(expected, cidr)),
+      missing: expected.filter((cidr) => !cidrListIncludesAddress(present, cidr)),
+      stale: present.filter((cidr) => wasDerived(cidr) && !cidrListIncludesAddress(expected, cidr)),
     };
   }
 

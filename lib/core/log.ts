@@ -28,31 +28,6 @@ export type LogLevel = keyof Logger;
 /** The minimum severity to log, spelled as in `--log-level`. */
 export type LogThreshold = 'debug' | 'info' | 'warning' | 'error';
 
-/** A logger that delegates to another logger, which can be replaced at runtime. */
-export class SwitchableLogger implements Logger {
-  target: Logger;
-
-  constructor(target: Logger) {
-    this.target = target;
-  }
-
-  error(text: string, fields?: LogFields): void {
-    this.target.error(text, fields);
-  }
-
-  warn(text: string, fields?: LogFields): void {
-    this.target.warn(text, fields);
-  }
-
-  info(text: string, fields?: LogFields): void {
-    this.target.info(text, fields);
-  }
-
-  debug(text: string, fields?: LogFields): void {
-    this.target.debug(text, fields);
-  }
-}
-
 /**
  * Creates a logger for a worker thread. It forwards each entry to the thread that writes the log.
  */

@@ -3,7 +3,7 @@
  * features/multicast/.
  * Source: RFC 1112 6.4, RFC 2464 7, RFC 4291 2.7.
  */
-import { ipFromBytes } from './ip.js';
+import { type Family, ipFromBytes } from './ip.js';
 import type { Mac } from './mac.js';
 
 declare const groupBrand: unique symbol;
@@ -11,8 +11,6 @@ declare const groupBrand: unique symbol;
  * A multicast group address, stored as a string of 4 or 16 characters with one character per byte.
  */
 export type MulticastGroup = string & { readonly [groupBrand]: true };
-
-export type IpFamily = 4 | 6;
 
 /** A multicast event that the data plane observed on the local bridge. */
 export type MulticastSnoopingEvent =
@@ -46,7 +44,7 @@ export interface MulticastMembershipReport {
 
 /** An IGMP or MLD query for workloads on this host's bridge. */
 export interface MulticastMembershipQuery {
-  readonly family: IpFamily;
+  readonly family: Family;
   /** The group to query, or null for a general query. */
   readonly group: MulticastGroup | null;
   /** The destination MAC address, or null to query all workloads on the bridge. */
@@ -63,11 +61,7 @@ const IPV4_GROUPS = 0x0100_5e00_0000;
 /** MAC prefix for IPv6 multicast: 33:33 followed by the low 32 bits of the group address. */
 const IPV6_GROUPS = 0x3333_0000_0000;
 
-export function readMulticastGroup(
-  buffer: Uint8Array,
-  at: number,
-  family: IpFamily,
-): MulticastGroup {
+export function readMulticastGroup(buffer: Uint8Array, at: number, family: Family): MulticastGroup {
   const bytes = buffer.subarray(at, at + (family === 4 ? 4 : 16));
   return String.fromCharCode(...bytes) as MulticastGroup;
 }
@@ -75,7 +69,7 @@ export function readMulticastGroup(
 export const multicastGroupToBytes = (group: MulticastGroup): Uint8Array =>
   Uint8Array.from(group, (char) => char.charCodeAt(0));
 
-export const getMulticastGroupFamily = (group: MulticastGroup): IpFamily =>
+export const getMulticastGroupFamily = (group: MulticastGroup): Family =>
   group.length === 4 ? 4 : 6;
 
 /** Returns the destination MAC address for a multicast group. */
@@ -96,7 +90,7 @@ export function multicastGroupToMac(group: MulticastGroup): Mac {
  * report.
  * @param at Offset of the group address in the buffer.
  */
-export function isSnoopedGroup(buffer: Uint8Array, at: number, family: IpFamily): boolean {
+export function isSnoopedGroup(buffer: Uint8Array, at: number, family: Family): boolean {
   const first = buffer[at] as number;
   if (family === 6) return first === 0xff && ((buffer[at + 1] as number) & 0xf) > 2;
   const isLinkLocal = first === 224 && buffer[at + 1] === 0 && buffer[at + 2] === 0;

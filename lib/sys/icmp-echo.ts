@@ -3,9 +3,9 @@ import { randomInt } from 'node:crypto';
 import { readSync } from 'node:fs';
 import { type Ip, ipFromBytes } from '../core/ip.js';
 import { SocketAddress } from '../core/socket-address.js';
-import { checkSyscall, libc } from './libc.js';
+import { libc } from './libc.js';
 import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.js';
+import { AF_INET, createSocket, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.js';
 
 const IPPROTO_ICMP = 1;
 const ECHO_REPLY = 0;
@@ -26,8 +26,8 @@ export class IcmpEchoSocket {
    * @throws {SysError} With code `EPERM` if the process lacks CAP_NET_RAW.
    */
   constructor() {
-    const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
-    this.#fd = checkSyscall(libc.socket(AF_INET, type, IPPROTO_ICMP), 'socket', 'ICMP');
+    const type = SOCK_RAW | SOCK_NONBLOCK;
+    this.#fd = createSocket(AF_INET, type, IPPROTO_ICMP, 'ICMP');
   }
 
   /** Sends one echo request. A failure, such as a missing route, is treated as packet loss. */

@@ -8,8 +8,8 @@ import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
 import {
   AF_INET,
+  createSocket,
   SO_REUSEPORT,
-  SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   SOL_SOCKET,
@@ -30,8 +30,8 @@ export function openInetSocket(
   local: Endpoint,
   remote?: Endpoint,
 ): number {
-  const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_CLOEXEC | SOCK_NONBLOCK;
-  const fd = checkSyscall(libc.socket(AF_INET, type, 0), 'socket', transport);
+  const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_NONBLOCK;
+  const fd = createSocket(AF_INET, type, 0, transport);
   const address = new NativeMemory(SOCKADDR_IN_BYTES);
   const encode = (endpoint: Endpoint): Uint8Array => {
     address.setSocketAddress(0, SocketAddress.of(endpoint));

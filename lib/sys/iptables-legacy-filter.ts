@@ -5,7 +5,7 @@
  */
 import { checkSyscall, libc } from './libc.js';
 import { NativeMemory } from './native-memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_RAW } from './socket-options.js';
+import { AF_INET, createSocket, SOCK_RAW } from './socket-options.js';
 
 const IPPROTO_RAW = 255;
 const SOL_IP = 0;
@@ -76,7 +76,7 @@ interface AllowedUdpPortRange {
  * does not exist.
  */
 export function readIptablesLegacyFilter(): IptablesLegacyFilter {
-  const fd = checkSyscall(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
+  const fd = createSocket(AF_INET, SOCK_RAW, IPPROTO_RAW);
   try {
     const info = new NativeMemory(INFO_BYTES);
     info.setText(0, 'filter');

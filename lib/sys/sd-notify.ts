@@ -4,7 +4,7 @@
  */
 import { checkSyscall, libc } from './libc.js';
 import { NativeMemory } from './native-memory.js';
-import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket-options.js';
+import { AF_UNIX, createSocket, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_DGRAM } from './socket-options.js';
 
 /** Size of `sun_path` in `struct sockaddr_un`. */
 const PATH_LIMIT_BYTES = 108;
@@ -31,7 +31,7 @@ export function sdNotify(socketPath: string, state: string): void {
   address.bytes.set(path, 2);
   if (abstract) address.bytes[2] = 0;
   const addressBytes = 2 + path.length + (abstract ? 0 : 1);
-  const fd = checkSyscall(libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'AF_UNIX');
+  const fd = createSocket(AF_UNIX, SOCK_DGRAM, 0, 'AF_UNIX');
   try {
     const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
     const sent = libc.sendto(fd, text, text.length, flags, address.bytes, addressBytes);

@@ -14,12 +14,12 @@ export const MSG_DONTWAIT = 0x40;
 export const MSG_NOSIGNAL = 0x4000;
 
 export const SOL_SOCKET = 1;
-export const SO_SNDBUF = 7;
+const SO_SNDBUF = 7;
 export const SO_RCVBUF = 8;
 export const SO_REUSEPORT = 15;
 export const SO_ATTACH_FILTER = 26;
 export const SO_TIMESTAMP = 29;
-export const SO_SNDBUFFORCE = 32;
+const SO_SNDBUFFORCE = 32;
 export const SO_RCVBUFFORCE = 33;
 const SO_MARK = 36;
 export const SO_ATTACH_REUSEPORT_CBPF = 51;
@@ -27,9 +27,14 @@ export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
 export const TCP_USER_TIMEOUT = 18;
 
+/** Creates a socket that child processes do not inherit. `detail` describes it in a `SysError`. */
+export function createSocket(domain: number, type: number, protocol: number, detail = ''): number {
+  return checkSyscall(libc.socket(domain, type | SOCK_CLOEXEC, protocol), 'socket', detail);
+}
+
 /** Opens an IPv4 UDP socket whose packets carry an fwmark, and returns its descriptor. */
 export function openMarkedUdpSocket(mark: number): number {
-  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
+  const fd = createSocket(AF_INET, SOCK_DGRAM, 0, 'UDP');
   try {
     setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
     return fd;

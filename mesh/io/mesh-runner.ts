@@ -78,7 +78,7 @@ export class MeshRunner {
    * limited by the number of components that call `addCounters`.
    */
   readonly #extraCounterSources: (() => Readonly<Record<string, number>>)[] = [];
-  #timer: NodeJS.Timeout | null = null;
+  #timer: NodeJS.Timeout | undefined;
   #isDrainingActions = false;
   #yieldAtMs = 0;
   #isWorkScheduled = false;
@@ -95,67 +95,56 @@ export class MeshRunner {
    * @throws {WeaveError} If listening fails, for example with code `tcp-eaddrinuse`.
    */
   async start(): Promise<void> {
-    const { mesh, tcp, clock } = this.#deps;
-    mesh.onPending = () => this.#schedulePendingWork();
+    const { tcp } = this.#deps;
+    this.#deps.mesh.onPending = () => this.#schedulePendingWork();
     await tcp.listen({
       onAccepted: (socket) => {
         this.#awaitingFirstBytes.set(socket.connId, socket.remoteAddr);
-        this.#deliverInput(() => mesh.handleAccepted(socket, clock.nowMs()));
+        this.#deliverInput((mesh, nowMs) => mesh.handleAccepted(socket, nowMs));
       },
       onDialed: (socket, direct) => {
         // A new host that cannot reach this router waits to be dialled, and then asks to join.
         this.#awaitingFirstBytes.set(socket.connId, socket.remoteAddr);
-        this.#deliverInput(() => mesh.handleDialed(socket, direct, clock.nowMs()));
+        this.#deliverInput((mesh, nowMs) => mesh.handleDialed(socket, direct, nowMs));
       },
       onDialFailed: (target, failure, address) =>
-        this.#deliverInput(() => mesh.handleDialFailed(target, failure, clock.nowMs(), address)),
+        this.#deliverInput((mesh, nowMs) => mesh.handleDialFailed(target, failure, nowMs, address)),
       onBytes: (connId, chunk) => {
         if (this.#isStopped) return;
         const client = this.#joinClients.get(connId) ?? this.#detectJoinClient(connId, chunk);
         if (client !== null) client.handleBytes(chunk);
         else this.#deliverInput(() => this.#handleBytes(connId, chunk));
       },
-      onWritable: (connId) => this.#deliverInput(() => mesh.handleWritable(connId, clock.nowMs())),
+      onWritable: (connId) =>
+        this.#deliverInput((mesh, nowMs) => mesh.handleWritable(connId, nowMs)),
       onClosed: (connId, error) => {
         this.#awaitingFirstBytes.delete(connId);
         const client = this.#joinClients.get(connId);
         this.#joinClients.delete(connId);
         if (client !== undefined) client.handleClosed();
-        else this.#deliverInput(() => mesh.handleSocketClosed(connId, error, clock.nowMs()));
+        else this.#deliverInput((mesh, nowMs) => mesh.handleSocketClosed(connId, error, nowMs));
       },
     });
-    this.#deliverInput(() => mesh.start(clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.start(nowMs));
   }
 
   /** Adds or replaces configured peers. `items` come from `resolveTarget`. */
   connect(items: readonly ResolvedTarget[], replace: boolean): void {
-    const { mesh, clock } = this.#deps;
-    this.#deliverInput(() => mesh.connect(items, replace, clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.connect(items, replace, nowMs));
   }
 
   forget(texts: readonly string[], keepsNeighbours = false): void {
-    const { mesh, clock } = this.#deps;
-    this.#deliverInput(() => mesh.forget(texts, clock.nowMs(), keepsNeighbours));
+    this.#deliverInput((mesh, nowMs) => mesh.forget(texts, nowMs, keepsNeighbours));
   }
 
   /** Implements `weave forget`. See `Mesh.forgetMutually`. */
   forgetMutually(texts: readonly string[]): boolean {
-    const { mesh, clock } = this.#deps;
-    let wasRemembered = false;
-    this.#deliverInput(() => {
-      wasRemembered = mesh.forgetMutually(texts, clock.nowMs());
-    });
-    return wasRemembered;
+    return this.#deliverInput((mesh, nowMs) => mesh.forgetMutually(texts, nowMs)) ?? false;
   }
 
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   removePeer(peer: PeerName): boolean {
-    const { mesh, clock } = this.#deps;
-    let wasKnown = false;
-    this.#deliverInput(() => {
-      wasKnown = mesh.removePeer(peer, clock.nowMs());
-    });
-    return wasKnown;
+    return this.#deliverInput((mesh, nowMs) => mesh.removePeer(peer, nowMs)) ?? false;
   }
 
   /** Makes the router announce on shutdown that this host is leaving permanently. */
@@ -168,26 +157,25 @@ export class MeshRunner {
    * @param lost The addresses that the host no longer has.
    */
   handleNetworkChange(lost: ReadonlySet<string>): void {
-    const { mesh, tcp, clock } = this.#deps;
+    const { tcp } = this.#deps;
     tcp.abortDials();
-    this.#deliverInput(() =>
-      mesh.handleNetworkChange(lost, tcp.takeReroutedConnections(), clock.nowMs()),
+    this.#deliverInput((mesh, nowMs) =>
+      mesh.handleNetworkChange(lost, tcp.takeReroutedConnections(), nowMs),
     );
   }
 
   /** Changes this host's nickname. */
   rename(nickname: string): void {
-    const { mesh, clock } = this.#deps;
-    this.#deliverInput(() => mesh.rename(nickname, clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.rename(nickname, nowMs));
   }
 
   /**
    * Resets sessions and dial attempts after this VM has been cloned or restored from a snapshot.
    */
   handleCloned(): void {
-    const { mesh, tcp, clock } = this.#deps;
+    const { tcp } = this.#deps;
     tcp.abortDials();
-    this.#deliverInput(() => mesh.handleCloned(clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.handleCloned(nowMs));
   }
 
   /**
@@ -220,11 +208,11 @@ export class MeshRunner {
   }
 
   #stopMesh(): void {
-    const { mesh, tcp, clock } = this.#deps;
+    const { tcp } = this.#deps;
     tcp.stopListening();
-    this.#deliverInput(() => mesh.stop(clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.stop(nowMs));
     this.#isStopped = true;
-    if (this.#timer !== null) clearTimeout(this.#timer);
+    clearTimeout(this.#timer);
   }
 
   /**
@@ -269,7 +257,7 @@ export class MeshRunner {
     if (protocol === null) return null;
     const { greeting, open } = protocol;
     if (!equalBytes(chunk.subarray(0, greeting.length), greeting)) return null;
-    const { mesh, tcp, clock } = this.#deps;
+    const { tcp } = this.#deps;
     const client = open({
       remoteAddr,
       write: (bytes) => void tcp.write(connId, bytes),
@@ -278,7 +266,7 @@ export class MeshRunner {
     this.#joinClients.set(connId, client);
     // Tell the mesh to discard its session for this connection. The socket stays open for the join
     // protocol, because `#perform` ignores requests to close join clients.
-    this.#deliverInput(() => mesh.handleJoinClient(connId, clock.nowMs()));
+    this.#deliverInput((mesh, nowMs) => mesh.handleJoinClient(connId, nowMs));
     return client;
   }
 
@@ -291,7 +279,7 @@ export class MeshRunner {
     this.#isWorkScheduled = true;
     setImmediate(() => {
       this.#isWorkScheduled = false;
-      this.#deliverInput(() => this.#deps.mesh.handlePending(this.#deps.clock.nowMs()));
+      this.#deliverInput((mesh, nowMs) => mesh.handlePending(nowMs));
     });
   }
 
@@ -299,25 +287,23 @@ export class MeshRunner {
    * Calls `input`, which delivers an event to the mesh state machine, and then performs all the
    * actions that the mesh has queued.
    */
-  #deliverInput(input: () => void): void {
-    if (this.#isStopped) return;
-    input();
+  #deliverInput<T>(input: (mesh: Mesh, nowMs: number) => T): T | undefined {
+    if (this.#isStopped) return undefined;
+    const { mesh, clock } = this.#deps;
+    const result = input(mesh, clock.nowMs());
     // This method can be re-entered, for example when a failed write closes a socket. The outer
     // call is then already performing actions, and will pick up the new ones.
-    if (this.#isDrainingActions) return;
+    if (this.#isDrainingActions) return result;
     this.#isDrainingActions = true;
     this.#yieldAtMs = performance.now() + SEND_SLICE_MS;
     try {
-      for (let action = this.#pollAction(); action !== null; action = this.#pollAction())
+      for (let action = mesh.pollAction(); action !== null; action = mesh.pollAction())
         this.#perform(action);
     } finally {
       this.#isDrainingActions = false;
     }
     this.#setTimer();
-  }
-
-  #pollAction(): MeshAction | null {
-    return this.#deps.mesh.pollAction();
+    return result;
   }
 
   #perform(action: MeshAction): void {
@@ -367,20 +353,18 @@ export class MeshRunner {
    * so a new neighbour would otherwise be sent the state of a large network in a single turn.
    */
   #pauseSending(connId: number): void {
-    const { mesh, clock } = this.#deps;
-    mesh.handleBlocked(connId);
-    setImmediate(() => this.#deliverInput(() => mesh.handleWritable(connId, clock.nowMs())));
+    this.#deps.mesh.handleBlocked(connId);
+    setImmediate(() => this.#deliverInput((mesh, nowMs) => mesh.handleWritable(connId, nowMs)));
   }
 
   #setTimer(): void {
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#timer = null;
+    clearTimeout(this.#timer);
     if (this.#isStopped) return;
     const { mesh, clock } = this.#deps;
     const atMs = mesh.nextTimeoutMs();
     if (atMs === Infinity) return;
     const sleepMs = Math.min(Math.max(0, atMs - clock.nowMs()), MAX_SLEEP_MS);
-    const handleTimeout = (): void => this.#deliverInput(() => mesh.handleTimeout(clock.nowMs()));
+    const handleTimeout = (): void => this.#deliverInput((_, nowMs) => mesh.handleTimeout(nowMs));
     // Round the delay up, because a timer that fires early would have to be set again. Use
     // setImmediate so that pending socket data is read before timeouts are checked. Otherwise,
     // healthy peers would appear dead after this process has stalled.

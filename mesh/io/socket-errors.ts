@@ -5,6 +5,7 @@
  */
 import { WeaveError } from '../../lib/core/errors.js';
 import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../lib/core/ip.js';
+import type { DialError } from '../peer/dial-target.js';
 
 /** Error messages, keyed by Node.js error code. */
 const TEXTS: Readonly<Record<string, string>> = {
@@ -28,12 +29,6 @@ const TEXTS: Readonly<Record<string, string>> = {
   EINVAL: 'invalid argument',
 };
 
-export interface SocketFailure {
-  /** A stable kebab-case error code, such as `tcp-econnrefused`. */
-  readonly code: string;
-  readonly text: string;
-}
-
 /**
  * Describes a failed outbound connection.
  * @param localIps The configured source addresses, or an empty list if the kernel chooses.
@@ -42,7 +37,7 @@ export function describeDialFailure(
   error: Error,
   localIps: readonly Ip[],
   address: string,
-): SocketFailure {
+): DialError {
   const remote = parseEndpoint(address);
   const localIp = localIps.find((ip) => remote !== null && isIpv6(ip) === isIpv6(remote.ip));
   const local = withPort(localIp ?? '', 0);

@@ -77,8 +77,8 @@ export class TcpSession {
   readonly #writeQueue: Uint8Array[] = [];
   #queuedBytes = 0;
   #isSocketFull = false;
-  #stallTimer: NodeJS.Timeout | null = null;
-  #closeTimer: NodeJS.Timeout | null = null;
+  #stallTimer: NodeJS.Timeout | undefined;
+  #closeTimer: NodeJS.Timeout | undefined;
   #isClosing = false;
   #isClosed = false;
   #error: Error | null = null;
@@ -204,13 +204,13 @@ export class TcpSession {
       this.#queuedBytes -= slice.length;
       this.#isSocketFull = !this.#socket.write(slice);
     }
-    if (this.#stallTimer === null) this.#setStallTimer();
+    if (this.#stallTimer === undefined) this.#setStallTimer();
   }
 
   /** Restarts the write stall timer, which only runs while the socket is blocked. */
   #setStallTimer(): void {
-    if (this.#stallTimer !== null) clearTimeout(this.#stallTimer);
-    this.#stallTimer = null;
+    clearTimeout(this.#stallTimer);
+    this.#stallTimer = undefined;
     if (!this.#isSocketFull) return;
     this.#stallTimer = setTimeout(() => {
       const seconds = this.#options.writeStallTimeoutMs / 1000;
@@ -230,8 +230,8 @@ export class TcpSession {
   #reportClosed(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    if (this.#stallTimer !== null) clearTimeout(this.#stallTimer);
-    if (this.#closeTimer !== null) clearTimeout(this.#closeTimer);
+    clearTimeout(this.#stallTimer);
+    clearTimeout(this.#closeTimer);
     this.#writeQueue.length = 0;
     this.#events.onClosed(this.#isClosing ? null : this.#error);
   }

@@ -2,8 +2,11 @@
  * The mesh's TCP transport: one listener per address family, outbound connections, and the socket
  * table. It is protocol-agnostic and passes all events to the handlers given to `listen`.
  */
+
+import { once } from 'node:events';
 import { connect, createServer, type Server, Socket } from 'node:net';
 import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import {
   type Endpoint,
   formatEndpoint,
@@ -18,9 +21,11 @@ import {
 import type { Logger } from '../../lib/core/log.js';
 import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
+import type { NewTcpConnection } from '../peer/connection.js';
+import type { DialError } from '../peer/dial-target.js';
 import type { DialAction } from '../peer/dialer.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
-import { createListenError, describeDialFailure, type SocketFailure } from './socket-errors.js';
+import { createListenError, describeDialFailure } from './socket-errors.js';
 import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
 
 /**
@@ -65,20 +70,11 @@ export interface TcpDeps {
   readonly log: Logger;
 }
 
-/** An open TCP connection. Both addresses are formatted as `ip:port`. */
-export interface TcpEndpoints {
-  readonly connId: number;
-  readonly localAddr: string;
-  readonly remoteAddr: string;
-  /** For an outbound connection, the key that identifies the dialled target (see `DialAction`). */
-  readonly target?: string;
-}
-
 export interface TcpHandlers {
-  readonly onAccepted: (session: TcpEndpoints) => void;
-  readonly onDialed: (session: TcpEndpoints, direct: boolean) => void;
+  readonly onAccepted: (session: NewTcpConnection) => void;
+  readonly onDialed: (session: NewTcpConnection, direct: boolean) => void;
   /** Called when a dial fails. `address` is the target address that the error refers to. */
-  readonly onDialFailed: (target: string, failure: SocketFailure, address: string) => void;
+  readonly onDialFailed: (target: string, failure: DialError, address: string) => void;
   readonly onBytes: (connId: number, chunk: Uint8Array) => void;
   readonly onWritable: (connId: number) => void;
   readonly onClosed: (connId: number, error: Error | null) => void;
@@ -137,17 +133,14 @@ export class TcpTransport {
     });
     const { port } = this;
     try {
-      await new Promise<void>((resolve, reject) => {
-        server.once('error', reject);
-        server.listen({ host: ip, port, ipv6Only: isIpv6(ip), backlog: BACKLOG }, resolve);
-      });
+      server.listen({ host: ip, port, ipv6Only: isIpv6(ip), backlog: BACKLOG });
+      await once(server, 'listening');
     } catch (error) {
       // Skip the IPv6 listener if IPv6 is unavailable, for example because of `ipv6.disable=1`. The
       // data plane already logs that condition.
       if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
       throw createListenError(error as Error, ANY.includes(ip) ? '' : ip, port);
     }
-    server.removeAllListeners('error');
     limitSegments(server);
     // An accept error such as EMFILE loses one connection, but the listener keeps working.
     server.on('error', (error) =>
@@ -244,7 +237,7 @@ export class TcpTransport {
   takeReroutedConnections(): number[] {
     const found: number[] = [];
     for (const [connId, route] of this.#addressesByConnId) {
-      const localIp = localAddressFor(route.remoteIp) ?? route.localIp;
+      const localIp = readOrNull(() => selectSourceAddress(route.remoteIp)) ?? route.localIp;
       if (localIp !== route.localIp) found.push(connId);
       route.localIp = localIp;
     }
@@ -301,7 +294,7 @@ export class TcpTransport {
     this.#handlers?.onAccepted(this.#registerSocket(socket, remoteAddr));
   }
 
-  #registerSocket(socket: Socket, remoteAddr: string): TcpEndpoints {
+  #registerSocket(socket: Socket, remoteAddr: string): NewTcpConnection {
     const connId = this.#nextConnId++;
     const { localAddress = '', localPort = 0 } = socket;
     const localIp = parseIpOrNull(withoutZone(localAddress));
@@ -328,15 +321,6 @@ export class TcpTransport {
     if (remoteIp !== null && localIp !== null)
       this.#addressesByConnId.set(connId, { remoteIp, localIp });
     return { connId, localAddr, remoteAddr };
-  }
-}
-
-/** Returns the source address for reaching `remoteIp`, or null if there is currently no route. */
-function localAddressFor(remoteIp: Ip): Ip | null {
-  try {
-    return selectSourceAddress(remoteIp);
-  } catch {
-    return null;
   }
 }
 

@@ -15,6 +15,7 @@ import {
   listBusiestSourceEntries,
   TokenBucket,
 } from '../../lib/core/rate-limits.js';
+import type { NewTcpConnection } from './connection.js';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;
@@ -46,15 +47,8 @@ const REFUND_INTERVAL_MS = 60_000;
  */
 const MAX_REFUNDED = 4_096;
 
-export interface InboundConnection {
-  readonly connId: number;
-  /** The source address as `ip:port`. */
-  readonly remoteAddr: string;
-  readonly localAddr: string;
-}
-
 interface QueuedConnection {
-  readonly connection: InboundConnection;
+  readonly connection: NewTcpConnection;
   /** The result of `computeRateLimitKey`, which is too slow to repeat for each comparison. */
   readonly source: string;
   /** Bytes received while queued. At most MAX_QUEUED_CONNECTION_BUFFER_BYTES bytes are stored. */
@@ -88,7 +82,7 @@ export class AcceptRateLimiter {
    * The evicted connection is the oldest one from the host that has the most queued connections. A
    * host that floods the router therefore displaces only its own connections.
    */
-  add(connection: InboundConnection): InboundConnection | null {
+  add(connection: NewTcpConnection): NewTcpConnection | null {
     const source = computeRateLimitKey(connection.remoteAddr);
     this.#queue.push({ connection, source, earlyBytes: new Uint8Array(0) });
     if (this.#queue.length <= MAX_QUEUED_CONNECTIONS) return null;

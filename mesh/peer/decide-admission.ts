@@ -161,7 +161,7 @@ export function closeReasonForDuplicateConnection(peer: {
 }): CloseReason {
   return createLocalCloseReason(
     'duplicate-connection',
-    `duplicate connection to ${describe(peer)}; keeping the connection with the lower ID`,
+    `duplicate connection to ${describePeer(peer)}; keeping the connection with the lower ID`,
   );
 }
 
@@ -233,6 +233,6 @@ function refuseOverlays(request: AdmissionRequest, view: AdmissionMeshState): Cl
   );
 }
 
-function describe(peer: { readonly name: PeerName; readonly nickname: string }): string {
+export function describePeer(peer: { readonly name: PeerName; readonly nickname: string }): string {
   return `${formatPeerName(peer.name)}(${truncateForErrorMessage(peer.nickname)})`;
 }

@@ -18,6 +18,7 @@ import {
   FULL_MESH_LIMIT_FEATURE_KEY,
   parseFullMeshLimitHandshakeField,
 } from '../topology/link-selector.js';
+import type { PeerIdentity } from '../topology/peer-entry.js';
 import {
   OPEN_CONNECTIONS_FEATURE_KEY,
   parseOpenConnectionsHandshakeField,
@@ -32,16 +33,8 @@ import {
   parseNamePriorityHandshakeField,
 } from './peer-name-conflict-resolver.js';
 
-/** How this router identifies itself to all peers. */
-export interface LocalIdentity {
-  readonly name: PeerName;
-  readonly nickname: string;
-  readonly uid: bigint;
-  readonly shortId: number | null;
-}
-
 export interface HandshakeFeatureOptions {
-  readonly identity: LocalIdentity;
+  readonly identity: PeerIdentity;
   /** A random ID, generated for each connection. */
   readonly connectionId: bigint;
   readonly trustsRemote: boolean;
@@ -54,11 +47,7 @@ export interface HandshakeFeatureOptions {
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
-export interface ParsedHandshakeFeatures {
-  readonly name: PeerName;
-  readonly nickname: string;
-  readonly uid: bigint;
-  readonly shortId: number | null;
+export interface ParsedHandshakeFeatures extends PeerIdentity {
   readonly trustsUs: boolean;
   /** The peer's transports. */
   readonly transportNames: readonly string[];

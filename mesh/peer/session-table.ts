@@ -4,7 +4,8 @@
  */
 import type { Endpoint, Family } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Connection, PeerHandshakeInfo } from './connection.js';
+import type { Connection, NewTcpConnection, PeerHandshakeInfo } from './connection.js';
+import type { DialError } from './dial-target.js';
 
 /**
  * Maximum number of concurrent inbound handshakes. If the limit is exceeded, the oldest handshake
@@ -15,14 +16,8 @@ export const MAX_INBOUND_HANDSHAKES = 128;
 /** Memory limit for the incomplete messages of all sessions combined. */
 export const MAX_BUFFERED_INPUT_BYTES = 256 * 1024 * 1024;
 
-export interface Session {
-  readonly connId: number;
+export interface Session extends NewTcpConnection {
   readonly outbound: boolean;
-  /** The dialled `ip:port`, or the source of an inbound connection. */
-  readonly remoteAddr: string;
-  readonly localAddr: string;
-  /** For an outbound session, the key that identifies the dialled target (see `DialAction`). */
-  readonly target?: string;
   /**
    * Whether to accept the peer even if it is not in the known topology. This is true for inbound
    * connections and for peers that the user configured.
@@ -49,7 +44,7 @@ export interface Session {
    * the error with which the previous session with that peer ended, if any. It is null while data
    * can flow.
    */
-  lastTransportError: { readonly code: string; readonly text: string } | null;
+  lastTransportError: DialError | null;
   /** The source address that the peer last saw on this host's datagrams, in each family. */
   readonly observedEndpoints: Partial<Record<Family, Endpoint>>;
   /**

@@ -17,8 +17,8 @@ export interface PeerLink {
   readonly established: boolean;
 }
 
-/** Everything known about a peer. Only `PeerTable` changes entries. */
-export interface PeerEntry {
+/** The fields with which a peer introduces itself, in a handshake and in the topology. */
+export interface PeerIdentity {
   readonly name: PeerName;
   /** The peer's certified host name or, if it has none, the nickname that it announced. */
   readonly nickname: string;
@@ -27,12 +27,16 @@ export interface PeerEntry {
    * placeholder for a peer that appears in another peer's links.
    */
   readonly uid: bigint;
-  readonly version: bigint;
   /**
    * The ID that the peer has announced for use in VXLAN headers, or null if it has announced none.
    * The gossip field has 16 bits, but only values below 4096 fit in the header.
    */
   readonly shortId: number | null;
+}
+
+/** Everything known about a peer. Only `PeerTable` changes entries. */
+export interface PeerEntry extends PeerIdentity {
+  readonly version: bigint;
   /**
    * The peer's links, keyed by the peer at the other end. One entry has at most MAX_PEERS links,
    * and all entries together have at most MAX_TOTAL_LINKS.

@@ -33,19 +33,14 @@ import {
   estimateMaxEncodedBytes,
   MAX_TOTAL_LINKS,
 } from './legacy-topology-codec.js';
-import type { PeerEntry, PeerLink } from './peer-entry.js';
+import type { PeerEntry, PeerIdentity, PeerLink } from './peer-entry.js';
 import { ShortIdRegistry } from './short-id-registry.js';
 
 export type { PeerEntry, PeerLink } from './peer-entry.js';
 
 export interface PeerTableOptions {
-  readonly localPeer: {
-    readonly name: PeerName;
-    readonly nickname: string;
-    /** This router's UID. Must not be 0. */
-    readonly uid: bigint;
-    readonly shortId: number | null;
-  };
+  /** This router. Its UID must not be 0. */
+  readonly localPeer: PeerIdentity;
 }
 
 export interface PeerTableDeps {
@@ -64,8 +59,6 @@ export interface PeerTableDeps {
 interface TopologyChangeEffects {
   /** Whether the local entry has changed and must be announced to neighbours. */
   readonly hasOwnEntryChanged: boolean;
-  /** Whether a short ID (a peer's ID in VXLAN headers) has moved to a different peer. */
-  readonly hasShortIdOwnerChanged: boolean;
 }
 
 export interface TopologyUpdateResult extends TopologyChangeEffects {
@@ -135,11 +128,6 @@ interface MutableEntry extends PeerEntry {
   shortId: number | null;
   connections: Map<PeerName, PeerLink>;
   history: TopologyEntryHistory;
-}
-
-interface MutableEffects {
-  hasOwnEntryChanged: boolean;
-  hasShortIdOwnerChanged: boolean;
 }
 
 export class PeerTable {
@@ -245,11 +233,10 @@ export class PeerTable {
     uid: bigint,
     shortId: number | null,
   ): AddPeerResult {
-    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
     const known = this.#peers.get(name);
     const hasRestarted = known !== undefined && known.uid !== uid;
     if (known !== undefined && !isPlaceholder(known)) {
-      return { entry: known, isNew: false, hasRestarted, ...effects };
+      return { entry: known, isNew: false, hasRestarted, hasOwnEntryChanged: false };
     }
     if (known === undefined && this.isFull) {
       throw new ProtocolError('too-many-peers', `the topology is full (limit: ${MAX_PEERS} peers)`);
@@ -259,9 +246,9 @@ export class PeerTable {
     this.#noteChange(entry);
     entry.nickname = this.#displayName(entry.name, toSafeNickname(nickname));
     entry.uid = uid;
-    this.#setShortId(entry, shortId, effects);
-    this.#claimShortId(effects);
-    return { entry, isNew: known === undefined, hasRestarted, ...effects };
+    this.#setShortId(entry, shortId);
+    const hasOwnEntryChanged = this.#claimShortId();
+    return { entry, isNew: known === undefined, hasRestarted, hasOwnEntryChanged };
   }
 
   /**
@@ -334,18 +321,20 @@ export class PeerTable {
     }
     this.#counters['topology-updates'] += 1;
     this.#counters['topology-entries-stale'] += stale;
-    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
+    let hasOwnEntryChanged = false;
     let conflictingOwnEntry: DecodedPeer | null = null;
     const receivedPeers = new Set<PeerName>();
     const updatedPeers = new Set<PeerName>();
     for (const peer of update) {
       receivedPeers.add(peer.name);
       if (peer.name === this.#self.name) {
-        if (this.#handleOwnEntry(peer, effects)) conflictingOwnEntry = peer;
-      } else if (this.#store(peer, effects)) updatedPeers.add(peer.name);
+        const outcome = this.#handleOwnEntry(peer);
+        if (outcome !== 'stale') hasOwnEntryChanged = true;
+        if (outcome === 'conflicting') conflictingOwnEntry = peer;
+      } else if (this.#store(peer)) updatedPeers.add(peer.name);
     }
     const peersKnownOnlyFromLinks = this.#addMissingTargets(update, refused);
-    this.#claimShortId(effects);
+    if (this.#claimShortId()) hasOwnEntryChanged = true;
     this.#counters['topology-entries-improved'] += updatedPeers.size;
     for (const { name, uid, version } of update) {
       const entry = this.#peers.get(name);
@@ -359,7 +348,7 @@ export class PeerTable {
       peersWithSameVersion,
       peersSentInAdvance,
       conflictingOwnEntry,
-      ...effects,
+      hasOwnEntryChanged,
     };
   }
 
@@ -461,8 +450,7 @@ export class PeerTable {
    * count as part of a path.
    */
   collectGarbage(): GarbageCollectionResult {
-    const effects: MutableEffects = { hasOwnEntryChanged: false, hasShortIdOwnerChanged: false };
-    if (!this.#mayHaveGarbage) return { removed: [], ...effects };
+    if (!this.#mayHaveGarbage) return { removed: [], hasOwnEntryChanged: false };
     this.#mayHaveGarbage = false;
     const reached = new Set<PeerName>([this.#self.name]);
     // Set iteration visits elements added during the loop, so this is a breadth-first search.
@@ -480,15 +468,13 @@ export class PeerTable {
       this.#digests.delete(entry.name);
       this.#staleDigests.delete(entry);
       this.#linkCount -= entry.connections.size;
-      this.#setShortId(entry, null, effects);
+      this.#setShortId(entry, null);
     }
     this.#recentlyAdded.clear();
     this.#counters['topology-peers-collected'] += removed.length;
-    if (removed.length > 0) {
-      this.#revision += 1;
-      this.#claimShortId(effects);
-    }
-    return { removed, ...effects };
+    if (removed.length === 0) return { removed, hasOwnEntryChanged: false };
+    this.#revision += 1;
+    return { removed, hasOwnEntryChanged: this.#claimShortId() };
   }
 
   /**
@@ -615,25 +601,24 @@ export class PeerTable {
    * An entry with a different UID dates from before a restart, or comes from another host. A newer
    * entry with this router's UID is forged, is corrupt, or comes from a clone of this VM.
    *
-   * Returns true if the entry had a different UID and had to be superseded.
+   * Returns `conflicting` or `forged` for these two cases, or `stale` if nothing had to change.
    */
-  #handleOwnEntry(peer: DecodedPeer, effects: MutableEffects): boolean {
+  #handleOwnEntry(peer: DecodedPeer): 'stale' | 'forged' | 'conflicting' {
     const self = this.#self;
     const isForged = peer.uid === self.uid;
     if (isForged) {
-      if (peer.version <= self.version) return false;
+      if (peer.version <= self.version) return 'stale';
       this.#counters['topology-own-entry-forged'] += 1;
     } else {
       this.#counters['topology-own-incarnations'] += 1;
       const isLast = self.version === MAX_VERSION;
-      if (peer.version < self.version || (isLast && peer.uid < self.uid)) return false;
+      if (peer.version < self.version || (isLast && peer.uid < self.uid)) return 'stale';
     }
     self.version = peer.version;
     if (peer.version === MAX_VERSION && peer.uid > self.uid) self.uid = peer.uid;
     advance(self);
     this.#noteChange(self);
-    effects.hasOwnEntryChanged = true;
-    return !isForged;
+    return isForged ? 'forged' : 'conflicting';
   }
 
   /** Picks a new UID, so that two clones of a running VM become distinct routers. */
@@ -668,7 +653,7 @@ export class PeerTable {
   }
 
   /** Stores a received entry unless it is stale. Returns true if the entry was stored. */
-  #store(peer: DecodedPeer, effects: MutableEffects): boolean {
+  #store(peer: DecodedPeer): boolean {
     const known = this.#peers.get(peer.name);
     if (known !== undefined && !isNewer(peer, known) && this.#isVersionAllowed(known)) {
       this.#counters['topology-entries-stale'] += 1;
@@ -693,7 +678,7 @@ export class PeerTable {
     entry.uid = peer.uid;
     entry.nickname = nickname;
     entry.connections = peer.connections;
-    this.#setShortId(entry, peer.shortId, effects);
+    this.#setShortId(entry, peer.shortId);
     return true;
   }
 
@@ -721,28 +706,27 @@ export class PeerTable {
     return entry;
   }
 
-  #setShortId(entry: MutableEntry, shortId: number | null, effects: MutableEffects): void {
+  #setShortId(entry: MutableEntry, shortId: number | null): void {
     if (entry.shortId === shortId) return;
-    const inherited = this.shortIds.remove(entry.name, entry.shortId);
-    const takenOver = this.shortIds.add(entry.name, shortId);
+    this.shortIds.remove(entry.name, entry.shortId);
+    this.shortIds.add(entry.name, shortId);
     entry.shortId = shortId;
-    if (inherited || takenOver) effects.hasShortIdOwnerChanged = true;
   }
 
   /**
    * Picks a new short ID (the ID in VXLAN headers) for this router if it has lost its current ID to
    * another peer in a collision. Call this only after applying a whole update, so that all IDs in
-   * use are known.
+   * use are known. Returns whether the ID has changed.
    */
-  #claimShortId(effects: MutableEffects): void {
+  #claimShortId(): boolean {
     const { name, shortId } = this.#self;
-    if (shortId === null || this.shortIds.owns(name, shortId)) return;
+    if (shortId === null || this.shortIds.owns(name, shortId)) return false;
     const chosen = this.shortIds.chooseUnused(this.#random);
-    if (chosen === null) return;
-    this.#setShortId(this.#self, chosen, effects);
+    if (chosen === null) return false;
+    this.#setShortId(this.#self, chosen);
     this.#raiseVersion([]);
     this.#counters['topology-short-id-moves'] += 1;
-    effects.hasOwnEntryChanged = true;
+    return true;
   }
 
   #noteChange(entry: MutableEntry): void {

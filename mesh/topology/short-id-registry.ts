@@ -59,58 +59,32 @@ export class ShortIdRegistry {
     return shortId !== null && this.ownerOf(shortId) === name;
   }
 
-  /**
-   * Records that a peer announces this short ID. Null and IDs above 12 bits are ignored. Returns
-   * true if the peer takes over an ID that has had an owner before. The caller must then invalidate
-   * any cache that is keyed by short ID.
-   */
-  add(name: PeerName, shortId: number | null): boolean {
-    if (!isUsableShortId(shortId)) return false;
-    const claimants = this.#claimants.get(shortId);
+  /** Records that a peer claims a short ID. Null and IDs above 12 bits are ignored. */
+  add(name: PeerName, shortId: number | null): void {
+    if (!isUsableShortId(shortId)) return;
+    const claimants = this.#claimants.get(shortId) ?? { owner: null, secondaries: new Set() };
+    this.#claimants.set(shortId, claimants);
     this.#owners = null;
-    if (claimants === undefined) {
-      this.#claimants.set(shortId, { owner: name, secondaries: new Set() });
-      return false;
-    }
-    const { owner } = claimants;
-    if (owner === name) return false;
-    if (owner === null) {
+    const { owner, secondaries } = claimants;
+    if (owner === null || name < owner) {
+      secondaries.delete(name);
+      if (owner !== null) secondaries.add(owner);
       claimants.owner = name;
-      return true;
-    }
-    if (owner < name) {
-      if (claimants.secondaries.size < MAX_PEERS) claimants.secondaries.add(name);
-      return false;
-    }
-    claimants.secondaries.delete(name);
-    claimants.secondaries.add(owner);
-    claimants.owner = name;
-    return true;
+    } else if (name !== owner && secondaries.size < MAX_PEERS) secondaries.add(name);
   }
 
-  /**
-   * Records that a peer no longer announces this short ID. If other peers announce the same ID, the
-   * one with the lowest name becomes its owner.
-   *
-   * Returns true if the ID has passed to a new owner. If the ID merely becomes free, caches need
-   * not be invalidated yet, because `add` returns true when the ID is next taken.
-   */
-  remove(name: PeerName, shortId: number | null): boolean {
-    if (!isUsableShortId(shortId)) return false;
+  /** Withdraws a claim. If the peer owned the ID, the claimant with the lowest name inherits it. */
+  remove(name: PeerName, shortId: number | null): void {
+    if (!isUsableShortId(shortId)) return;
     const claimants = this.#claimants.get(shortId);
-    if (claimants === undefined) return false;
-    if (claimants.owner !== name) {
-      claimants.secondaries.delete(name);
-      return false;
-    }
+    claimants?.secondaries.delete(name);
+    if (claimants?.owner !== name) return;
     this.#owners = null;
     let successor: PeerName | null = null;
     for (const peer of claimants.secondaries)
       if (successor === null || peer < successor) successor = peer;
     claimants.owner = successor;
-    if (successor === null) return false;
-    claimants.secondaries.delete(successor);
-    return true;
+    if (successor !== null) claimants.secondaries.delete(successor);
   }
 
   /** Returns a random unowned ID, or null if all 4096 are taken. */

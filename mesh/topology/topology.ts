@@ -13,6 +13,7 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay-transport.js';
 import { toLinkAddress } from './link-address.js';
+import type { PeerIdentity } from './peer-entry.js';
 import {
   PeerTable,
   type PeerTableDeps,
@@ -78,11 +79,7 @@ const MAX_COLLECTION_DELAY_MS = 10_000;
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
 
 /** A neighbour as described in its handshake, and the TCP connection to it. */
-export interface NewNeighbourLink {
-  readonly name: PeerName;
-  readonly nickname: string;
-  readonly uid: bigint;
-  readonly shortId: number | null;
+export interface NewNeighbourLink extends PeerIdentity {
   /** The remote address as `ip:port`. */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;

@@ -50,7 +50,7 @@ export class PeerHostnameResolver {
   readonly #resolvedAddresses = new Map<string, string>();
   /** The configured peers for which a DNS lookup is in progress. */
   readonly #lookupsInProgress = new Set<string>();
-  #timer: NodeJS.Timeout | null = null;
+  #timer: NodeJS.Timeout | undefined;
   #lastResolvedAtMs = 0;
   #retryAtMs = 0;
   #retryDelayMs = RETRY_BACKOFF.firstMs;
@@ -109,7 +109,7 @@ export class PeerHostnameResolver {
     for (const text of texts) this.#unresolved.set(text, null);
     const items = await this.#lookUpAll(texts);
     // Never postpone the next lookup, or frequent calls would prevent it.
-    if (this.#timer === null || systemClock.wallMs() + this.#retryDelayMs < this.#retryAtMs)
+    if (this.#timer === undefined || systemClock.wallMs() + this.#retryDelayMs < this.#retryAtMs)
       this.#scheduleLookup(this.#retryDelayMs);
     return items;
   }
@@ -123,7 +123,7 @@ export class PeerHostnameResolver {
       this.#unresolved.delete(item.text);
       this.#recordAddresses(item);
     }
-    if (this.#timer === null) this.#scheduleLookup(this.#retryDelayMs);
+    if (this.#timer === undefined) this.#scheduleLookup(this.#retryDelayMs);
   }
 
   /** Stops resolving the given targets, or all targets if `texts` is null. */
@@ -152,7 +152,7 @@ export class PeerHostnameResolver {
 
   stop(): void {
     this.forget(null);
-    if (this.#timer !== null) clearTimeout(this.#timer);
+    clearTimeout(this.#timer);
   }
 
   /**
@@ -222,8 +222,8 @@ export class PeerHostnameResolver {
   }
 
   #scheduleLookup(delayMs: number): void {
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#timer = null;
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
     if (this.#unresolved.size + this.#resolvedAddresses.size === 0) return;
     this.#retryAtMs = systemClock.wallMs() + delayMs;
     this.#timer = setTimeout(async () => {

@@ -1,7 +1,7 @@
 /** Formats a simulated allocator's problems as `weave ipam check` would print them. */
 
 import assert from 'node:assert/strict';
-import type { IpamStateMachine } from '../../ipam/allocator-types.js';
+import type { IpamStateMachine } from '../../ipam/allocator.js';
 import { formatProblem } from '../../lib/core/problem.js';
 
 /** Also checks, in every scenario, that advice which can cause duplicate addresses is a choice. */

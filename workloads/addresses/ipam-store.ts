@@ -35,7 +35,7 @@ import * as z from 'zod';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
 import type { IpamStore } from '../../ipam/io/ipam-runner.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
 import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
 import {
   createBackupHardLink,
@@ -263,7 +263,7 @@ function readText(path: string): string | null {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
-    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return null;
+    if (errorCode(error) === 'ENOENT') return null;
     throw new WeaveError('state-unreadable', `${path}: ${errorText(error)}`);
   }
 }

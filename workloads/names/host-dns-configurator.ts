@@ -4,6 +4,7 @@
  */
 
 import { statSync } from 'node:fs';
+import { errorCode } from '../../lib/core/errors.js';
 import {
   formatHostsLine,
   HOSTS_FILE,
@@ -145,7 +146,7 @@ class HostsFile {
         this.#lastWriteKey = state();
       }
     } catch (error) {
-      if (lines.length > 0 || (error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
+      if (lines.length > 0 || errorCode(error) !== 'ENOENT') throw error;
     }
     return true;
   }

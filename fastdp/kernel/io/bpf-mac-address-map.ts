@@ -26,7 +26,7 @@ export class BpfMacAddressMap implements BpfMacMapOperations {
 
   /** Wraps a map that another thread opened. That thread must keep the descriptor open. */
   static fromFd(fd: number): BpfMacAddressMap {
-    return new BpfMacAddressMap(BpfMap.adopt(fd, 'addresses', MAC_ADDRESS_MAP_SPEC));
+    return new BpfMacAddressMap(new BpfMap(fd, 'addresses', MAC_ADDRESS_MAP_SPEC));
   }
 
   setAddress(mac: number, shortId: number): boolean {

@@ -19,6 +19,7 @@ import {
 } from '../bpf-map-layout.js';
 import type {
   FastPathMapOperations,
+  FrameCounts,
   RecordedHeartbeats,
   VxlanPeerRoute,
   VxlanSender,
@@ -27,14 +28,6 @@ import type { FastPathBpfMaps } from './vxlan-device.js';
 
 const TTL = 64;
 const IPV6_BYTES = 16;
-
-/** Cumulative traffic counters for a peer. A GSO frame counts as the number of its segments. */
-export interface KernelTrafficCounters {
-  readonly framesSent: number;
-  readonly bytesSent: number;
-  readonly framesReceived: number;
-  readonly bytesReceived: number;
-}
 
 /**
  * Reads and writes the eBPF maps. Methods throw `SysError` on failure, for example if a map is
@@ -59,7 +52,7 @@ export class BpfMaps implements FastPathMapOperations {
     view.setUint32(ROUTES_MAP_LAYOUT.flags, family | TunnelFlag.dontFragment, true);
     view.setUint32(ROUTES_MAP_LAYOUT.maxFrame, maxFrameBytes, true);
     view.setUint32(ROUTES_MAP_LAYOUT.clamps, needsMssClamping ? 1 : 0, true);
-    this.#maps.routes.set(encodeU32s(shortId), value);
+    this.#maps.routes.set(encodeU32(shortId), value);
   }
 
   /**
@@ -67,11 +60,11 @@ export class BpfMaps implements FastPathMapOperations {
    * space.
    */
   deleteRoute(shortId: number): void {
-    this.#maps.routes.set(encodeU32s(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
+    this.#maps.routes.set(encodeU32(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
   }
 
   route(shortId: number): VxlanPeerRoute | null {
-    const value = this.#maps.routes.get(encodeU32s(shortId));
+    const value = this.#maps.routes.get(encodeU32(shortId));
     return value === null ? null : decodeRoute(value);
   }
 
@@ -97,13 +90,13 @@ export class BpfMaps implements FastPathMapOperations {
    */
   allowSender(pair: VxlanSender, shortId: number): void {
     const key = pairKey(pair);
-    this.#maps.pairs.set(key, encodeU32s(shortId));
-    if (pair.vni !== ANY_VNI) this.#maps.senders.set(encodeU32s(shortId), key);
+    this.#maps.pairs.set(key, encodeU32(shortId));
+    if (pair.vni !== ANY_VNI) this.#maps.senders.set(encodeU32(shortId), key);
   }
 
   removeSender(pair: VxlanSender): void {
     const key = pairKey(pair);
-    const index = encodeU32s(getSourcePeerIdFromVni(pair.vni));
+    const index = encodeU32(getSourcePeerIdFromVni(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
       this.#maps.senders.set(index, new Uint8Array(SENDER_CACHE_MAP_LAYOUT.valueBytes));
@@ -145,8 +138,8 @@ export class BpfMaps implements FastPathMapOperations {
     };
   }
 
-  traffic(shortId: number): KernelTrafficCounters {
-    const view = viewOf(this.#maps.traffic.get(encodeU32s(shortId)));
+  traffic(shortId: number): FrameCounts {
+    const view = viewOf(this.#maps.traffic.get(encodeU32(shortId)));
     const at = (offset: number): number => Number(view?.getBigUint64(offset, true) ?? 0n);
     return {
       framesSent: at(TRAFFIC_MAP_LAYOUT.sent),
@@ -157,12 +150,12 @@ export class BpfMaps implements FastPathMapOperations {
   }
 
   resetTraffic(shortId: number): void {
-    this.#maps.traffic.set(encodeU32s(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
+    this.#maps.traffic.set(encodeU32(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
   }
 
   dropCounts(): Record<KernelDropReason, number> {
     const counts = KERNEL_DROP_REASONS.map((reason, index) => {
-      const view = viewOf(this.#maps.refused.get(encodeU32s(index)));
+      const view = viewOf(this.#maps.refused.get(encodeU32(index)));
       return [reason, Number(view?.getBigUint64(0, true) ?? 0n)];
     });
     return Object.fromEntries(counts) as Record<KernelDropReason, number>;
@@ -198,13 +191,6 @@ function pairKey({ remoteIp, vni }: VxlanSender): Uint8Array {
   return key;
 }
 
-function encodeU32s(...values: readonly number[]): Uint8Array {
-  const bytes = new Uint8Array(values.length * 4);
-  const view = new DataView(bytes.buffer);
-  for (const [i, value] of values.entries()) view.setUint32(i * 4, value, true);
-  return bytes;
-}
-
 function viewOf(bytes: Uint8Array): DataView;
 function viewOf(bytes: Uint8Array | null): DataView | null;
 function viewOf(bytes: Uint8Array | null): DataView | null {
@@ -217,3 +203,6 @@ function uidKey(uid: bigint): Uint8Array {
   new DataView(key.buffer).setBigUint64(0, uid);
   return key;
 }
+
+/** Encodes a map key or value in host byte order. */
+const encodeU32 = (value: number): Uint8Array => new Uint8Array(Uint32Array.of(value).buffer);

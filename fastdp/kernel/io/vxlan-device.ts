@@ -3,12 +3,15 @@
  * frames keep flowing during a restart, and the next router adopts the existing maps. All
  * operations use the calling thread's network namespace.
  */
+
+import { isDeepStrictEqual } from 'node:util';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../lib/sys/bpf/bpf.js';
 import { Errno, libc, sysError } from '../../../lib/sys/libc.js';
 import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
 import {
+  ignoreMissingLink,
   type NetlinkLink,
   RouteNetlink,
   withRouteNetlink,
@@ -52,23 +55,22 @@ const array = (valueBytes: number, maxEntries: number): BpfMapSpec => ({
   valueBytes,
   maxEntries,
 });
+const hash = ({ keyBytes, valueBytes }: { keyBytes: number; valueBytes: number }): BpfMapSpec => ({
+  type: 'hash',
+  keyBytes,
+  valueBytes,
+  maxEntries: MAX_PAIRS,
+});
 const SHAPES: Readonly<Record<keyof FastPathMapFds, BpfMapSpec>> = {
   addresses: MAC_ADDRESS_MAP_SPEC,
   routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
   senders: array(SENDER_CACHE_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
-  pairs: { type: 'hash', ...pick(ALLOWED_SENDERS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
-  heartbeats: { type: 'hash', ...pick(HEARTBEATS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
+  pairs: hash(ALLOWED_SENDERS_MAP_LAYOUT),
+  heartbeats: hash(HEARTBEATS_MAP_LAYOUT),
   traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_PEER_ID_COUNT),
   refused: array(8, KERNEL_DROP_REASONS.length),
 };
 const NAMES = Object.keys(SHAPES) as (keyof FastPathMapFds)[];
-
-function pick(shape: { readonly keyBytes: number; readonly valueBytes: number }): {
-  keyBytes: number;
-  valueBytes: number;
-} {
-  return { keyBytes: shape.keyBytes, valueBytes: shape.valueBytes };
-}
 
 /** Name of the eBPF program attached to the TAP device. */
 const INJECT = 'weave_inject';
@@ -126,7 +128,7 @@ export class VxlanDevice {
     const netlink = new RouteNetlink();
     let createdLink: NetlinkLink | null = null;
     try {
-      const present = findLink(netlink, options.name);
+      const present = netlink.findLink(options.name);
       const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.udpPort;
       const inherited = isReusable && options.mayReuseMaps ? inheritMaps(present.index, log) : null;
       let link = inherited === null ? null : present;
@@ -194,12 +196,7 @@ export class VxlanDevice {
    * @throws {SysError}
    */
   repair(): string | null {
-    try {
-      return this.#repair();
-    } catch (error) {
-      if (hasErrno(error, Errno.ENODEV)) return null;
-      throw error;
-    }
+    return ignoreMissingLink(() => this.#repair());
   }
 
   #repair(): string | null {
@@ -231,7 +228,7 @@ export class VxlanDevice {
  */
 export function removeVxlanDevice(name: string, tapName: string): void {
   withRouteNetlink((netlink) => {
-    const link = findLink(netlink, name);
+    const link = netlink.findLink(name);
     if (link !== null) netlink.deleteLink(link.index);
     const tap = libc.ifNameToIndex(tapName);
     if (tap !== 0) detachProgram(tap, 'in', INJECT);
@@ -251,21 +248,12 @@ export function supportsTunnelSourceAddress(): boolean {
   }
 }
 
-function findLink(netlink: RouteNetlink, name: string): NetlinkLink | null {
-  try {
-    return netlink.link(name);
-  } catch (error) {
-    if (hasErrno(error, Errno.ENODEV)) return null;
-    throw error;
-  }
-}
-
 /**
  * Deletes the VXLAN device that Weave Net 2 leaves behind, because two VXLAN devices cannot share
  * the UDP port.
  */
 function removeLegacyDevice(netlink: RouteNetlink, udpPort: number, log: Logger): void {
-  const link = findLink(netlink, `vxlan-${udpPort}`);
+  const link = netlink.findLink(`vxlan-${udpPort}`);
   if (link?.kind !== 'vxlan' || link.vxlanPort !== udpPort) return;
   netlink.deleteLink(link.index);
   log.info('removed the VXLAN device left by Weave Net 2', { device: link.name });
@@ -277,7 +265,7 @@ function explainPortConflict(
   netlink: RouteNetlink,
   { name, udpPort }: VxlanDeviceOptions,
 ): unknown {
-  if (!hasErrno(error, Errno.EEXIST) && !hasErrno(error, Errno.EADDRINUSE)) return error;
+  if (!hasErrno(error, Errno.EEXIST, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === udpPort && link.name !== name);
   const portOwner = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
   const text = `UDP port ${udpPort} is needed for VXLAN but is already in use by ${portOwner}`;
@@ -319,7 +307,7 @@ function inheritMaps(device: number, log: Logger): FastPathBpfMaps | null {
     });
   }
   const chosen = NAMES.map((name) =>
-    found.find((map) => map.name === kernelName(name) && matchesSpec(map, SHAPES[name])),
+    found.find((map) => map.name === kernelName(name) && isDeepStrictEqual(map.spec, SHAPES[name])),
   );
   const complete = chosen.every((map) => map !== undefined);
   for (const map of found) if (!complete || !chosen.includes(map)) map.close();
@@ -328,9 +316,3 @@ function inheritMaps(device: number, log: Logger): FastPathBpfMaps | null {
     NAMES.map((name, i) => [name, chosen[i]]),
   ) as unknown as FastPathBpfMaps;
 }
-
-const matchesSpec = (map: BpfMap, shape: BpfMapSpec): boolean =>
-  map.spec.type === shape.type &&
-  map.spec.keyBytes === shape.keyBytes &&
-  map.spec.valueBytes === shape.valueBytes &&
-  map.spec.maxEntries === shape.maxEntries;

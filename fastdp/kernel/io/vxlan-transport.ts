@@ -18,8 +18,13 @@ import {
   type TransportEvent,
 } from '../../../mesh/overlay-transport.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
-import { type VxlanPeerRoute, VxlanTunnelManager } from '../vxlan-tunnel-manager.js';
-import { BpfMaps, type KernelTrafficCounters } from './bpf-maps.js';
+import {
+  type FrameCounts,
+  type VxlanPeerRoute,
+  VxlanTunnelManager,
+  type VxlanTunnelManagerOptions,
+} from '../vxlan-tunnel-manager.js';
+import { BpfMaps } from './bpf-maps.js';
 import { removeVxlanDevice, supportsTunnelSourceAddress, VxlanDevice } from './vxlan-device.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
@@ -27,19 +32,14 @@ import { VxlanSocket } from './vxlan-socket.js';
 const DEFAULT_MTU = 1500;
 /** Placeholder port for route lookups. Nothing is sent to it. */
 const ANY_PORT = 9;
-const NO_TRAFFIC: KernelTrafficCounters = {
+const NO_TRAFFIC: FrameCounts = {
   framesSent: 0,
   bytesSent: 0,
   framesReceived: 0,
   bytesReceived: 0,
 };
 
-export interface VxlanTransportOptions {
-  readonly localPeer: PeerName;
-  /** The TCP port for peer connections. VXLAN uses UDP port `port + 1`. */
-  readonly meshPort: number;
-  /** MTU of workload interfaces. */
-  readonly workloadMtu: number;
+export interface VxlanTransportOptions extends VxlanTunnelManagerOptions {
   readonly deviceName: string;
   readonly tapName: string;
   /**
@@ -76,14 +76,11 @@ export class VxlanTransport implements OverlayTransport {
    * by short peer ID, and IDs can be reused, so `status` reports only the increase since the
    * baseline.
    */
-  readonly #trafficBaselines = new Map<
-    PeerName,
-    { shortId: number; before: KernelTrafficCounters }
-  >();
+  readonly #trafficBaselines = new Map<PeerName, { shortId: number; before: FrameCounts }>();
   /** Each neighbour's total frame count when this host last checked for activity. */
   #lastFrameCounts = new Map<PeerName, number>();
   readonly #activityTimer: NodeJS.Timeout;
-  #timer: NodeJS.Timeout | null = null;
+  #timer: NodeJS.Timeout | undefined;
   #isClosed = false;
   #isAbandoned = false;
 
@@ -256,7 +253,7 @@ export class VxlanTransport implements OverlayTransport {
     if (this.#isClosed) return;
     this.#isClosed = true;
     clearInterval(this.#activityTimer);
-    if (this.#timer !== null) clearTimeout(this.#timer);
+    clearTimeout(this.#timer);
     this.#socket.close();
     this.#device.close();
   }
@@ -297,8 +294,7 @@ export class VxlanTransport implements OverlayTransport {
   }
 
   #scheduleTimer(): void {
-    if (this.#timer !== null) clearTimeout(this.#timer);
-    this.#timer = null;
+    clearTimeout(this.#timer);
     const atMs = this.#tunnels.nextTimeoutMs();
     if (atMs === Infinity || this.#isClosed) return;
     const waitMs = Math.max(1, Math.ceil(atMs - performance.now()));

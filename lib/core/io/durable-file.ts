@@ -6,7 +6,7 @@
 import { createHash } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
 import * as z from 'zod';
-import { errorText, WeaveError } from '../errors.js';
+import { errorCode, errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
 import { renameToBackup, replaceFile, replaceFileSync } from './replace-file.js';
 
@@ -66,7 +66,7 @@ export class DurableFile<T> {
     try {
       text = readFileSync(this.path, 'utf8');
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return null;
+      if (errorCode(error) === 'ENOENT') return null;
       throw new WeaveError('state-unreadable', `${this.path}: ${errorText(error)}`);
     }
     try {

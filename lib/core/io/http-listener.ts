@@ -3,6 +3,8 @@
  * can access.
  * Source: docs/weave-net-2/http-api.md 1; unix(7).
  */
+
+import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import {
   createServer,
@@ -154,7 +156,11 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
     if (address.kind === 'unix') {
       await bindUnix(server, address.path);
       recreateUnixSocketWhenDeleted(server, address.path);
-    } else await bindTcp(server, address.host, address.port);
+    } else
+      await once(
+        server.listen({ port: address.port, host: address.host ?? undefined }),
+        'listening',
+      );
   } catch (error) {
     if (error instanceof WeaveError) throw error;
     const cause = describeBindError(errorCode(error));
@@ -171,16 +177,6 @@ function addressText(address: ListenAddress): string {
   if (address.kind === 'unix') return address.path;
   const host = address.host ?? '';
   return `${host.includes(':') ? `[${host}]` : host}:${address.port}`;
-}
-
-function bindTcp(server: NetServer, host: string | null, port: number): Promise<void> {
-  return new Promise((resolve, reject) => {
-    server.once('error', reject);
-    server.listen({ port, ...(host === null ? {} : { host }) }, () => {
-      server.removeListener('error', reject);
-      resolve();
-    });
-  });
 }
 
 // Charges the clients of an HTTP server for the CPU time that their input takes. Otherwise, Node.js

@@ -15,6 +15,7 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
+import { errorText } from '../errors.js';
 import { readRegularFileOrNull } from './edit-file.js';
 
 /** The DNS server address and search domain for a namespace. */
@@ -106,7 +107,7 @@ export function writeNetnsResolvConf(
     }
     return null;
   } catch (error) {
-    return error instanceof Error ? error.message : String(error);
+    return errorText(error);
   }
 }
 

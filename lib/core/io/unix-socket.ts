@@ -2,6 +2,8 @@
  * Binds Unix server sockets and recreates their files if they are deleted. Some programs clean up
  * /run while the router is running, which would leave the socket unreachable.
  */
+
+import { once } from 'node:events';
 import { chmodSync, existsSync, mkdirSync, type Stats, statSync, unlinkSync } from 'node:fs';
 import { connect, createServer, type Server } from 'node:net';
 import { dirname } from 'node:path';
@@ -29,20 +31,16 @@ export async function bindUnix(server: Server, path: string): Promise<void> {
     }
     unlinkSync(path);
   }
-  await new Promise<void>((resolve, reject) => {
-    server.once('error', reject);
-    // Change the umask temporarily, so that the socket file is created with mode 0600. This does
-    // not affect other JavaScript code, because `listen` calls bind(2) synchronously.
-    const before = process.umask(0o177);
-    try {
-      server.listen({ path }, () => {
-        server.removeListener('error', reject);
-        resolve();
-      });
-    } finally {
-      process.umask(before);
-    }
-  });
+
+  // Change the umask temporarily, so that the socket file is created with mode 0600. This does
+  // not affect other JavaScript code, because `listen` calls bind(2) synchronously.
+  const before = process.umask(0o177);
+  try {
+    server.listen({ path });
+  } finally {
+    process.umask(before);
+  }
+  await once(server, 'listening');
   chmodSync(path, 0o600);
 }
 

@@ -96,7 +96,8 @@ export class BpfMap {
   readonly #deleteAttr: BpfAttr;
   readonly #nextKeyAttr: BpfAttr;
 
-  private constructor(fd: number, name: string, shape: BpfMapSpec) {
+  /** Wraps a map that is already open. */
+  constructor(fd: number, name: string, shape: BpfMapSpec) {
     this.fd = fd;
     this.name = name;
     this.spec = shape;
@@ -122,11 +123,6 @@ export class BpfMap {
       .setUint32s(0, MAP_TYPES[type], keyBytes, valueBytes, maxEntries, flags)
       .setName(28, name);
     return new BpfMap(bpf(BpfCommand.createMap, attribute, `map ${name}`), name, shape);
-  }
-
-  /** Wraps the descriptor of an existing map, which another process may have created. */
-  static adopt(fd: number, name: string, shape: BpfMapSpec): BpfMap {
-    return new BpfMap(fd, name, shape);
   }
 
   /** Returns a copy of the value, or null if the key is absent. */
@@ -302,7 +298,7 @@ function openMap(id: number): BpfMap {
     throw error;
   }
   const type = info.getInt(0) === MAP_TYPES.array ? 'array' : 'hash';
-  return BpfMap.adopt(fd, info.getText(24, 16), {
+  return new BpfMap(fd, info.getText(24, 16), {
     type,
     keyBytes: info.getInt(8),
     valueBytes: info.getInt(12),

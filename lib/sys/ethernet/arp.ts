@@ -23,11 +23,6 @@ const INTERFACE_NAME_LIMIT = 15;
 const ETH_P_ARP = 0x0806;
 export const ARP_FRAME_BYTES = 42;
 
-/** Writes a gratuitous ARP request, in which the sender and target IP addresses are the same. */
-export function writeGratuitousArp(view: DataView, offset: number, mac: Mac, ip: number): void {
-  writeArpRequest(view, offset, mac, ip, ip);
-}
-
 /**
  * Writes an ARP request frame at `offset`: a 14-byte Ethernet header and a 28-byte ARP packet.
  * @param senderIp The sender's IPv4 address, or 0 for a probe.
@@ -64,7 +59,7 @@ function writeMac(view: DataView, offset: number, mac: Mac): void {
  */
 export function sendGratuitousArp(interfaceName: string, ip: number): void {
   const frame = new Uint8Array(ARP_FRAME_BYTES);
-  writeGratuitousArp(new DataView(frame.buffer), 0, getInterfaceMac(interfaceName), ip);
+  writeArpRequest(new DataView(frame.buffer), 0, getInterfaceMac(interfaceName), ip, ip);
   sendFrame(interfaceName, frame);
 }
 

@@ -7,11 +7,11 @@ import { SocketAddress } from '../../core/socket-address.js';
 import { BpfProgram } from '../bpf/bpf.js';
 import { BpfAssembler } from '../bpf/bpf-assembler.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
 import {
   AF_INET,
   AF_INET6,
-  SOCK_CLOEXEC,
+  createSocket,
   SOCK_RAW,
   SOL_SOCKET,
   setIntSocketOption,
@@ -22,7 +22,6 @@ const CLONE_REDIRECT = 13;
 const BPF_F_INGRESS = 1;
 const IPPROTO_RAW = 255;
 const SO_BINDTOIFINDEX = 62;
-const SOCKADDR_IN6_BYTES = 28;
 
 /**
  * Injects a frame into an interface's receive path by running a one-off eBPF program. Source:
@@ -51,21 +50,20 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
  *   when it chooses a route, so the packet may otherwise leave elsewhere than a real one would.
  */
 export function sendRawIpPacket(packet: Uint8Array, egress?: string): boolean {
-  const type = SOCK_RAW | SOCK_CLOEXEC;
   const isIpv6 = (packet[0] as number) >> 4 === 6;
   const domain = isIpv6 ? AF_INET6 : AF_INET;
-  const fd = checkSyscall(libc.socket(domain, type, IPPROTO_RAW), 'socket', 'raw');
+  const fd = createSocket(domain, SOCK_RAW, IPPROTO_RAW, 'raw');
   try {
     if (egress !== undefined) {
       setIntSocketOption(fd, SOL_SOCKET, SO_BINDTOIFINDEX, libc.ifNameToIndex(egress));
       const source = isIpv6 ? packet.subarray(8, 24) : packet.subarray(12, 16);
-      const from = new NativeMemory(SOCKADDR_IN6_BYTES);
+      const from = new NativeMemory(SOCKADDR_BYTES);
       const address = SocketAddress.of({ ip: ipFromBytes(source), port: 0 });
       // Binding selects the source-based routing rules. If it fails, the interface still applies.
       libc.bind(fd, from.bytes, from.setSocketAddress(0, address));
     }
     const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
-    const to = new NativeMemory(SOCKADDR_IN6_BYTES);
+    const to = new NativeMemory(SOCKADDR_BYTES);
     // Raw sockets do not use a port number.
     const bytes = to.setSocketAddress(
       0,

@@ -1,7 +1,7 @@
 /** Runs ioctls on network interfaces, including those of ethtool. Source: netdevice(7). */
 import { checkSyscall, libc } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket-options.js';
+import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.js';
 
 /** Size of `struct ifreq`: the interface name followed by a request-specific union. */
 const IFREQ_BYTES = 40;
@@ -22,7 +22,7 @@ export function runInterfaceIoctl(
   argument: NativeMemory,
   operation: string,
 ): void {
-  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
+  const fd = createSocket(AF_INET, SOCK_DGRAM, 0);
   try {
     checkSyscall(libc.ioctl(fd, request, argument.bytes), 'ioctl', operation);
   } finally {
@@ -49,9 +49,7 @@ const DRIVER_BYTES = 32;
  * @throws {SysError} `EOPNOTSUPP` if the interface does not report a driver.
  */
 export function getDriverName(name: string): string {
-  const { bytes } = command(name, GET_DRIVER, 0);
-  const text = Buffer.from(bytes.subarray(DRIVER_AT, DRIVER_AT + DRIVER_BYTES)).toString('latin1');
-  return text.split('\0', 1)[0] as string;
+  return command(name, GET_DRIVER, 0).getText(DRIVER_AT, DRIVER_BYTES);
 }
 
 /** Returns whether transmit checksum offload is enabled on an interface. */

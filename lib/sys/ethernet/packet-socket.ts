@@ -1,7 +1,7 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
 import { checkSyscall, libc, sysError } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket-options.js';
+import { AF_PACKET, createSocket, SOCK_NONBLOCK, SOCK_RAW } from '../socket-options.js';
 
 const SOCKADDR_LL_BYTES = 20;
 const MAC_BYTES = 6;
@@ -13,11 +13,7 @@ const MAC_BYTES = 6;
 export function sendFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  const fd = checkSyscall(
-    libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0),
-    'socket',
-    'AF_PACKET',
-  );
+  const fd = createSocket(AF_PACKET, SOCK_RAW, 0, 'AF_PACKET');
   try {
     const to = new NativeMemory(SOCKADDR_LL_BYTES);
     to.setShort(0, AF_PACKET);
@@ -48,8 +44,8 @@ export function openPacketSocket(
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
   // Create the socket with protocol 0, so that it receives no frames until `bind` sets the real
   // protocol. This gives `prepare` time to attach a filter first.
-  const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
-  const fd = checkSyscall(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
+  const type = SOCK_RAW | SOCK_NONBLOCK;
+  const fd = createSocket(AF_PACKET, type, 0, 'AF_PACKET');
   try {
     prepare(fd);
     const place = new NativeMemory(SOCKADDR_LL_BYTES);

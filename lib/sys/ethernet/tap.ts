@@ -7,7 +7,8 @@ import { totalmem } from 'node:os';
 import { type SysError, WeaveError } from '../../core/errors.js';
 import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket-options.js';
+import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.js';
+import { createIfreq } from './interface-ioctl.js';
 
 const DEVICE_NODE = '/dev/net/tun';
 const O_RDWR_NONBLOCK_CLOEXEC = 0x2 | 0x800 | 0x80000;
@@ -30,8 +31,6 @@ const IFF_NO_PI = 0x1000;
 const IFF_VNET_HDR = 0x4000;
 /** Size of the basic `struct virtio_net_hdr`. */
 const VNET_HEADER_BYTES = 10;
-/** Size of `struct ifreq`, which holds the interface name followed by the flags. */
-const IFREQ_BYTES = 40;
 const FLAGS_OFFSET = 16;
 const NAME_LIMIT = 15;
 const SIOCSIFTXQLEN = 0x8943;
@@ -122,7 +121,7 @@ export class Tap {
    * program left by a previous process is removed.
    */
   #setSteering(programFd: number | undefined): void {
-    const request = new NativeMemory(IFREQ_BYTES);
+    const request = createIfreq('');
     request.setInt(0, programFd ?? -1);
     const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.bytes);
     if (programFd === undefined) return;
@@ -211,8 +210,7 @@ export class Tap {
 
 /** Creates the device or attaches to an existing one, and returns its name. */
 function attach(fd: number, { name, hasOffloads, isMultiQueue = false }: TapOptions): string {
-  const request = new NativeMemory(IFREQ_BYTES);
-  request.setText(0, name);
+  const request = createIfreq(name);
   const tryAs = (queues: number): boolean => {
     const flags = queues | IFF_TAP | IFF_NO_PI | (hasOffloads === true ? IFF_VNET_HDR : 0);
     request.setShort(FLAGS_OFFSET, flags);
@@ -234,9 +232,8 @@ function attach(fd: number, { name, hasOffloads, isMultiQueue = false }: TapOpti
  * queue.
  */
 function setQueue(name: string): void {
-  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
-  const request = new NativeMemory(IFREQ_BYTES);
-  request.setText(0, name);
+  const fd = createSocket(AF_INET, SOCK_DGRAM, 0);
+  const request = createIfreq(name);
   request.setInt(FLAGS_OFFSET, QUEUED_FRAMES);
   libc.ioctl(fd, SIOCSIFTXQLEN, request.bytes);
   libc.close(fd);

@@ -6,6 +6,7 @@ import { Errno } from '../libc.js';
 import { hasErrno, Netlink } from './netlink.js';
 import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
+  EMPTY,
   type NetlinkMessage,
   NetlinkWriter,
   NLM_F_ACK,
@@ -13,13 +14,12 @@ import {
   NLM_F_REQUEST,
   parseNetlinkAttributes,
 } from './netlink-message.js';
+import { NFGENMSG_BYTES } from './nftables-attributes.js';
+import { ADDRESS_FAMILIES } from './route-messages.js';
 
 const SUBSYSTEM = 1;
 const MESSAGE_GET = (SUBSYSTEM << 8) | 1;
 const MESSAGE_DELETE = (SUBSYSTEM << 8) | 2;
-const AF_OF = { 4: 2, 6: 10 } as const;
-/** Size of `struct nfgenmsg`: family, version and resource ID. */
-const GENERIC_BYTES = 4;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
 /** Attribute types of a tuple's source address, by address family. */
@@ -52,7 +52,7 @@ export class Conntrack {
         if (done.has(family)) break;
         // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
-          const entry = parseNetlinkAttributes(body.subarray(GENERIC_BYTES));
+          const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
           // If an entry involves none of the requested addresses, the kernel must have ignored the
           // filter, as kernels before Linux 5.8 do. This dump then covers the whole address family,
           // so skip the remaining dumps for that family.
@@ -71,7 +71,7 @@ export class Conntrack {
   #list(address: Ip, direction: (typeof DIRECTIONS)[number]): NetlinkMessage[] {
     const family = ipFamily(address);
     const request = new NetlinkWriter(MESSAGE_GET, NLM_F_REQUEST | NLM_F_DUMP)
-      .u8(AF_OF[family], 0, 0, 0)
+      .u8(ADDRESS_FAMILIES[family], 0, 0, 0)
       .nest(direction, (tuple) => {
         tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[family], ipBytes(address)));
       });
@@ -102,15 +102,13 @@ export class Conntrack {
   }
 }
 
-const EMPTY = Buffer.alloc(0);
-
 function isIn(
   addresses: ReadonlySet<Ip>,
   entry: Entry,
   direction: (typeof DIRECTIONS)[number],
 ): boolean {
-  const tuple = parseNetlinkAttributes(entry.get(direction) ?? EMPTY);
-  const ends = parseNetlinkAttributes(tuple.get(TUPLE_IP) ?? EMPTY);
+  const tuple = parseNetlinkAttributes(entry.get(direction));
+  const ends = parseNetlinkAttributes(tuple.get(TUPLE_IP));
   const source = ends.get(SOURCE[4]) ?? ends.get(SOURCE[6]);
   return source !== undefined && addresses.has(ipFromBytes(source));
 }

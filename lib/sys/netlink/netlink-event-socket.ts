@@ -8,21 +8,16 @@ import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer }
 import { NativeMemory } from '../native-memory.js';
 import { POLL_ENTRY_BYTES, POLLIN } from '../poll.js';
 import {
-  SO_RCVBUF,
-  SO_RCVBUFFORCE,
-  SO_SNDBUF,
-  SO_SNDBUFFORCE,
-  SOCK_CLOEXEC,
+  createSocket,
   SOCK_NONBLOCK,
   SOCK_RAW,
-  SOL_SOCKET,
   setIntSocketOption,
-  trySetIntSocketOption,
+  setSocketBufferSizes,
 } from '../socket-options.js';
 
-const AF_NETLINK = 16;
+export const AF_NETLINK = 16;
 export const NETLINK_NETFILTER = 12;
-const SOL_NETLINK = 270;
+export const SOL_NETLINK = 270;
 const NETLINK_ADD_MEMBERSHIP = 1;
 const SOCKADDR_NL_BYTES = 12;
 /**
@@ -68,20 +63,15 @@ export class NetlinkEventSocket {
     protocol = NETLINK_NETFILTER,
     receiveBytes = RECEIVE_BYTES,
   ): NetlinkEventSocket {
-    const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
-    const fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'netlink');
+    const type = SOCK_RAW | SOCK_NONBLOCK;
+    const fd = createSocket(AF_NETLINK, type, protocol, 'netlink');
     try {
       const address = new NativeMemory(SOCKADDR_NL_BYTES);
       address.setShort(0, AF_NETLINK);
       checkSyscall(libc.bind(fd, address.bytes, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
       for (const group of groups)
         setIntSocketOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
-      if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
-        trySetIntSocketOption(fd, SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES);
-      }
-      if (!trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUFFORCE, SEND_BUFFER_BYTES)) {
-        trySetIntSocketOption(fd, SOL_SOCKET, SO_SNDBUF, SEND_BUFFER_BYTES);
-      }
+      setSocketBufferSizes(fd, RECEIVE_BUFFER_BYTES, SEND_BUFFER_BYTES);
       return new NetlinkEventSocket(fd, receiveBytes);
     } catch (error) {
       libc.close(fd);

@@ -34,6 +34,8 @@ export const NLM_F_DUMP_INTR = 0x10;
 export const NLM_F_ACK_TLVS = 0x200;
 export const NLMSG_ERROR = 2;
 export const NLMSG_DONE = 3;
+/** Stands in for an absent attribute. */
+export const EMPTY = Buffer.alloc(0);
 
 export interface NetlinkMessage {
   readonly type: number;
@@ -162,7 +164,7 @@ export function parseNetlinkMessages(bytes: Buffer): NetlinkMessage[] {
  * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
  */
 export function parseNetlinkAttributes(
-  bytes: Buffer,
+  bytes: Buffer = EMPTY,
   wanted?: ReadonlySet<number>,
 ): Map<number, Buffer> {
   const attributes = new Map<number, Buffer>();
@@ -183,7 +185,7 @@ export function parseNetlinkAttributes(
  * Returns the values of a list of attributes, ignoring their types.
  * @throws {DecodeError} `netlink-attribute` if a length field is invalid.
  */
-export function parseAttributeList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
+export function parseAttributeList(bytes: Buffer = EMPTY): Buffer[] {
   const values: Buffer[] = [];
   for (let at = 0; at < bytes.length; ) {
     const length = at + ATTRIBUTE_HEADER_BYTES <= bytes.length ? bytes.readUInt16LE(at) : 0;

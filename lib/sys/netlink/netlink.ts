@@ -3,7 +3,7 @@
  * reading the response never blocks. The socket stays in the network namespace in which it was
  * opened. Source: netlink(7).
  */
-import { DecodeError } from '../../core/errors.js';
+import { DecodeError, errorCode } from '../../core/errors.js';
 import {
   checkSyscall,
   declareAsyncCFunction,
@@ -14,8 +14,13 @@ import {
   type Pointer,
   sysError,
 } from '../libc.js';
-import { SOCK_CLOEXEC, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
-import { closeInBackground, NETLINK_NETFILTER } from './netlink-event-socket.js';
+import { createSocket, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
+import {
+  AF_NETLINK,
+  closeInBackground,
+  NETLINK_NETFILTER,
+  SOL_NETLINK,
+} from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   type NetlinkWriter,
@@ -28,8 +33,6 @@ import {
   parseStringAttribute,
 } from './netlink-message.js';
 
-const AF_NETLINK = 16;
-const SOL_NETLINK = 270;
 const NETLINK_CAP_ACK = 10;
 const NETLINK_EXT_ACK = 11;
 const NLMSGERR_ATTR_MSG = 1;
@@ -58,8 +61,7 @@ export class Netlink {
 
   /** Opens a socket in the calling thread's network namespace. */
   constructor(protocol: number) {
-    const type = SOCK_RAW | SOCK_CLOEXEC;
-    this.#fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'AF_NETLINK');
+    this.#fd = createSocket(AF_NETLINK, SOCK_RAW, protocol, 'AF_NETLINK');
     this.#protocol = protocol;
     // Enable extended ACKs if available. Older kernels return less detailed errors.
     trySetIntSocketOption(this.#fd, SOL_NETLINK, NETLINK_CAP_ACK, 1);
@@ -174,6 +176,5 @@ function checkResponses(responses: NetlinkMessage[], operation: string): Netlink
 
 /** Returns whether an error has one of the given errno values. */
 export function hasErrno(error: unknown, ...numbers: readonly number[]): boolean {
-  const code = (error as { code?: unknown } | null)?.code;
-  return numbers.some((number) => errnoName(number) === code);
+  return numbers.map(errnoName).includes(errorCode(error));
 }

@@ -13,6 +13,7 @@ import {
   parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
+import { NFGENMSG_BYTES } from './nftables-attributes.js';
 
 const MESSAGE_PACKET = 4 << 8;
 const MESSAGE_CONFIG = MESSAGE_PACKET | 1;
@@ -25,7 +26,6 @@ const MODE_COPY_PACKET = 2;
  */
 const TIMEOUT_HUNDREDTHS = 10;
 const PACKET = { inputDevice: 4, inputPort: 6, payload: 9, prefix: 10, linkHeader: 16 } as const;
-const GENERIC_BYTES = 4;
 
 export interface LoggedPacket {
   /** The log prefix of the matching rule. */
@@ -102,7 +102,7 @@ export class NflogReader {
 export function parseLoggedPackets(datagram: Buffer): LoggedPacket[] {
   return parseNetlinkMessages(datagram).flatMap(({ type, body }) => {
     if (type !== MESSAGE_PACKET) return [];
-    const attributes = parseNetlinkAttributes(body.subarray(GENERIC_BYTES));
+    const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
     const payload = attributes.get(PACKET.payload) ?? Buffer.alloc(0);
     const prefix = parseStringAttribute(attributes.get(PACKET.prefix));
     const device = attributes.get(PACKET.inputPort) ?? attributes.get(PACKET.inputDevice);

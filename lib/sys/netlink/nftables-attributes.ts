@@ -2,6 +2,26 @@
 
 /** The nfnetlink subsystem ID of nftables. */
 export const NFNL_SUBSYS_NFTABLES = 10;
+const messageType = (number: number): number => (NFNL_SUBSYS_NFTABLES << 8) | number;
+export const NFT_MESSAGES = {
+  newTable: messageType(0),
+  getTable: messageType(1),
+  deleteTable: messageType(2),
+  newChain: messageType(3),
+  getChain: messageType(4),
+  deleteChain: messageType(5),
+  newRule: messageType(6),
+  getRule: messageType(7),
+  deleteRules: messageType(8),
+  newSet: messageType(9),
+  getSet: messageType(10),
+  newElements: messageType(12),
+  getElements: messageType(13),
+  deleteElements: messageType(14),
+  newGeneration: messageType(15),
+  getGeneration: messageType(16),
+  trace: messageType(17),
+} as const;
 /** Address family numbers. Source: linux/netfilter.h. */
 export const NFT_FAMILIES = { inet: 1, ip: 2, arp: 3, bridge: 7, ip6: 10 } as const;
 /** Size of `struct nfgenmsg`, which precedes the attributes. */

@@ -27,6 +27,7 @@ import {
   NFT_EXPRESSION_ATTRIBUTES,
   NFT_HOOK_ATTRIBUTES,
   NFT_IMMEDIATE_ATTRIBUTES,
+  NFT_MESSAGES,
   NFT_META_ATTRIBUTES,
   NFT_RULE_ATTRIBUTES,
   NFT_VERDICT_ATTRIBUTES,
@@ -36,16 +37,6 @@ import {
 
 const MESSAGE_BATCH_BEGIN = 0x10;
 const MESSAGE_BATCH_END = 0x11;
-const MESSAGE = {
-  newTable: (NFNL_SUBSYS_NFTABLES << 8) | 0,
-  deleteTable: (NFNL_SUBSYS_NFTABLES << 8) | 2,
-  newChain: (NFNL_SUBSYS_NFTABLES << 8) | 3,
-  deleteChain: (NFNL_SUBSYS_NFTABLES << 8) | 5,
-  newRule: (NFNL_SUBSYS_NFTABLES << 8) | 6,
-  deleteRules: (NFNL_SUBSYS_NFTABLES << 8) | 8,
-  newSet: (NFNL_SUBSYS_NFTABLES << 8) | 9,
-  newElements: (NFNL_SUBSYS_NFTABLES << 8) | 12,
-} as const;
 const POLICY_ACCEPT = 1;
 const META = {
   priority: 2,
@@ -121,7 +112,7 @@ export class NftablesBatch {
    * that commits this batch, and is deleted when that socket closes. This requires Linux 5.12.
    */
   addTable(name: string, { isOwned } = { isOwned: false }): this {
-    const writer = this.addMessage(MESSAGE.newTable, NLM_F_CREATE);
+    const writer = this.addMessage(NFT_MESSAGES.newTable, NLM_F_CREATE);
     writer.attributeText(NFTA_TABLE_NAME, name);
     if (isOwned) writer.attribute(NFTA_TABLE_FLAGS, u32(NFT_TABLE_F_OWNER));
     return this;
@@ -129,13 +120,13 @@ export class NftablesBatch {
 
   /** Deletes a table and all of its contents. */
   deleteTable(name: string): this {
-    this.addMessage(MESSAGE.deleteTable).attributeText(NFTA_TABLE_NAME, name);
+    this.addMessage(NFT_MESSAGES.deleteTable).attributeText(NFTA_TABLE_NAME, name);
     return this;
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
   addChain({ table, name, hook, priority }: NftBaseChain): this {
-    this.addMessage(MESSAGE.newChain, NLM_F_CREATE)
+    this.addMessage(NFT_MESSAGES.newChain, NLM_F_CREATE)
       .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
       .attributeText(NFT_CHAIN_ATTRIBUTES.name, name)
       .nest(NFT_CHAIN_ATTRIBUTES.hook, (inner) => {
@@ -150,10 +141,10 @@ export class NftablesBatch {
 
   /** Adds a regular chain, and the one-element verdict map through which `gotoViaMap` reaches it. */
   addMappedChain({ table, name }: NftChainRef): this {
-    this.addMessage(MESSAGE.newChain, NLM_F_CREATE)
+    this.addMessage(NFT_MESSAGES.newChain, NLM_F_CREATE)
       .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
       .attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
-    this.addMessage(MESSAGE.newSet, NLM_F_CREATE)
+    this.addMessage(NFT_MESSAGES.newSet, NLM_F_CREATE)
       .attributeText(SET.table, table)
       .attributeText(SET.name, name)
       .attribute(SET.flags, u32(NFT_SET_MAP))
@@ -163,10 +154,10 @@ export class NftablesBatch {
       .attribute(SET.id, u32(this.#messages.length));
     const writeElement = (element: NetlinkWriter): void => {
       element
-        .nest(ELEMENT.key, (key) => key.attribute(NFT_DATA_ATTRIBUTES.value, u32(0)))
+        .nest(ELEMENT.key, dataValue(u32(0)))
         .nest(ELEMENT.data, (data) => writeVerdict(data, GOTO, name));
     };
-    this.addMessage(MESSAGE.newElements, NLM_F_CREATE)
+    this.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE)
       .attributeText(ELEMENTS.table, table)
       .attributeText(ELEMENTS.set, name)
       .nest(ELEMENTS.list, (list) => list.nest(NFTA_LIST_ELEM, writeElement));
@@ -174,7 +165,7 @@ export class NftablesBatch {
   }
 
   deleteRules({ table, name }: NftChainRef): this {
-    const writer = this.addMessage(MESSAGE.deleteRules).attributeText(
+    const writer = this.addMessage(NFT_MESSAGES.deleteRules).attributeText(
       NFT_RULE_ATTRIBUTES.table,
       table,
     );
@@ -184,7 +175,7 @@ export class NftablesBatch {
 
   /** Deletes a chain, which must be empty. */
   deleteChain({ table, name }: NftChainRef): this {
-    const writer = this.addMessage(MESSAGE.deleteChain).attributeText(
+    const writer = this.addMessage(NFT_MESSAGES.deleteChain).attributeText(
       NFT_CHAIN_ATTRIBUTES.table,
       table,
     );
@@ -194,7 +185,7 @@ export class NftablesBatch {
 
   /** Appends a rule to a chain. */
   addRule({ table, name }: NftChainRef, expressions: readonly NftExpression[]): this {
-    this.addMessage(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
+    this.addMessage(NFT_MESSAGES.newRule, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(NFT_RULE_ATTRIBUTES.table, table)
       .attributeText(NFT_RULE_ATTRIBUTES.chain, name)
       .nest(NFT_RULE_ATTRIBUTES.expressions, (list) => {
@@ -271,9 +262,7 @@ const compare = (operation: number, value: Uint8Array): NftExpression => ({
     inner
       .attribute(NFT_CMP_ATTRIBUTES.register, u32(REGISTER))
       .attribute(NFT_CMP_ATTRIBUTES.operation, u32(operation))
-      .nest(NFT_CMP_ATTRIBUTES.data, (data) => {
-        data.attribute(NFT_DATA_ATTRIBUTES.value, value);
-      });
+      .nest(NFT_CMP_ATTRIBUTES.data, dataValue(value));
   },
 });
 
@@ -290,12 +279,8 @@ const bitwise = (mask: Uint8Array, xor: Uint8Array = Buffer.alloc(mask.length)):
       .attribute(BITWISE.source, u32(REGISTER))
       .attribute(BITWISE.target, u32(REGISTER))
       .attribute(BITWISE.bytes, u32(mask.length))
-      .nest(BITWISE.mask, (data) => {
-        data.attribute(NFT_DATA_ATTRIBUTES.value, mask);
-      })
-      .nest(BITWISE.xor, (data) => {
-        data.attribute(NFT_DATA_ATTRIBUTES.value, xor);
-      });
+      .nest(BITWISE.mask, dataValue(mask))
+      .nest(BITWISE.xor, dataValue(xor));
   },
 });
 
@@ -414,9 +399,7 @@ export function setTransportBytes(
     write: (inner) => {
       inner
         .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(REGISTER))
-        .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => {
-          data.attribute(NFT_DATA_ATTRIBUTES.value, value);
-        });
+        .nest(NFT_IMMEDIATE_ATTRIBUTES.data, dataValue(value));
     },
   };
   const store: NftExpression = {
@@ -484,3 +467,7 @@ function u32(value: number): Uint8Array {
   bytes.writeInt32BE(value | 0);
   return bytes;
 }
+
+/** Returns a function that writes a constant, for use with `nest`. */
+export const dataValue = (value: Uint8Array) => (data: NetlinkWriter) =>
+  data.attribute(NFT_DATA_ATTRIBUTES.value, value);

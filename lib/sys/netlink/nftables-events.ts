@@ -6,18 +6,22 @@
 import type { NftTraceEvent } from '../../core/nftables-types.js';
 import { NetlinkEventSocket, waitReadable } from './netlink-event-socket.js';
 import {
+  EMPTY,
   NetlinkWriter,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
-import { NFGENMSG_BYTES, NFNL_SUBSYS_NFTABLES, NFTA_TABLE_NAME } from './nftables-attributes.js';
+import {
+  NFGENMSG_BYTES,
+  NFNL_SUBSYS_NFTABLES,
+  NFT_MESSAGES,
+  NFTA_TABLE_NAME,
+} from './nftables-attributes.js';
 
 /** The multicast group NFNLGRP_NFTABLES. */
 export const NFTABLES_GROUP = 7;
-const MESSAGE_NEW_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 15;
-const MESSAGE_GET_GENERATION = (NFNL_SUBSYS_NFTABLES << 8) | 16;
 /** The attributes to parseChanges from each event. Only the table name is needed. */
 const WANTED: ReadonlySet<number> = new Set([NFTA_TABLE_NAME]);
 
@@ -38,7 +42,7 @@ const WAIT_MS = 10_000;
 /** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */
 const parseChanges = (datagram: Buffer): NftablesTableChange[] =>
   parseNetlinkMessages(datagram).flatMap(({ type, portId, body }) => {
-    if (type >> 8 !== NFNL_SUBSYS_NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
+    if (type >> 8 !== NFNL_SUBSYS_NFTABLES || type === NFT_MESSAGES.newGeneration) return [];
     const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
     return [
       {
@@ -84,7 +88,7 @@ export class NftablesChangeMonitor {
 
   /** Ends a pending `wait` by sending a dummy request, whose response makes the socket readable. */
   wake(): void {
-    const request = new NetlinkWriter(MESSAGE_GET_GENERATION, NLM_F_REQUEST).u8(0, 0, 0, 0);
+    const request = new NetlinkWriter(NFT_MESSAGES.getGeneration, NLM_F_REQUEST).u8(0, 0, 0, 0);
     this.#socket.send(request.finish(1));
   }
 
@@ -100,7 +104,6 @@ export class NftablesChangeMonitor {
 // Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
 
 const TRACE_GROUP = 9;
-const MESSAGE_TRACE = (NFNL_SUBSYS_NFTABLES << 8) | 17;
 const TRACE = {
   table: 1,
   chain: 2,
@@ -133,7 +136,7 @@ export class NftablesTraceReader {
       if (bytes === 'nothing') break;
       if (bytes === 'lost') continue;
       const messages = parseNetlinkMessages(Buffer.from(bytes));
-      steps.push(...messages.filter(({ type }) => type === MESSAGE_TRACE).map(parseStep));
+      steps.push(...messages.filter(({ type }) => type === NFT_MESSAGES.trace).map(parseStep));
     }
     return steps;
   }
@@ -152,7 +155,7 @@ function parseStep({ body }: { readonly body: Buffer }): NftTraceEvent {
   const attributes = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
   const number = (type: number): number | undefined => attributes.get(type)?.readInt32BE(0);
   const isPolicy = number(TRACE.type) === TYPE_POLICY;
-  const verdict = parseNetlinkAttributes(attributes.get(TRACE.verdict) ?? EMPTY).get(VERDICT_CODE);
+  const verdict = parseNetlinkAttributes(attributes.get(TRACE.verdict)).get(VERDICT_CODE);
   const code = isPolicy ? number(TRACE.policy) : verdict?.readInt32BE(0);
   return {
     id: number(TRACE.id) ?? 0,
@@ -168,5 +171,3 @@ function parseStep({ body }: { readonly body: Buffer }): NftTraceEvent {
     ]),
   };
 }
-
-const EMPTY = Buffer.alloc(0);

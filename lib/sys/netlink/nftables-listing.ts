@@ -8,6 +8,7 @@ import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import { Netlink } from './netlink.js';
 import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
+  EMPTY,
   type NetlinkMessage,
   NetlinkWriter,
   NLM_F_DUMP,
@@ -18,7 +19,6 @@ import {
 } from './netlink-message.js';
 import {
   NFGENMSG_BYTES,
-  NFNL_SUBSYS_NFTABLES,
   NFT_CHAIN_ATTRIBUTES,
   NFT_CMP_ATTRIBUTES,
   NFT_CMP_EQ,
@@ -26,6 +26,7 @@ import {
   NFT_EXPRESSION_ATTRIBUTES,
   NFT_HOOK_ATTRIBUTES,
   NFT_IMMEDIATE_ATTRIBUTES,
+  NFT_MESSAGES,
   NFT_META_ATTRIBUTES,
   NFT_RULE_ATTRIBUTES,
   NFT_USERDATA_COMMENT_TYPE,
@@ -33,11 +34,6 @@ import {
   NFTA_TABLE_NAME,
 } from './nftables-attributes.js';
 
-const MESSAGE_GET_TABLE = (NFNL_SUBSYS_NFTABLES << 8) | 1;
-const MESSAGE_GET_CHAIN = (NFNL_SUBSYS_NFTABLES << 8) | 4;
-const MESSAGE_GET_RULE = (NFNL_SUBSYS_NFTABLES << 8) | 7;
-const MESSAGE_GET_SET = (NFNL_SUBSYS_NFTABLES << 8) | 10;
-const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
 const SET = { name: 2, flags: 3, keyType: 4, dataType: 6, timeout: 11 } as const;
 const SET_CONSTANT = 0x2;
 const SET_TIMEOUT = 0x10;
@@ -49,14 +45,19 @@ const META_OIFNAME = 7;
 const EXTENSION_NAME = 1;
 /** Verdict names by code. Source: linux/netfilter/nf_tables.h, linux/netfilter.h. */
 const VERDICTS = new Map([
-  ...([[0, 'drop'] as const, [1, 'accept'] as const] as const),
-  ...([[-3, 'jump'] as const, [-4, 'goto'] as const, [-5, 'return'] as const] as const),
+  [0, 'drop'],
+  [1, 'accept'],
+  [-3, 'jump'],
+  [-4, 'goto'],
+  [-5, 'return'],
 ]);
 const POLICY_DROP = 0;
 
 /** Returns all nftables chains in the calling thread's network namespace. */
 export function listNftablesChains(): NftChainInfo[] {
-  return dump(() => new NetlinkWriter(MESSAGE_GET_CHAIN, REQUEST).u8(0, 0, 0, 0)).map(parseChain);
+  return dump(() => new NetlinkWriter(NFT_MESSAGES.getChain, REQUEST).u8(0, 0, 0, 0)).map(
+    parseChain,
+  );
 }
 
 /**
@@ -84,20 +85,23 @@ export function hashNftablesTable(family: number, table: string): string {
     );
   };
   try {
-    const tables = list(MESSAGE_GET_TABLE);
+    const tables = list(NFT_MESSAGES.getTable);
     if (tables.length === 0) return '';
     const hash = createHash('sha256');
-    for (const part of [...tables, ...list(MESSAGE_GET_CHAIN)]) hash.update(part);
-    for (const rule of list(MESSAGE_GET_RULE)) {
+    for (const part of [...tables, ...list(NFT_MESSAGES.getChain)]) hash.update(part);
+    for (const rule of list(NFT_MESSAGES.getRule)) {
       hash.update(rule.includes('counter') ? ruleDigest(parseNetlinkAttributes(rule)) : rule);
     }
-    for (const set of list(MESSAGE_GET_SET).map((body) => parseNetlinkAttributes(body))) {
+    for (const set of list(NFT_MESSAGES.getSet).map((body) => parseNetlinkAttributes(body))) {
       const flags = set.get(SET.flags)?.readUInt32BE() ?? 0;
       // Skip constant sets, because they cannot be modified.
       if ((flags & SET_CONSTANT) !== 0) continue;
       for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
       if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
-      for (const elements of list(MESSAGE_GET_ELEMENTS, parseStringAttribute(set.get(SET.name)))) {
+      for (const elements of list(
+        NFT_MESSAGES.getElements,
+        parseStringAttribute(set.get(SET.name)),
+      )) {
         const parts = (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements);
         for (const part of parts) hash.update(part);
       }
@@ -119,7 +123,7 @@ const permanentElements = (elements: Buffer): Buffer[] =>
  */
 export function readNftablesRules(family: number, table: string, chain: string): NftRuleInfo[] {
   const rules = dump(() =>
-    new NetlinkWriter(MESSAGE_GET_RULE, REQUEST)
+    new NetlinkWriter(NFT_MESSAGES.getRule, REQUEST)
       .u8(family, 0, 0, 0)
       .attributeText(NFT_RULE_ATTRIBUTES.table, table)
       .attributeText(NFT_RULE_ATTRIBUTES.chain, chain),
@@ -161,21 +165,21 @@ function parseComment(userdata: Buffer): string | null {
 function describe(expression: Buffer): string {
   const parts = parseNetlinkAttributes(expression);
   const name = parseStringAttribute(parts.get(NFT_EXPRESSION_ATTRIBUTES.name));
-  const data = parseNetlinkAttributes(parts.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY);
+  const data = parseNetlinkAttributes(parts.get(NFT_EXPRESSION_ATTRIBUTES.data));
   const number = (type: number): number | undefined => data.get(type)?.readInt32BE(0);
   if (name === 'match' || name === 'target') return parseStringAttribute(data.get(EXTENSION_NAME));
   if (name === 'meta' && number(NFT_META_ATTRIBUTES.key) === META_OIFNAME) return 'oifname';
   if (name === 'cmp' && number(NFT_CMP_ATTRIBUTES.operation) === NFT_CMP_EQ) {
-    return `== ${parseStringAttribute(parseNetlinkAttributes(data.get(NFT_CMP_ATTRIBUTES.data) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value))}`;
+    return `== ${parseStringAttribute(parseNetlinkAttributes(data.get(NFT_CMP_ATTRIBUTES.data)).get(NFT_DATA_ATTRIBUTES.value))}`;
   }
   if (name !== 'immediate') return name;
-  const verdict = parseNetlinkAttributes(data.get(NFT_IMMEDIATE_ATTRIBUTES.data) ?? EMPTY).get(
+  const verdict = parseNetlinkAttributes(data.get(NFT_IMMEDIATE_ATTRIBUTES.data)).get(
     NFT_DATA_ATTRIBUTES.verdict,
   );
   if (verdict === undefined) return name;
   const { code, chain } = NFT_VERDICT_ATTRIBUTES;
   const values = parseNetlinkAttributes(verdict);
-  const text = VERDICTS.get((values.get(code)?.readInt32BE(0) ?? 0) as 0) ?? 'verdict';
+  const text = VERDICTS.get(values.get(code)?.readInt32BE(0) ?? 0) ?? 'verdict';
   const target = values.get(chain);
   return target === undefined ? text : `${text} ${parseStringAttribute(target)}`;
 }
@@ -229,4 +233,3 @@ function dump(makeRequest: () => NetlinkWriter): NetlinkMessage[] {
 }
 
 const REQUEST = NLM_F_REQUEST | NLM_F_DUMP;
-const EMPTY = Buffer.alloc(0);

@@ -8,13 +8,14 @@
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 import type {
-  NftBaseChainSpec,
   NftSetElement,
   NftSetElementInfo,
+  NftSetElementUpdate,
 } from '../../core/nftables-types.js';
 import { Netlink } from './netlink.js';
 import { NETLINK_NETFILTER, NetlinkEventSocket } from './netlink-event-socket.js';
 import {
+  EMPTY,
   NetlinkWriter,
   NLM_F_CREATE,
   NLM_F_DUMP,
@@ -25,17 +26,14 @@ import {
 } from './netlink-message.js';
 import {
   NFGENMSG_BYTES,
-  NFNL_SUBSYS_NFTABLES,
   NFT_DATA_ATTRIBUTES,
   NFT_EXPRESSION_ATTRIBUTES,
+  NFT_MESSAGES,
   NFT_USERDATA_COMMENT_TYPE,
   NFTA_LIST_ELEM,
 } from './nftables-attributes.js';
-import { gotoVerdict, NftablesBatch } from './nftables-batch.js';
+import { dataValue, gotoVerdict, NftablesBatch } from './nftables-batch.js';
 
-const MESSAGE_NEW_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 12;
-const MESSAGE_GET_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 13;
-const MESSAGE_DELETE_ELEMENTS = (NFNL_SUBSYS_NFTABLES << 8) | 14;
 const ATTRIBUTE = { table: 1, set: 2, elements: 3 } as const;
 const ELEMENT = { key: 1, timeout: 4, userdata: 6, expression: 7 } as const;
 const COUNTER_PACKETS = 2;
@@ -66,26 +64,22 @@ export class NftablesSetClient {
 
   /**
    * Removes and adds set elements in one transaction. Removing an absent element is not an error.
-   * @param hooks Base chains to create (if `isHooked` is true) or delete in the same transaction.
-   *   Each base chain has a single `goto` rule that sends all packets to the regular chain named by
-   *   its `gotoChain` field.
+   * `hooks` lists base chains to create (if `isHooked` is true) or delete in the same transaction.
+   * Each base chain has a single `goto` rule that sends all packets to the regular chain named by
+   * its `gotoChain` field.
    * @throws {SysError} `ENOENT` if a table, set or chain is missing. In that case, nothing has
    *   changed.
    */
-  changeElements(
-    removed: readonly NftSetElement[],
-    added: readonly NftSetElement[],
-    hooks?: { readonly chains: readonly NftBaseChainSpec[]; readonly isHooked: boolean },
-  ): void {
+  changeElements({ removed, added, hooks }: NftSetElementUpdate): void {
     const batch = new NftablesBatch(this.#family);
     for (const element of removed) {
       // Deleting an absent element would fail the whole transaction, but adding an existing element
       // is harmless. So add each element just before deleting it.
-      this.#write(batch.addMessage(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
-      this.#write(batch.addMessage(MESSAGE_DELETE_ELEMENTS), element, false);
+      this.#write(batch.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE), element, true);
+      this.#write(batch.addMessage(NFT_MESSAGES.deleteElements), element, false);
     }
     for (const element of added) {
-      this.#write(batch.addMessage(MESSAGE_NEW_ELEMENTS, NLM_F_CREATE), element, true);
+      this.#write(batch.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE), element, true);
     }
     for (const { table, name, hook, priority, gotoChain } of hooks?.chains ?? []) {
       const place = { table, name };
@@ -104,7 +98,7 @@ export class NftablesSetClient {
    */
   listElements(set: string, table: string, family = this.#family): NftSetElementInfo[] {
     const request = (): NetlinkWriter =>
-      new NetlinkWriter(MESSAGE_GET_ELEMENTS, NLM_F_REQUEST | NLM_F_DUMP)
+      new NetlinkWriter(NFT_MESSAGES.getElements, NLM_F_REQUEST | NLM_F_DUMP)
         .u8(family, 0, 0, 0)
         .attributeText(ATTRIBUTE.table, table)
         .attributeText(ATTRIBUTE.set, set);
@@ -125,9 +119,7 @@ export class NftablesSetClient {
       .attributeText(ATTRIBUTE.set, set)
       .nest(ATTRIBUTE.elements, (list) => {
         list.nest(NFTA_LIST_ELEM, (writer) => {
-          writer.nest(ELEMENT.key, (data) => {
-            data.attribute(NFT_DATA_ATTRIBUTES.value, key);
-          });
+          writer.nest(ELEMENT.key, dataValue(key));
           if (comment !== undefined && isNew) writer.attribute(ELEMENT.userdata, tlv(comment));
           if (timeoutMs !== undefined && isNew) writer.attribute(ELEMENT.timeout, u64(timeoutMs));
         });
@@ -140,13 +132,12 @@ function parseElements(body: Buffer): NftSetElementInfo[] {
   return parseAttributeList(list).map((element) => {
     const attributes = parseNetlinkAttributes(element);
     const key =
-      parseNetlinkAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(NFT_DATA_ATTRIBUTES.value) ??
-      EMPTY;
+      parseNetlinkAttributes(attributes.get(ELEMENT.key)).get(NFT_DATA_ATTRIBUTES.value) ?? EMPTY;
     const userdata = attributes.get(ELEMENT.userdata);
-    const expression = parseNetlinkAttributes(attributes.get(ELEMENT.expression) ?? EMPTY);
-    const counter = parseNetlinkAttributes(
-      expression.get(NFT_EXPRESSION_ATTRIBUTES.data) ?? EMPTY,
-    ).get(COUNTER_PACKETS);
+    const expression = parseNetlinkAttributes(attributes.get(ELEMENT.expression));
+    const counter = parseNetlinkAttributes(expression.get(NFT_EXPRESSION_ATTRIBUTES.data)).get(
+      COUNTER_PACKETS,
+    );
     return {
       key,
       comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),
@@ -155,8 +146,6 @@ function parseElements(body: Buffer): NftSetElementInfo[] {
     };
   });
 }
-
-const EMPTY = Buffer.alloc(0);
 
 function u64(value: number): Uint8Array {
   const bytes = Buffer.alloc(8);

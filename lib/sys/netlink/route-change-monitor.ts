@@ -5,6 +5,7 @@
  */
 
 import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
+import { AF_INET6 } from '../socket-options.js';
 import { NETLINK_ROUTE } from './netlink.js';
 import { NetlinkEventSocket } from './netlink-event-socket.js';
 import {
@@ -28,7 +29,6 @@ const RTM_DELLINK = 17;
 const RTM_NEWADDR = 20;
 const RTM_DELADDR = 21;
 const RTM_RULES = [32, 33];
-const AF_INET6 = 10;
 const ADDRESS_BODY_BYTES = 8;
 const IFA_CACHEINFO = 6;
 const RT_SCOPE_UNIVERSE = 0;
@@ -136,10 +136,7 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
   // removed.
   if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
-  const kind =
-    info === undefined
-      ? ''
-      : parseStringAttribute(parseNetlinkAttributes(info).get(IFLA_INFO_KIND));
+  const kind = parseStringAttribute(parseNetlinkAttributes(info).get(IFLA_INFO_KIND));
   return kind !== 'veth' || (body.readUInt32LE(8) & IFF_UP) !== 0;
 }
 

@@ -11,7 +11,9 @@ import {
   ipFamily,
   ipFromBytes,
 } from '../../core/ip.js';
-import { NETLINK_ROUTE, Netlink } from './netlink.js';
+import { formatMac, type Mac } from '../../core/mac.js';
+import { Errno } from '../libc.js';
+import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.js';
 import {
   type NetlinkMessage,
   NetlinkWriter,
@@ -53,6 +55,9 @@ const RTM_GETROUTE = 26;
 const RTM_NEWRULE = 32;
 const RTM_DELRULE = 33;
 const RTM_GETRULE = 34;
+const RTM_GETNSID = 90;
+/** Source: linux/net_namespace.h. */
+const NETNSA = { id: 1, fd: 3 } as const;
 const AF_UNSPEC = 0;
 const AF_BRIDGE = 7;
 const IFF_UP = 1;
@@ -198,7 +203,7 @@ export interface VethSpec {
    */
   readonly peerNetnsFd: number;
   /** The MAC address for the other end of the veth pair, or null to let the kernel choose one. */
-  readonly peerMac: number | null;
+  readonly peerMac: Mac | null;
   readonly mtu: number;
   /** Index of the bridge to which the local end is attached. */
   readonly masterIndex: number;
@@ -239,6 +244,25 @@ export class RouteNetlink {
     if (typeof nameOrIndex === 'string') writer.attributeText(IFLA.name, nameOrIndex);
     const [response] = this.#socket.request(writer, `interface ${nameOrIndex}`);
     return parseLink(response as NetlinkMessage);
+  }
+
+  /** Like `link`, but returns null if the interface does not exist. No interface has index 0. */
+  findLink(nameOrIndex: string | number): NetlinkLink | null {
+    return nameOrIndex === 0 ? null : ignoreMissingLink(() => this.link(nameOrIndex));
+  }
+
+  /**
+   * Returns the ID (nsid) by which this socket's namespace knows the namespace `fd`, or null if none
+   * is assigned. The kernel uses it to report where the other end of a veth pair is.
+   * @throws {SysError} `EINVAL` if `fd` is not a network namespace.
+   */
+  netnsId(fd: number): number | null {
+    // Both messages start with `struct rtgenmsg`, which is padded to 4 bytes.
+    const writer = new NetlinkWriter(RTM_GETNSID, CHANGE).u32(0).attributeU32(NETNSA.fd, fd);
+    const [response] = this.#socket.request(writer, 'look up namespace ID');
+    const attributes = parseNetlinkAttributes(response?.body.subarray(4));
+    const id = attributes.get(NETNSA.id)?.readInt32LE() ?? -1;
+    return id < 0 ? null : id;
   }
 
   links(): NetlinkLink[] {
@@ -304,7 +328,8 @@ export class RouteNetlink {
               .attributeText(IFLA.name, spec.peerName)
               .attributeU32(IFLA.mtu, spec.mtu)
               .attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
-            if (spec.peerMac !== null) peer.attribute(IFLA.address, macBytes(spec.peerMac));
+            if (spec.peerMac !== null)
+              peer.attribute(IFLA.address, bytesOf(formatMac(spec.peerMac)));
           }),
         ),
       );
@@ -451,9 +476,7 @@ export class RouteNetlink {
 
   #setBridgeOptions(index: number, write: (data: NetlinkWriter) => NetlinkWriter): void {
     const writer = linkWriter(RTM_NEWLINK, CHANGE, index).nest(IFLA.linkInfo, (info) =>
-      info.attributeText(IFLA_INFO_KIND, 'bridge').nest(IFLA_INFO_DATA, (data) => {
-        write(data);
-      }),
+      info.attributeText(IFLA_INFO_KIND, 'bridge').nest(IFLA_INFO_DATA, write),
     );
     this.#socket.request(writer, 'set bridge options');
   }
@@ -647,13 +670,12 @@ const PORT_ATTRIBUTES: ReadonlySet<number> = new Set(Object.values(IFLA_BRIDGE_P
 function parseLink({ body }: NetlinkMessage): NetlinkLink {
   const attributes = parseNetlinkAttributes(body.subarray(LINK_BODY_BYTES), LINK_ATTRIBUTES);
   const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
-  const info = attributes.get(IFLA.linkInfo);
-  const details = info === undefined ? null : parseNetlinkAttributes(info);
-  const kind = parseStringAttribute(details?.get(IFLA_INFO_KIND));
-  const options = details?.get(IFLA_INFO_DATA);
-  const port = details?.get(IFLA_INFO_SLAVE_DATA);
-  const portOptions = port === undefined ? null : parseNetlinkAttributes(port, PORT_ATTRIBUTES);
-  const portOption = (type: number): number | undefined => portOptions?.get(type)?.[0];
+  const details = parseNetlinkAttributes(attributes.get(IFLA.linkInfo));
+  const kind = parseStringAttribute(details.get(IFLA_INFO_KIND));
+  const options = details.get(IFLA_INFO_DATA);
+  const port = details.get(IFLA_INFO_SLAVE_DATA);
+  const portOptions = parseNetlinkAttributes(port, PORT_ATTRIBUTES);
+  const portOption = (type: number): number | undefined => portOptions.get(type)?.[0];
   const mac = attributes.get(IFLA.address);
   return {
     index: body.readInt32LE(4),
@@ -694,26 +716,18 @@ function parseBridge(data: Buffer): BridgeLinkAttributes {
 
 function remoteOf(kind: string, data: Buffer | undefined): Ip | null {
   const types = REMOTE_ATTRIBUTES[kind];
-  if (types === undefined || data === undefined) return null;
+  if (types === undefined) return null;
   const attributes = parseNetlinkAttributes(data);
   const [bytes] = types.flatMap((type) => attributes.get(type) ?? []);
   return bytes === undefined ? null : ipFromBytes(bytes);
 }
 
 function vxlanPort(data: Buffer | undefined): number {
-  if (data === undefined) return 0;
   return parseNetlinkAttributes(data).get(IFLA_VXLAN.port)?.readUInt16BE(0) ?? 0;
 }
 
 /** Converts a MAC address in colon notation to bytes. */
 const bytesOf = (mac: string): Uint8Array => Buffer.from(mac.replaceAll(':', ''), 'hex');
-
-/** Converts a MAC address from a 48-bit integer to bytes. */
-function macBytes(mac: number): Uint8Array {
-  const bytes = Buffer.alloc(6);
-  bytes.writeUIntBE(mac, 0, 6);
-  return bytes;
-}
 
 /**
  * Calls `work` with a netlink socket in the calling thread's network namespace, and then closes the
@@ -731,6 +745,19 @@ export function withRouteNetlink<T>(work: (netlink: RouteNetlink) => T): T {
 /**
  * Returns all IP addresses in this network namespace, including those of interfaces that are down.
  */
-export function listLocalAddresses(family?: Family): Ip[] {
-  return withRouteNetlink((netlink) => netlink.addresses(family).map(({ address }) => address));
+export function listLocalAddresses(): Ip[] {
+  return withRouteNetlink((netlink) => netlink.addresses().map(({ address }) => address));
+}
+
+/**
+ * Returns the result of `work`, or null if it fails because an interface does not exist. The kernel
+ * deletes a veth automatically when its peer's namespace is destroyed.
+ */
+export function ignoreMissingLink<T>(work: () => T): T | null {
+  try {
+    return work();
+  } catch (error) {
+    if (hasErrno(error, Errno.ENODEV)) return null;
+    throw error;
+  }
 }

@@ -9,16 +9,15 @@
  *
  * Source: sock_diag(7), linux/inet_diag.h.
  */
-import { isIPv4 } from 'node:net';
+
+import { ipBytes, parseIp } from '../../core/ip.js';
 import { Errno } from '../libc.js';
+import { AF_INET, AF_INET6, IPPROTO_TCP } from '../socket-options.js';
 import { hasErrno, Netlink } from './netlink.js';
 import { NetlinkWriter, NLM_F_ACK, NLM_F_REQUEST } from './netlink-message.js';
 
 const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
-const AF_INET = 2;
-const AF_INET6 = 10;
-const IPPROTO_TCP = 6;
 const TCP_LISTEN = 10;
 const ALL_STATES = 0xffffffff;
 const ID_BYTES = 48;
@@ -42,8 +41,8 @@ export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): 
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(local.port, 0);
   id.writeUInt16BE(remote.port, 2);
-  localBytes.copy(id, 4);
-  remoteBytes.copy(id, 20);
+  id.set(localBytes, 4);
+  id.set(remoteBytes, 20);
   // INET_DIAG_NOCOOKIE matches any socket cookie.
   id.fill(0xff, COOKIE_AT);
   const family = localBytes.length === 4 ? AF_INET : AF_INET6;
@@ -69,18 +68,5 @@ export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): 
   }
 }
 
-/** Converts an address reported by Node to bytes. An IPv4-mapped IPv6 address yields 4 bytes. */
-function addressBytes(text: string): Buffer {
-  const plain = text.replace(/^::ffff:(?=[\d.]+$)/i, '');
-  if (isIPv4(plain)) return Buffer.from(plain.split('.').map(Number));
-  const [front = [], back = []] = plain
-    .replace(/%.*$/, '')
-    .split('::')
-    .map((half) => half.split(':').filter((group) => group !== ''));
-  const bytes = Buffer.alloc(16);
-  for (const [index, group] of front.entries()) bytes.writeUInt16BE(parseInt(group, 16), 2 * index);
-  for (const [index, group] of back.entries()) {
-    bytes.writeUInt16BE(parseInt(group, 16), 16 - 2 * (back.length - index));
-  }
-  return bytes;
-}
+/** Returns an address without its zone as bytes. An IPv4-mapped IPv6 address becomes IPv4. */
+const addressBytes = (text: string): Uint8Array => ipBytes(parseIp(text.replace(/%.*$/, '')));

@@ -97,29 +97,24 @@ export function attachProgram(
 
 /** Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX. */
 export function attachFilter(device: number, direction: TcDirection, program: LoadedProgram): void {
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    addClsact(socket, device);
-    const flags = CHANGE | NLM_F_CREATE;
-    const writer = message(
-      RTM_NEWTFILTER,
-      flags,
-      device,
-      HANDLE,
-      PARENTS[direction],
-      ALL_PROTOCOLS_INFO,
-    )
-      .attributeText(TCA_KIND, 'bpf')
-      .nest(TCA_OPTIONS, (options) =>
-        options
-          .attributeU32(TCA_BPF.fd, program.fd)
-          .attributeText(TCA_BPF.name, program.name)
-          .attributeU32(TCA_BPF.flags, DIRECT_ACTION),
-      );
-    socket.request(writer, `attach program ${program.name}`);
-  } finally {
-    socket.close();
-  }
+  addClsact(device);
+  const flags = CHANGE | NLM_F_CREATE;
+  const writer = message(
+    RTM_NEWTFILTER,
+    flags,
+    device,
+    HANDLE,
+    PARENTS[direction],
+    ALL_PROTOCOLS_INFO,
+  )
+    .attributeText(TCA_KIND, 'bpf')
+    .nest(TCA_OPTIONS, (options) =>
+      options
+        .attributeU32(TCA_BPF.fd, program.fd)
+        .attributeText(TCA_BPF.name, program.name)
+        .attributeU32(TCA_BPF.flags, DIRECT_ACTION),
+    );
+  sendRequest(writer, `attach program ${program.name}`);
 }
 
 /**
@@ -133,14 +128,9 @@ export function detachProgram(device: number, direction: TcDirection, name: stri
 
 function detachFilter(device: number, direction: TcDirection, name: string): void {
   if (!filters(device, direction).some((program) => program.name === name)) return;
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    const place = [device, HANDLE, PARENTS[direction], ALL_PROTOCOLS_INFO] as const;
-    const writer = message(RTM_DELTFILTER, CHANGE, ...place);
-    socket.request(writer.attributeText(TCA_KIND, 'bpf'), `detach program ${name}`);
-  } finally {
-    socket.close();
-  }
+  const place = [device, HANDLE, PARENTS[direction], ALL_PROTOCOLS_INFO] as const;
+  const writer = message(RTM_DELTFILTER, CHANGE, ...place);
+  sendRequest(writer.attributeText(TCA_KIND, 'bpf'), `detach program ${name}`);
 }
 
 /**
@@ -200,12 +190,7 @@ export function setTokenBucket(device: number, bucket: TbfParameters): void {
         .attribute(TCA_TBF.rate64, rate)
         .attributeU32(TCA_TBF.burst, bucket.burstBytes),
     );
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    socket.request(writer, 'add tbf qdisc');
-  } finally {
-    socket.close();
-  }
+  sendRequest(writer, 'add tbf qdisc');
 }
 
 /**
@@ -233,21 +218,16 @@ export function redirectIngress(device: number, target: number): void {
         .attribute(TCA_U32.selector, selector)
         .nest(TCA_U32.actions, (actions) => actions.nest(1, writeAction)),
     );
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    addClsact(socket, device);
-    socket.request(writer, 'add redirect filter');
-  } finally {
-    socket.close();
-  }
+  addClsact(device);
+  sendRequest(writer, 'add redirect filter');
 }
 
 /** Adds the clsact qdisc, which provides the ingress and egress hooks, unless it already exists. */
-function addClsact(socket: Netlink, device: number): void {
+function addClsact(device: number): void {
   const flags = CHANGE | NLM_F_CREATE | NLM_F_EXCL;
   const writer = message(RTM_NEWQDISC, flags, device, CLSACT_HANDLE, CLSACT_PARENT);
   try {
-    socket.request(writer.attributeText(TCA_KIND, 'clsact'), 'add clsact');
+    sendRequest(writer.attributeText(TCA_KIND, 'clsact'), 'add clsact');
   } catch (error) {
     if (!hasErrno(error, Errno.EEXIST)) throw error;
   }
@@ -273,7 +253,6 @@ function message(
 
 /** The attach types `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`. */
 const ATTACH_TYPES = { in: 46, out: 47 } as const;
-type Direction = keyof typeof ATTACH_TYPES;
 const BPF_F_REPLACE = 4;
 /** The kernel's limit on the number of programs per attach point. */
 const MAX_PROGRAMS = 64;
@@ -282,11 +261,7 @@ const MAX_PROGRAMS = 64;
  * Attaches a program, replacing any program with the same name. Returns false if the kernel lacks
  * TCX or this process lacks CAP_SYS_ADMIN.
  */
-function attachTcx(
-  device: number,
-  direction: Direction,
-  program: { readonly fd: number; readonly name: string },
-): boolean {
+function attachTcx(device: number, direction: TcDirection, program: LoadedProgram): boolean {
   if (!isTcxPermitted()) return false;
   const attribute = new BpfAttr().setUint32s(0, device, program.fd, ATTACH_TYPES[direction]);
   const before = listTcxPrograms(device, direction).find(({ name }) => name === program.name);
@@ -310,7 +285,7 @@ function attachTcx(
 }
 
 /** Detaches the program with the given name, if it is attached. */
-function detachTcx(device: number, direction: Direction, name: string): void {
+function detachTcx(device: number, direction: TcDirection, name: string): void {
   for (const program of listTcxPrograms(device, direction)) {
     if (program.name !== name) continue;
     const fd = openBpfObjectById(BpfCommand.programById, program.id, 'program');
@@ -324,10 +299,7 @@ function detachTcx(device: number, direction: Direction, name: string): void {
 }
 
 /** Returns the ID and name of each attached program, in execution order. */
-function listTcxPrograms(
-  device: number,
-  direction: Direction,
-): { readonly id: number; readonly name: string }[] {
+function listTcxPrograms(device: number, direction: TcDirection): AttachedProgram[] {
   const ids = new NativeMemory(MAX_PROGRAMS * 4);
   const attribute = new BpfAttr()
     .setUint32s(0, device, ATTACH_TYPES[direction])
@@ -355,4 +327,13 @@ function listTcxPrograms(
 function isTcxPermitted(): boolean {
   tryBpfSyscall(BpfCommand.programById, new BpfAttr());
   return errno() === Errno.ENOENT;
+}
+
+function sendRequest(writer: NetlinkWriter, operation: string): void {
+  const socket = new Netlink(NETLINK_ROUTE);
+  try {
+    socket.request(writer, operation);
+  } finally {
+    socket.close();
+  }
 }

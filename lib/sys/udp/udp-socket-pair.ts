@@ -6,7 +6,7 @@
 
 import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
-import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
+import { type Family, formatEndpoint, type Ip, ipFamily } from '../../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
 import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { checkSyscall, Errno, libc, sysError } from '../libc.js';
@@ -14,11 +14,10 @@ import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
 import {
   AF_INET,
   AF_INET6,
+  createSocket,
   getIntSocketOption,
-  SO_RCVBUF,
   SO_REUSEPORT,
   SO_TIMESTAMP,
-  SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   SOL_SOCKET,
@@ -91,15 +90,12 @@ export class UdpSocketPair {
   readonly dfFd: number;
   /** The bound port. If port 0 was requested, this is the port that the kernel chose. */
   readonly port: number;
-  /** The receive buffer size that the kernel granted. */
-  readonly receiveBufferBytes: number;
 
   private constructor(family: Family, plainFd: number, dfFd: number, port: number) {
     this.family = family;
     this.plainFd = plainFd;
     this.dfFd = dfFd;
     this.port = port;
-    this.receiveBufferBytes = getIntSocketOption(plainFd, SOL_SOCKET, SO_RCVBUF);
   }
 
   /**
@@ -110,7 +106,7 @@ export class UdpSocketPair {
   static open(options: UdpSocketPairOptions): UdpSocketPair {
     const fds: number[] = [];
     const { port, address = ANY_ADDRESS[4] } = options;
-    const { family } = SocketAddress.of({ ip: address, port });
+    const family = ipFamily(address);
     try {
       const plain = openSocket(fds, family, PMTUDISC_DONT, options);
       if (family === 6) {
@@ -154,8 +150,8 @@ function openSocket(
   options: UdpSocketPairOptions,
 ): number {
   const { domain, level, mtuDiscover } = OPTIONS[family];
-  const kind = SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC;
-  const fd = checkSyscall(libc.socket(domain, kind, 0), 'socket', 'UDP');
+  const kind = SOCK_DGRAM | SOCK_NONBLOCK;
+  const fd = createSocket(domain, kind, 0, 'UDP');
   fds.push(fd);
   if (family === 6) setIntSocketOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
   setIntSocketOption(fd, level, mtuDiscover, discovery);
@@ -196,7 +192,7 @@ function withRoute<T>(
   query: (fd: number) => T,
 ): T {
   const { domain, level, mtuDiscover } = OPTIONS[remote.family];
-  const fd = checkSyscall(libc.socket(domain, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
+  const fd = createSocket(domain, SOCK_DGRAM, 0, 'UDP');
   try {
     const address = new NativeMemory(SOCKADDR_BYTES);
     if (source !== null) {

@@ -18,12 +18,12 @@ import {
   keyPairFromPrivateKey,
 } from '../../../lib/core/crypto/nacl.js';
 import { NACL_KEY_BYTES } from '../../../lib/core/crypto/sizes.js';
+import type { PeerIdentity } from '../../topology/peer-entry.js';
 import { FrameCodec, type SessionCiphers } from '../frame-codec.js';
 import {
   decodeFeatures,
   encodeFeatures,
   type HandshakeFeatureMap,
-  type LocalIdentity,
   type ParsedHandshakeFeatures,
   parseFeatures,
 } from '../handshake-features.js';
@@ -75,7 +75,7 @@ export class LegacyKeyExchange implements KeyExchange {
    * that identity back as its own. The router then believes that it has connected to itself, and
    * closes the connection without reporting an error.
    */
-  #probedPeerIdentity: LocalIdentity | null = null;
+  #probedPeerIdentity: PeerIdentity | null = null;
   #isDone = false;
 
   constructor(options: LegacyKeyExchangeOptions, deps: KeyExchangeDeps) {

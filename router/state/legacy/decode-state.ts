@@ -10,9 +10,9 @@ import {
   decodeLegacyAllocations,
   decodeLegacyPeerAddresses,
   decodePeerName,
-  decodeStoredRing,
   type LegacyAllocation,
 } from '../../../ipam/legacy/persisted-state.js';
+import { decodeRing } from '../../../ipam/peers/message-codec.js';
 import { DecodeError } from '../../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { readBoltBucket } from './boltdb-reader.js';
@@ -55,7 +55,7 @@ export function readLegacyRouterState(file: Uint8Array): LegacyRouterState | nul
   };
   const peer = decode('peername', decodePeerName);
   if (peer === null) return null;
-  const ring = decode('ring', decodeStoredRing);
+  const ring = decode('ring', decodeRing);
   if (ring !== null && ring.peer !== peer) {
     const names = `${formatPeerName(ring.peer)} and ${formatPeerName(peer)}`;
     throw new DecodeError(

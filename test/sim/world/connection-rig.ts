@@ -6,14 +6,14 @@ import {
   type CloseReason,
   Connection,
   type ConnectionOptions,
-  type LocalIdentity,
   type PeerHandshakeInfo,
 } from '../../../mesh/peer/connection.js';
 import type { RekeyAction } from '../../../mesh/peer/session-rekeyer.js';
+import type { PeerIdentity } from '../../../mesh/topology/peer-entry.js';
 import { ScriptedRandom } from '../../support/fakes/scripted-random.js';
 import { membersOf } from '../../support/members.js';
 
-const ALPHA: LocalIdentity = {
+const ALPHA: PeerIdentity = {
   name: parsePeerName('82:00:00:00:00:01'),
   nickname: 'alpha',
   uid: 11n,

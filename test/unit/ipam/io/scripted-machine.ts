@@ -3,12 +3,12 @@
  * them pending.
  */
 
+import type { IpamStateMachine } from '../../../../ipam/allocator.js';
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
   IpamAction,
   IpamSnapshot,
-  IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
   SnapshotRestoreOutcome,

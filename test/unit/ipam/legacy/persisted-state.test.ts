@@ -5,9 +5,9 @@ import {
   decodeLegacyAllocations,
   decodeLegacyPeerAddresses,
   decodePeerName,
-  decodeStoredRing,
   legacyStateToSnapshot,
 } from '../../../../ipam/legacy/persisted-state.js';
+import { decodeRing } from '../../../../ipam/peers/message-codec.js';
 import { DecodeError } from '../../../../lib/core/errors.js';
 import { formatIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
@@ -28,7 +28,7 @@ const READERS: Readonly<Record<string, (bytes: Uint8Array, decoded: unknown) => 
   'persisted:peername': (bytes, decoded) =>
     assert.deepEqual({ peer: formatPeerName(decodePeerName(bytes)) }, decoded),
   'persisted:ring': (bytes, decoded) =>
-    assert.deepEqual(decodeStoredRing(bytes), ringFromVector(decoded as RingVector)),
+    assert.deepEqual(decodeRing(bytes), ringFromVector(decoded as RingVector)),
   'persisted:ownedAddresses': (bytes, decoded) => {
     const holders = decodeLegacyAllocations(bytes).map(({ ident, isContainer, cidrs }) => [
       ident,
@@ -61,6 +61,6 @@ test('a truncated value from a Weave Net 2 database always causes a DecodeError'
 
 test('a Weave Net 2 database with an uninitialised IPAM ring has no IPAM state to import', () => {
   const empty = cases.find(({ name }) => name === 'ring before initialisation');
-  const ring = decodeStoredRing(Buffer.from(empty?.hex ?? '', 'hex'));
+  const ring = decodeRing(Buffer.from(empty?.hex ?? '', 'hex'));
   assert.equal(legacyStateToSnapshot(12 as PeerName, ring, [], 7n), null);
 });

@@ -88,9 +88,8 @@ test('the API client reports a timeout when the router does not respond in time'
   await listen(t, path, () => {});
   const client = new RouterClient(createHttpTransport([unix(path)]));
   const request = client.call(
-    WorkloadEndpoints.attach,
+    { ...WorkloadEndpoints.attach, timeoutMs: 1 },
     { target: 'a', addresses: [] },
-    { timeoutMs: 1 },
   );
   await assert.rejects(request, {
     reason: 'timeout',

@@ -59,7 +59,9 @@ function replay(transcript: Transcript, side: Side, maxVersion: 2 | 3): void {
   for (const event of transcript.tcp) {
     rig.advanceTo(event.at_ms);
     if (event.sender === side || event.hex === undefined) continue;
+    const isHandshake = rig.connection.state !== 'running';
     rig.feed(fromHex(event.hex));
+    if (isHandshake) rig.writes.length = 0;
   }
   assert.equal(rig.connection.state, 'running');
   const theirs = transcript.messages[other(side)];
@@ -75,10 +77,9 @@ function replay(transcript: Transcript, side: Side, maxVersion: 2 | 3): void {
     delivered,
     expected.filter((hex) => hex !== HEARTBEAT_HEX),
   );
-  const heartbeats = expected.filter((hex) => hex === HEARTBEAT_HEX).length;
-  assert.equal(rig.connection.counters.heartbeatsIn, heartbeats);
+  assert.equal(rig.connection.counters.messagesIn, expected.length);
   // The recording lasts 41 s, so the local side sends exactly one heartbeat.
-  assert.equal(rig.connection.counters.messagesOut, 1);
+  assert.equal(rig.writes.length, 1);
 
   rig.connection.handleSocketClosed(
     Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' }),

@@ -87,7 +87,6 @@ for (const item of vectors.cases) {
     // Weave Net 2 accepts this truncated update, but v3 rejects it (C4).
     const strict = item.name === 'truncated_between_summary_and_connections';
     const randomShortId = item.name === 'collision_lower_name';
-    let invalidations = 0;
     for (const step of item.steps) {
       const payload = fromHex(step.update_hex);
       if (step.error || strict) {
@@ -99,7 +98,6 @@ for (const item of vectors.cases) {
       const result = topology.applyUpdate(payload);
       assert.deepEqual(texts(result.receivedPeers), step.received_names);
       assert.deepEqual(texts(result.updatedPeers), step.improved_names);
-      if (result.hasShortIdOwnerChanged) invalidations += 1;
       const after = step.peers_after.map(fromVector).map((peer) => {
         // Unlike Weave Net 2, v3 raises its own version to override a forged entry about itself.
         if (item.name === 'own_same_uid_higher_version' && peer.name === self) {
@@ -113,7 +111,6 @@ for (const item of vectors.cases) {
       assert.deepEqual(comparable(topology.peers.values()), comparable(after));
     }
     if (strict) return;
-    assert.equal(invalidations, item.short_id_invalidations);
     assert.deepEqual(texts(topology.collectGarbage().removed), item.removed_by_gc);
     const names = item.peers_after_gc.map((peer) => parsePeerName(peer.name));
     assert.deepEqual(texts(topology.peers.keys()), texts(names));
@@ -124,8 +121,7 @@ test('short peer ID collisions are resolved as in the Weave Net 2 test vectors',
   const { self, self_short_id: shortId, steps } = vectors.short_id_ownership;
   const topology = newTopology({ name: parsePeerName(self), shortId });
   for (const step of steps) {
-    const { hasShortIdOwnerChanged } = topology.applyUpdate(fromHex(step.update_hex));
-    assert.equal(hasShortIdOwnerChanged ? 1 : 0, step.invalidations, step.name);
+    topology.applyUpdate(fromHex(step.update_hex));
     for (const [id, owner] of Object.entries(step.owners_after)) {
       const found = topology.shortIds.ownerOf(Number(id));
       assert.equal(found === null ? '' : formatPeerName(found), owner, `${step.name}: ${id}`);
@@ -179,7 +175,7 @@ test('a nickname from a handshake is truncated to the maximum length', () => {
 test('the local peer picks a new short ID when a peer with a lower name uses the same ID', () => {
   const topology = newTopology({ name: 5 as PeerName, shortId: 70 });
   const result = topology.addFromHandshake(2 as PeerName, 'two', 7n, 70);
-  assert.deepEqual([result.hasOwnEntryChanged, result.hasShortIdOwnerChanged], [true, true]);
+  assert.ok(result.hasOwnEntryChanged);
   assert.notEqual(topology.self.shortId, 70);
   assert.equal(topology.self.version, 1n);
   assert.equal(topology.shortIds.ownerOf(topology.self.shortId!), 5);

@@ -10,25 +10,26 @@ const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 
 test('a short ID that several peers claim goes to the lowest-named peer that is still present', () => {
   const ids = new ShortIdRegistry();
-  assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
-  assert.equal(ids.add(C, 5), false, 'a higher peer name does not take the ID');
+  ids.add(B, 5);
+  ids.add(C, 5);
   assert.equal(ids.ownerOf(5), B);
-  assert.equal(ids.add(A, 5), true, 'a lower name takes over');
+  ids.add(A, 5);
   assert.equal(ids.ownerOf(5), A);
-  assert.equal(ids.remove(A, 5), true);
+  ids.remove(A, 5);
   assert.equal(ids.ownerOf(5), B);
-  assert.equal(ids.remove(C, 5), false, 'removing a non-owner changes no mapping');
-  assert.equal(ids.remove(B, 5), false, 'no peer inherits the ID');
+  ids.remove(C, 5);
+  ids.remove(B, 5);
   assert.equal(ids.ownerOf(5), null);
-  assert.equal(ids.add(C, 5), true, 'an id that was used before counts as changed');
+  ids.add(C, 5);
+  assert.equal(ids.ownerOf(5), C);
 });
 
 test('looking up a short ID returns no peer if the ID is unassigned or wider than 12 bits', () => {
   const ids = new ShortIdRegistry();
   for (const id of [SHORT_ID_COUNT, 65535, null]) {
-    assert.equal(ids.add(A, id), false);
+    ids.add(A, id);
     assert.equal(ids.owns(A, id), false);
-    assert.equal(ids.remove(A, id), false);
+    ids.remove(A, id);
   }
 });
 
@@ -51,16 +52,13 @@ test('after any sequence of changes, a short ID belongs to the lowest peer name 
       const announced = new Map<number, number | null>();
       for (const { name, id } of steps) {
         if (announced.get(name) === id) continue;
-        const before = [0, 1, 2].map((n) => ids.ownerOf(n));
-        const old = ids.remove(name as PeerName, announced.get(name) ?? null);
-        const changed = ids.add(name as PeerName, id) || old;
+        ids.remove(name as PeerName, announced.get(name) ?? null);
+        ids.add(name as PeerName, id);
         announced.set(name, id);
         for (const n of [0, 1, 2]) {
           const names = [...announced].filter(([, held]) => held === n).map(([peer]) => peer);
           const owner = ids.ownerOf(n);
           assert.equal(owner, names.length === 0 ? null : Math.min(...names));
-          const moved = before[n] !== null && owner !== null && before[n] !== owner;
-          if (moved) assert.ok(changed, 'a change of owner is reported');
         }
       }
     }),

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../../../lib/core/mac.js';
 import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import { sendGratuitousArp, writeGratuitousArp } from '../../../../../lib/sys/ethernet/arp.js';
+import { sendGratuitousArp, writeArpRequest } from '../../../../../lib/sys/ethernet/arp.js';
 import { libc } from '../../../../../lib/sys/libc.js';
 import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
 import { withNetns } from '../../../../../lib/sys/netns.js';
@@ -17,7 +17,8 @@ const ARP_HEX =
 
 test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
   const memory = new NativeMemory(42);
-  writeGratuitousArp(memory.view, 0, 0x0a0b0c0d0e0f as Mac, parseIpv4('10.32.0.1'));
+  const ip = parseIpv4('10.32.0.1');
+  writeArpRequest(memory.view, 0, 0x0a0b0c0d0e0f as Mac, ip, ip);
   assert.equal(Buffer.from(memory.bytes).toString('hex'), ARP_HEX);
 });
 

@@ -24,10 +24,10 @@ test('nftables set elements are updated atomically and listed with their comment
     key: keyOf(name),
     ...more,
   });
-  elements.changeElements(
-    [element('nobody')],
-    [element('a', { comment: 'x' }), element('b', { timeoutMs: 60_000 })],
-  );
+  elements.changeElements({
+    removed: [element('nobody')],
+    added: [element('a', { comment: 'x' }), element('b', { timeoutMs: 60_000 })],
+  });
   const listed = elements.listElements('s', 't').map(({ key, comment, hasTimeout }) => ({
     name: key.toString('latin1').replace(/\0+$/, ''),
     comment,
@@ -39,11 +39,13 @@ test('nftables set elements are updated atomically and listed with their comment
     { name: 'b', comment: '', hasTimeout: true },
   ]);
   const missing = { ...element('c'), set: 'other' };
-  assert.throws(() => elements.changeElements([], [element('c'), missing]), { code: 'ENOENT' });
+  assert.throws(() => elements.changeElements({ removed: [], added: [element('c'), missing] }), {
+    code: 'ENOENT',
+  });
   assert.equal(elements.listElements('s', 't').length, 2);
   // This transaction is larger than a socket's default send buffer.
   const many = Array.from({ length: 4000 }, (_, index) => element(`port${index}`));
-  elements.changeElements([], many);
+  elements.changeElements({ removed: [], added: many });
   assert.equal(elements.listElements('s', 't').length, 4002);
 });
 
@@ -58,7 +60,7 @@ test('attaching a chain to a netfilter hook and detaching it are both idempotent
   const chain = async (): Promise<string> =>
     (await lab.exec(netns, ['nft', 'list', 'chain', 'bridge', 't', 'outer'])).stdout;
   for (const isHooked of [false, true, true, false, false, true]) {
-    elements.changeElements([], [], { chains: [hook], isHooked });
+    elements.changeElements({ removed: [], added: [], hooks: { chains: [hook], isHooked } });
     const text = await chain();
     assert.equal(text.includes('hook postrouting priority -250'), isHooked);
     assert.equal(text.split('goto inner').length - 1, isHooked ? 1 : 0);
