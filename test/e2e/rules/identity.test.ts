@@ -198,7 +198,7 @@ async function testContainers(
       (await h1.lab.exec(h1.netns, [...PING, address])).code === 0;
     await waitFor('its name', SOON_MS, async () => (await resolve(h2, 'safe')).includes(address));
     assert.equal(await hostReaches(), false);
-    await allow(h1, 'h1', 'safe');
+    await allow(h1, h1.nickname, 'safe');
     await waitFor('the rule to admit h1', SOON_MS, hostReaches);
   });
 
