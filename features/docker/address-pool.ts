@@ -22,6 +22,8 @@ export interface AddressPool {
   readonly range: Cidr;
   /** For an automatic subnet, the part of the allocation range that stands for it. */
   readonly allocatedFrom?: Cidr;
+  /** For a user's `range` outside the allocation range, the stand-ins of its addresses. */
+  readonly standIns?: Cidr;
 }
 
 const AUTOMATIC_POOL_PREFIX = 'weave-automatic-';

@@ -9,11 +9,10 @@
  */
 
 import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
-import { errorCode, RequestError } from '../../lib/core/errors.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
-  cidrsOverlap,
   formatCidr,
   type Ip,
   isIpv6,
@@ -38,9 +37,8 @@ import {
   createBridgeDriverError,
   createIpv6PoolError,
   createNeedsSubnetError,
-  createOutsideRangeError,
 } from './network-advice.js';
-import { toAllocatedAddress } from './networks/automatic-subnets.js';
+import { addStandIns, toAllocatedAddress } from './networks/automatic-subnets.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 
 /**
@@ -169,7 +167,7 @@ export class IpamDriver {
     if (cidr.address === pool.subnet.address) return formatCidr(cidr);
     const limit = isForNetwork ? AbortSignal.timeout(SEARCH_TIMEOUT_MS) : signal;
     try {
-      await this.#queue.run(Address, () => this.#leaseExactAddress(cidr, limit));
+      await this.#queue.run(Address, () => this.#leaseExactAddress(pool, cidr, limit));
     } catch (error) {
       // Every host asks for a network's gateway and auxiliary addresses. One claim keeps
       // them from containers. If a container made this request, CreateEndpoint repeats the claim.
@@ -181,7 +179,7 @@ export class IpamDriver {
   async #findPool(id: string, signal: AbortSignal): Promise<AddressPool> {
     const { defaultSubnet, universe } = this.#requireAllocator;
     const token = findTokenInPoolId(id);
-    if (token === null) return parsePoolId(id, defaultSubnet);
+    if (token === null) return addStandIns(parsePoolId(id, defaultSubnet), universe);
     const subnet = await this.#coordinator.chooseSubnet(token, signal);
     const allocatedFrom = { ...subnet, address: toAllocatedAddress(subnet.address, universe) };
     return { subnet, range: subnet, allocatedFrom };
@@ -238,9 +236,9 @@ export class IpamDriver {
   /** Deletes the lease on an address and returns the address to the allocator. */
   async dropLease(address: Ip): Promise<void> {
     const { leases } = this.#context;
-    const allocated = leases.findByAddress(address)?.allocatedAs ?? address;
+    const { allocatedAs = address, standIn } = leases.findByAddress(address) ?? {};
     leases.drop(address);
-    await this.#free(allocated);
+    await Promise.all([this.#free(allocatedAs), standIn && this.#free(standIn)]);
   }
 
   /**
@@ -293,11 +291,7 @@ export class IpamDriver {
     const { ipam, leases } = this.#context;
     const text = cidr.address;
     await this.#queue.run(text, async () => {
-      if (ipam !== null) {
-        const owner = ipam.client.findOwner(cidr.address);
-        if (owner !== null) throw inUse(cidr, owner);
-        await this.#claim(cidr, AbortSignal.timeout(REQUEST_TIMEOUT_MS));
-      }
+      if (ipam !== null) await this.#claim(cidr, AbortSignal.timeout(REQUEST_TIMEOUT_MS));
       leases.use(cidr, { isExternal: true });
     });
   }
@@ -314,7 +308,11 @@ export class IpamDriver {
     throw createIpamOffError();
   }
 
-  async #leaseExactAddress(cidr: Cidr, signal: AbortSignal): Promise<void> {
+  async #leaseExactAddress(
+    { range, standIns }: AddressPool,
+    cidr: Cidr,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { leases } = this.#context;
     const { address } = cidr;
     const owner = this.#requireAllocator.client.findOwner(address);
@@ -330,11 +328,30 @@ export class IpamDriver {
     // Check the owner again, because the address may have been released during the await above.
     const isFree = this.#requireAllocator.client.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, signal);
-    leases.use(cidr, { isFixed: true });
+    const standIn =
+      standIns && cidrContains(range, address) ? translate(address, range, standIns) : undefined;
+    try {
+      if (standIn !== undefined && !this.#holdsStandIn(address, standIn))
+        await this.#claim({ ...this.#requireAllocator.universe, address: standIn }, signal);
+    } catch (error) {
+      await this.dropLease(address);
+      const text = `cannot reserve ${address}, because any host may allocate from ${formatCidr(range)}: ${errorText(error)}; give the network an ip_range (--ip-range) without fixed addresses`;
+      throw new RequestError('address-in-use', text);
+    }
+    leases.use(cidr, { isFixed: true, standIn });
+  }
+
+  #holdsStandIn(address: Ip, standIn: Ip): boolean {
+    return (
+      this.#context.leases.findByAddress(address)?.standIn === standIn &&
+      this.#requireAllocator.client.findOwner(standIn) === standIn
+    );
   }
 
   /** Claims a specific address, which requires the approval of the peer that owns its range. */
   async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
+    const owner = this.#requireAllocator.client.findOwner(cidr.address);
+    if (owner !== null) throw inUse(cidr, owner);
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
     const options = { signal, isUnused: true };
     await this.#explainTimeout(signal, cidr, () =>
@@ -348,9 +365,8 @@ export class IpamDriver {
     signal: AbortSignal,
   ): Promise<Cidr> {
     const { leases } = this.#context;
-    const { client, universe } = this.#requireAllocator;
+    const { client } = this.#requireAllocator;
     const source = pool.allocatedFrom ?? pool.range;
-    if (!cidrsOverlap(source, universe)) throw createOutsideRangeError(pool.range, universe);
     const matches = await matchReservations(
       this.#context,
       this.#deferredStarts,
@@ -364,17 +380,42 @@ export class IpamDriver {
       const isUnchanged = now?.isReleased === true && now.container?.id === lease.container?.id;
       const allocated = getAllocatedAddress(lease);
       return (
-        isUnchanged && cidrContains(source, allocated) && client.findOwner(allocated) === allocated
+        isUnchanged &&
+        cidrContains(source, allocated) &&
+        client.findOwner(allocated) === allocated &&
+        (pool.standIns === undefined ||
+          this.#holdsStandIn(allocated, translate(allocated, source, pool.standIns)))
       );
     });
+    if (previous === undefined && pool.standIns !== undefined)
+      return await this.#leaseWithStandIn(pool, pool.standIns, signal);
     const allocated = previous
       ? getAllocatedAddress(previous)
       : (await this.#allocate(pool, signal)).address;
-    const offset = toIpv4(pool.range.address) - toIpv4(source.address);
-    const address = formatIpv4((toIpv4(allocated) + offset) as Ipv4);
+    const address = translate(allocated, source, pool.range);
     const cidr = { address, prefixLength: pool.subnet.prefixLength };
-    leases.use(cidr, { allocatedAs: pool.allocatedFrom && allocated });
+    leases.use(cidr, { allocatedAs: pool.allocatedFrom && allocated, standIn: previous?.standIn });
     return cidr;
+  }
+
+  /** Also claims the address itself, which a VM or an attached workload uses without a stand-in. */
+  async #leaseWithStandIn(pool: AddressPool, standIns: Cidr, signal: AbortSignal): Promise<Cidr> {
+    const standIn = (await this.#allocate({ ...pool, allocatedFrom: standIns }, signal)).address;
+    const cidr = { ...pool.subnet, address: translate(standIn, standIns, pool.range) };
+    try {
+      await this.#queue.run(cidr.address, async () => {
+        await this.#claim(cidr, signal);
+        this.#context.leases.use(cidr, { standIn });
+      });
+      return cidr;
+    } catch (error) {
+      if (!errorCode(error)?.endsWith('address-in-use')) throw error;
+      // This stand-in is still allocated, so the next attempt gets another.
+      return await this.#leaseWithStandIn(pool, standIns, signal);
+    } finally {
+      // This has no effect if the lease holds it.
+      await this.#free(standIn);
+    }
   }
 
   async #allocate(
@@ -435,6 +476,10 @@ export class IpamDriver {
     }
   }
 }
+
+/** Returns the address that has the same offset in another range. */
+const translate = (address: Ip, from: Cidr, to: Cidr): Ip =>
+  formatIpv4((toIpv4(address) - toIpv4(from.address) + toIpv4(to.address)) as Ipv4);
 
 const createIpamOffError = (): RequestError =>
   new RequestError(

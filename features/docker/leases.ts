@@ -83,7 +83,10 @@ export class DockerLeases {
   }
 
   findByAllocatedAddress(address: Ip): DockerLease | null {
-    return this.list().find((lease) => getAllocatedAddress(lease) === address) ?? null;
+    return (
+      this.list().find((lease) => [getAllocatedAddress(lease), lease.standIn].includes(address)) ??
+      null
+    );
   }
 
   findByEndpoint(id: string): DockerLease | null {
@@ -141,14 +144,15 @@ export class DockerLeases {
   /** Marks an address as in use, creating its lease if necessary. */
   use(
     cidr: Cidr,
-    origin: Partial<Pick<DockerLease, 'isExternal' | 'isFixed' | 'allocatedAs'>> = {},
+    origin: Partial<Pick<DockerLease, 'isExternal' | 'isFixed' | 'allocatedAs' | 'standIn'>> = {},
   ): void {
-    const { isExternal = false, isFixed = false, allocatedAs } = origin;
+    const { isExternal = false, isFixed = false, allocatedAs, standIn } = origin;
     const container = this.findByAddress(cidr.address)?.container ?? null;
     const leasedAtMs = this.#clock.nowMs();
     this.#set({
       cidr,
       allocatedAs,
+      standIn,
       isReleased: false,
       endpoint: null,
       container,

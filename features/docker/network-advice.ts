@@ -27,21 +27,15 @@ export const createBridgeDriverError = (network: string): RequestError =>
 export const createIpv6PoolError = (): RequestError =>
   new RequestError(
     'pool-invalid',
-    "IPv6 pools are not supported, because each container's IPv6 address is derived from its IPv4 address; create the network without --ipv6, or remove 'enable_ipv6', the IPv6 subnet and each 'ipv6_address' from the Compose file",
+    [
+      'IPv6 pools are not supported. To run this network without IPv6 clients or destinations:',
+      '1. Publish every port on IPv4 only, as in "0.0.0.0:25:25". Otherwise Docker relays IPv6 clients from a private IPv4 address, which mail servers and proxies may trust.',
+      "2. Remove 'enable_ipv6' (--ipv6), the IPv6 subnet, each 'ipv6_address', and the services' public AAAA records.",
+    ].join('\n'),
   );
 
 const REMOVE_SUBNET =
   "In a Compose file, remove the network's 'config', and with 'docker network create', omit --subnet. Weave Net then chooses a subnet.";
-
-export function createOutsideRangeError(wanted: Cidr, universe: Cidr): RequestError {
-  const lines = [
-    `cannot allocate an address from ${formatCidr(wanted)}, which is outside Weave Net's range ${formatCidr(universe)}. ${RECREATE}`,
-    REMOVE_SUBNET,
-    'If you need fixed addresses, give one to every container, or move them into a subnet within the range.',
-    ...describeSubnetSetting(universe),
-  ];
-  return new RequestError('pool-outside-range', lines.join('\n'));
-}
 
 /** @param what A setting of a container that an automatic subnet does not allow. */
 export function createNeedsSubnetError(what: string, universe: Cidr): RequestError {

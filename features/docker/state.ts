@@ -1,5 +1,6 @@
 /** Defines the Docker section of `workloads.json`. */
 import * as z from 'zod';
+import { parseIp } from '../../lib/core/ip.js';
 import type { WorkloadStoreSectionSpec } from '../../workloads/registry/workload-store.js';
 
 /** The part of a container's settings on one network that decides names. All are in lower case. */
@@ -46,6 +47,8 @@ const container = z.object({
 const lease = z.object({
   cidr: z.string(),
   allocatedAs: z.ipv4().optional(),
+  /** An address that is held in addition to `cidr`. See `addStandIns`. */
+  standIn: z.ipv4().transform(parseIp).optional(),
   isReleased: z.boolean(),
   /**
    * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if

@@ -364,6 +364,8 @@ interface StoredOwner {
   readonly watched: boolean;
   /** The address to claim instead of the one on the interface. */
   readonly allocatedAs?: Ip;
+  /** An address to claim in addition. */
+  readonly standIn?: string | undefined;
 }
 type StoredOwners = ReadonlyMap<Ip, StoredOwner>;
 
@@ -378,10 +380,10 @@ export const getStoredAddressOwners = (
   leased: readonly LeasedAddress[],
 ): StoredOwners =>
   new Map([
-    ...leased.map(({ cidr, allocatedAs }): [Ip, StoredOwner] => {
+    ...leased.map(({ cidr, allocatedAs, standIn }): [Ip, StoredOwner] => {
       const { address } = parseCidr(cidr);
       const allocated = parseIp(allocatedAs ?? address);
-      return [address, { ident: allocated, watched: false, allocatedAs: allocated }];
+      return [address, { ident: allocated, watched: false, allocatedAs: allocated, standIn }];
     }),
     ...(snapshot?.owned ?? []).flatMap(({ ident, watched, cidrs }) =>
       cidrs.map(([address]): [Ip, StoredOwner] => [
@@ -432,6 +434,10 @@ export async function findExistingAllocations(
       if (ident !== found && present.has(ident)) continue;
       const address = owner?.allocatedAs ?? cidr.address;
       claims.push({ ident, cidr: toIpv4Cidr({ ...cidr, address }), watched });
+      if (owner?.standIn !== undefined) {
+        const standIn = toIpv4Cidr({ ...cidr, address: parseIp(owner.standIn) });
+        claims.push({ ident: owner.standIn, cidr: standIn, watched });
+      }
       // A workload does not become another workload by configuring that workload's address.
       const isOwnPort = ident === found || ident === (portOwners.get(portName) ?? ident);
       if (isOwnPort) ports.set(ident, portName);

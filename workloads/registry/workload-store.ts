@@ -101,6 +101,8 @@ export interface LeasedAddress {
   readonly cidr: string;
   /** The address under which the allocator knows it, if that is another one. */
   readonly allocatedAs?: string | undefined;
+  /** An address that is allocated in addition to `cidr`. */
+  readonly standIn?: string | undefined;
 }
 
 /** Gives a feature access to its section of `workloads.json`. */

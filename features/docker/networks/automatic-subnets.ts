@@ -9,6 +9,7 @@ import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
 import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { AddressPool } from '../address-pool.js';
 import type { SubnetClaim } from '../network-directory.js';
 
 const RANGE_PREFIX_LENGTH = 12;
@@ -47,6 +48,26 @@ export const toAllocatedAddress = (address: Ip, universe: Cidr): Ip =>
 /** Returns 24, unless the allocation range is too small for sixteen such subnets. */
 const getPrefixLength = ({ prefixLength }: Cidr): number =>
   Math.min(Math.max(prefixLength + 4, 24), 30);
+
+/**
+ * Lets a pool outside the allocation range allocate addresses. No host owns these, so each needs a
+ * stand-in from the allocation range, which only one side of a partition can obtain. The stand-in
+ * depends on nothing but the address, so the hosts need not agree on anything.
+ */
+export function addStandIns(pool: AddressPool, universe: Cidr): AddressPool {
+  const { subnet, range } = pool;
+  if (cidrsOverlap(range, universe)) return pool;
+  // Hosts allocate from anywhere in a range, and users tend to fix addresses at a subnet's ends.
+  const usesThirdQuarter = range.prefixLength === subnet.prefixLength && range.prefixLength <= 24;
+  const start = toIpv4(range.address) + (usesThirdQuarter ? sizeOf(range.prefixLength + 1) : 0);
+  const blockLength = getPrefixLength(universe);
+  const prefixLength = Math.max(range.prefixLength + (usesThirdQuarter ? 2 : 0), blockLength);
+  const size = sizeOf(blockLength);
+  const hash = Number(sha256TruncatedTo64Bits(`${Math.floor(start / size)}`) >> 32n);
+  const offset = (hash * size + (start % size)) % sizeOf(universe.prefixLength);
+  const toCidr = (first: number): Cidr => ({ address: formatIpv4(first as Ipv4), prefixLength });
+  return { subnet, range: toCidr(start), standIns: toCidr(toIpv4(universe.address) + offset) };
+}
 
 /** Returns the subnet for a network's next container, or null if none is available. */
 export function chooseSubnet(network: string, input: SubnetChoiceInput): Cidr | null {

@@ -30,7 +30,7 @@ import {
   type NetworkEntry,
 } from '../network-directory.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
-import { chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
+import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
 import {
   buildHostAccessTable,
   buildIsolationTable,
@@ -80,7 +80,8 @@ export class NetworkCoordinator {
     }));
     return [...local, ...this.directory.claims].flatMap(({ kind, subnet }) => {
       if (kind === 'open' || ipam === null) return [];
-      if (kind === 'explicit') return subnet;
+      if (kind === 'explicit')
+        return addStandIns({ subnet, range: subnet }, ipam.universe).standIns ?? subnet;
       return { ...subnet, address: toAllocatedAddress(subnet.address, ipam.universe) };
     });
   }

@@ -547,14 +547,33 @@ test("a network's gateway and auxiliary addresses may already be claimed by anot
   assert.equal((await request('10.36.8.2'))['Err'], 'owned by h1');
 });
 
+const OUTSIDE_POOL = 'weave-172.22.1.0/24-172.22.1.0/24';
+
+test('a subnet outside the range mixes fixed and dynamic addresses, and leaks none', async () => {
+  const rig = new PluginRig();
+  rig.addresses.held.set(parseCidr('172.22.1.130/24').address, 'vm');
+  assert.equal(await rig.start('a', 1, OUTSIDE_POOL, '172.22.1.254'), '172.22.1.254/24');
+  assert.equal(await rig.start('b', 2, OUTSIDE_POOL, '172.22.1.129'), '172.22.1.129/24');
+  assert.equal(await rig.start('c', 3, OUTSIDE_POOL), '172.22.1.131/24');
+  await rig.stop('172.22.1.131/24', 3);
+  assert.equal(await rig.start('c', 4, OUTSIDE_POOL), '172.22.1.131/24');
+  for (const { cidr } of rig.leases.list()) await rig.ipam.dropLease(cidr.address);
+  assert.deepEqual([...rig.addresses.held.values()], ['vm']);
+});
+
+test('an address is not used while another owner has its stand-in', async () => {
+  const [remote, rig] = [new PluginRig(), new PluginRig()];
+  const narrowPool = 'weave-172.22.1.0/24-172.22.1.160/28';
+  assert.equal(await remote.start('a', 1, narrowPool), '172.22.1.161/24');
+  const standIn = remote.leases.list()[0]?.standIn;
+  assert.ok(standIn);
+  rig.addresses.held.set(standIn, standIn);
+  assert.match(String(await rig.start('b', 2, OUTSIDE_POOL, '172.22.1.161')), /ip_range/);
+  assert.deepEqual([...rig.addresses.held.keys()], [standIn]);
+});
+
 test('a container that cannot work on its networks is refused with the lines to write', async () => {
   const rig = new PluginRig();
-  const outside = 'weave-172.28.0.0/16-172.28.0.0/16';
-  assert.match(
-    String(await rig.start('a', 1, outside)),
-    /config: \[\{ subnet: 10\.47\.0\.0\/16 \}\]/,
-  );
-  assert.equal(await rig.start('a', 1, outside, '172.28.0.5'), '172.28.0.5/16');
   await rig.start('a', 2);
   await rig.start('a', 3);
   const join = { NetworkID: NETWORK, EndpointID: endpointId(3), SandboxKey: '/run/a' };
@@ -705,7 +724,7 @@ test('the Docker drivers reject malformed requests with a descriptive error', as
       /Interface\.MacAddress: expected a MAC address/,
     ],
     ['IpamDriver.RequestPool', '{"Pool":"10.36.0.1/16"}', /subnet: /],
-    ['IpamDriver.RequestPool', '{"Pool":"fd00::/64","V6":true}', /without --ipv6/],
+    ['IpamDriver.RequestPool', '{"Pool":"fd00::/64","V6":true}', /0\.0\.0\.0:25:25/],
     ['IpamDriver.RequestPool', '{"Pool":"10.36.0.0/16","SubPool":"10.37.0.0/24"}', /not within/],
     ['IpamDriver.RequestAddress', '{"PoolID":"x"}', /Unrecognized pool ID: x/],
     ['IpamDriver.RequestAddress', `{"PoolID":"${POOL}","Address":"x"}`, /invalid IP address/],

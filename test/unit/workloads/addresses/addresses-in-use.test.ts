@@ -146,3 +146,12 @@ test('an address in an automatic subnet is claimed as the allocated address that
   const found = host([['c1', 'vethwed1', ['10.48.0.7/24']]]);
   assert.deepEqual(await claimed(found, owners), ['10.32.0.7 10.32.0.7/24']);
 });
+
+test('an address is claimed together with its stand-in', async () => {
+  const owners = getStoredAddressOwners(null, [{ cidr: '172.22.1.7/24', standIn: '10.32.0.7' }]);
+  const found = host([['c1', 'vethwed1', ['172.22.1.7/24']]]);
+  assert.deepEqual(await claimed(found, owners), [
+    '172.22.1.7 172.22.1.7/24',
+    '10.32.0.7 10.32.0.7/24',
+  ]);
+});
