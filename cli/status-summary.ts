@@ -13,7 +13,7 @@ import {
 } from '../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { compareSeverities } from '../lib/core/problem.js';
-import { escapeUnprintable } from '../lib/core/untrusted-text.js';
+import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
 import { formatProblemLines } from '../lib/health/problem-list.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './format-table.js';
@@ -21,6 +21,8 @@ import { formatTable } from './format-table.js';
 /** Maximum number of hosts to list, so that the summary of a healthy network fits in 24 lines. */
 const MAX_HOST_ROWS = 10;
 const MAX_PROBLEMS = 5;
+const MAX_NETWORK_ROWS = 10;
+const MAX_HOSTS_PER_NETWORK = 3;
 /**
  * Maximum displayed length of a nickname. Nicknames can be 255 bytes long, which would make every
  * table row wrap.
@@ -32,6 +34,7 @@ export function formatStatusSummary(overview: NetworkOverview, report: RouterSta
   const sections = [
     [formatVerdict(overview.summary)],
     hostTable(overview),
+    networkTable(overview),
     formatProblemList(overview, MAX_PROBLEMS),
     settingLines(report),
     ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
@@ -72,6 +75,20 @@ function hostCells({ nickname, address, state, path }: HostStatusSummary): strin
     HOST_STATE_LABELS[state],
     rttMs === null ? '-' : formatLatency(rttMs),
   ];
+}
+
+function networkTable({ dockerNetworks = [] }: NetworkOverview): string[] {
+  const rows = dockerNetworks
+    .slice(0, MAX_NETWORK_ROWS)
+    .map(({ name, subnet, containers, hosts }) => [
+      name,
+      subnet,
+      `${containers.length}`,
+      joinLabels(hosts, MAX_HOSTS_PER_NETWORK) || '-',
+    ]);
+  const omitted = dockerNetworks.length - rows.length;
+  if (omitted > 0) rows.push([`… and ${omitted} more`]);
+  return rows.length === 0 ? [] : formatTable(['NETWORK', 'SUBNET', 'CONTAINERS', 'HOSTS'], rows);
 }
 
 /** Formats the worst problems with their advice, and says so if there are more than `limit`. */

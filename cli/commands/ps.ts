@@ -27,7 +27,7 @@ import {
 } from '../command-interface.js';
 import { formatTable } from '../format-table.js';
 
-const COLUMNS = ['NAME', 'PROJECT', 'HOST', 'STATE', 'ADDRESS', 'DNS NAME'];
+const COLUMNS = ['NAME', 'PROJECT', 'HOST', 'STATE', 'ADDRESS', 'DNS NAME', 'NETWORKS'];
 
 export const ps = defineCommand({
   command: 'ps [WORKLOAD..]',
@@ -80,8 +80,10 @@ function printWorkloads(
     labels.set(workload.peer, host);
     return { ...workload, host };
   });
-  const rows = workloads.map(({ name, project, host, state, addresses, dnsNames }) =>
-    [name, project, host, state, addresses.join(','), dnsNames[0]].map((cell) => cell || '-'),
+  const rows = workloads.map(({ name, project, host, state, addresses, dnsNames, networks }) =>
+    [name, project, host, state, addresses.join(','), dnsNames[0], networks.join(',')].map(
+      (cell) => cell || '-',
+    ),
   );
   printResult(context, joinLines(formatTable(COLUMNS, rows)), workloads);
 }

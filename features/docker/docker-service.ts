@@ -181,11 +181,9 @@ export class DockerService implements WorkloadListener {
     const { config, leases, counters } = this.#context;
     const used = leases.list().filter(({ isReleased }) => !isReleased);
     const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
-    const closed = this.#coordinator.directory.claims.filter(({ kind }) => kind !== 'open');
-    const subnets = new Set(closed.map(({ subnet }) => formatCidr(subnet)));
     return {
       Plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
-      docker: { containers: [...names].sort(), closedSubnets: [...subnets] },
+      docker: { containers: [...names].sort(), networks: this.#coordinator.directory.report() },
       counters,
     };
   }

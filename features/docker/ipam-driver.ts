@@ -63,9 +63,8 @@ const GATEWAY = 'com.docker.network.gateway';
 /** The option in which Docker 29 and later send the name of the requesting container. */
 const ENDPOINT_NAME = 'com.docker.network.endpoint.name';
 /**
- * The pool reported for a network that was created without a subnet. Docker does not check it
- * against the host's routes. The real subnet is chosen later, and each address carries its prefix
- * length.
+ * The only pool that Docker does not check against the host's routes. Docker keeps asking for as
+ * long as pools overlap a route, and older versions count a VPN's 0.0.0.0/1. This ends that loop.
  * Source: libnetwork, ipams/remote/remote.go.
  */
 const UNSPECIFIED_POOL = '0.0.0.0/0';
@@ -113,8 +112,14 @@ export class IpamDriver {
     if (this.#context.ipam === null) throw createIpamOffError();
     if (Pool === '') {
       const token = createPoolToken();
-      const Data = { [GATEWAY]: `${token}/0` };
-      return { PoolID: formatAutomaticPoolId(token), Pool: UNSPECIFIED_POOL, Data };
+      const PoolID = formatAutomaticPoolId(token);
+      // The real subnet is chosen later, but `docker network inspect` shows this pool for ever.
+      // Users copy it into lists of trusted proxies, so it must match no client.
+      const placeholder = `${token}/32`;
+      const Data = { [GATEWAY]: placeholder };
+      if (this.#newPools.size >= MAX_NEW_POOLS) return { PoolID, Pool: UNSPECIFIED_POOL, Data };
+      this.#newPools.set(PoolID, placeholder);
+      return { PoolID, Pool: placeholder, Data };
     }
     const pool = createAddressPool(Pool, SubPool);
     const PoolID = formatPoolId(pool);
@@ -142,9 +147,9 @@ export class IpamDriver {
     const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
     if (Address !== '' && findTokenInPoolId(PoolID) !== null)
       throw createNeedsSubnetError('a fixed IP address', this.#requireAllocator.universe);
-    const pool = await this.#findPool(PoolID, signal);
     const isGateway = Options['RequestAddressType'] === GATEWAY;
-    const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID, pool));
+    const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID));
+    const pool = await this.#findPool(PoolID, signal);
     if (Address === '') {
       const option = Options[ENDPOINT_NAME];
       const name = typeof option === 'string' ? option : null;
@@ -189,9 +194,10 @@ export class IpamDriver {
    * Reports whether the engine is still creating the pool's network.
    * @throws {RequestError} If the network was created with the bridge driver.
    */
-  async #isNetworkBeingCreated(id: string, { subnet }: AddressPool): Promise<boolean> {
-    if (!this.#newPools.has(id)) return false;
-    const foreign = await this.#context.networks.findForeign(formatCidr(subnet));
+  async #isNetworkBeingCreated(id: string): Promise<boolean> {
+    const subnet = this.#newPools.get(id);
+    if (subnet === undefined) return false;
+    const foreign = await this.#context.networks.findForeign(subnet);
     if (foreign?.Driver === 'bridge') throw createBridgeDriverError(foreign.Name);
     if (foreign !== null) this.#newPools.delete(id);
     return foreign === null;

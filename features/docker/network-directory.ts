@@ -3,6 +3,7 @@
  * are persistent, so a dead host's subnets stay reserved until that host is removed. This file also
  * finds conflicts between the networks, and defines the records' wire format.
  */
+import type { DockerNetworkReport } from '../../lib/api/status-report.js';
 import {
   ByteReader,
   ByteWriter,
@@ -21,7 +22,7 @@ import {
   ipFromBytes,
   networkOf,
 } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
@@ -115,6 +116,21 @@ export class NetworkDirectory {
 
   findByAddress(address: Ip): ListedNetworkEntry | null {
     return this.#index.byAddress.get(address) ?? null;
+  }
+
+  report(): DockerNetworkReport[] {
+    const networks = new Map<string, DockerNetworkReport>();
+    for (const entry of [...this.#entriesByHost.values()].flat()) {
+      const { origin, network: name, kind, address, containerId: id, names } = entry;
+      const subnet = formatCidr(entry.subnet);
+      const isClosed = kind !== 'open';
+      const key = `${name} ${subnet} ${isClosed}`;
+      const network = networks.get(key) ?? { name, subnet, isClosed, containers: [] };
+      networks.set(key, network);
+      if (address !== null)
+        network.containers.push({ peer: formatPeerName(origin), id, name: names[0] ?? address });
+    }
+    return [...networks.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
   /** Replaces this host's entries. Only the records that change are sent. */

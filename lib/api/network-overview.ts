@@ -71,6 +71,7 @@ export interface NetworkOverview {
   /** Recent events, newest first. */
   readonly events: readonly NetworkEvent[];
   readonly workloads: readonly WorkloadSummary[];
+  readonly dockerNetworks: readonly DockerNetworkSummary[];
   readonly rules: readonly AccessRuleSummary[];
   /** The connections that the rules denied on this host in the last hour, newest first. */
   readonly denied: AllowRulesReport['denied'];
@@ -169,7 +170,17 @@ export interface WorkloadSummary {
   readonly addresses: readonly string[];
   /** The DNS names, starting with that of the workload's service or container. */
   readonly dnsNames: readonly string[];
+  /** The names of the container's Docker networks. */
+  readonly networks: readonly string[];
   readonly host: number | null;
+}
+
+export interface DockerNetworkSummary {
+  readonly name: string;
+  readonly subnet: string;
+  /** The hosts that have containers on the network, such as `host1` or `host2 (unreachable)`. */
+  readonly hosts: readonly string[];
+  readonly containers: readonly string[];
 }
 
 export interface AccessRuleSummary {

@@ -246,8 +246,17 @@ export interface PodNetworkReport {
 interface DockerStatusReport {
   /** Names of the running containers. */
   readonly containers: readonly string[];
-  /** The subnets of all hosts' closed networks, which no address outside them can reach. */
-  readonly closedSubnets: readonly string[];
+  /** The networks of all hosts. A name that has two subnets is listed twice. */
+  readonly networks: readonly DockerNetworkReport[];
+}
+
+export interface DockerNetworkReport {
+  readonly name: string;
+  readonly subnet: string;
+  /** Whether the network is closed to the addresses outside its subnet. */
+  readonly isClosed: boolean;
+  /** Until a container is identified, its ID is empty and its address stands for its name. */
+  readonly containers: Pick<ContainerReport, 'peer' | 'id' | 'name'>[];
 }
 
 /** An admin has the network password. A worker has only a certificate. */

@@ -35,7 +35,7 @@ import {
   summarizeLink,
 } from './host-health.js';
 import type { Connection } from './list-connections.js';
-import { listWorkloads, type Workload } from './list-workloads.js';
+import { listDockerNetworks, listWorkloads, type Workload } from './list-workloads.js';
 import { mayLeaveTargetOpen, problemsOf, summarizeHealth } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
@@ -87,6 +87,7 @@ export function buildDashboardOverview(
       ...workload,
       host: indexOf.get(peer) ?? null,
     })),
+    dockerNetworks: listDockerNetworks(report, classified),
     rules: summarizeRules(report),
     denied: extras?.rules?.denied ?? [],
     routes: summarizeRoutes(report),

@@ -6,7 +6,11 @@
  * Weave Net 2), and its DNS records.
  */
 
-import type { WorkloadState, WorkloadSummary } from '../api/network-overview.js';
+import type {
+  DockerNetworkSummary,
+  WorkloadState,
+  WorkloadSummary,
+} from '../api/network-overview.js';
 import type { ContainerReport, RouterStatusReport } from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
@@ -19,7 +23,7 @@ import {
   SHORT_CONTAINER_ID_LENGTH,
 } from '../core/containers.js';
 import { parseIpOrNull, stripPrefixLength } from '../core/ip.js';
-import { compareNames, listAbsentHosts } from './host-health.js';
+import { ABSENT_STATES, compareNames, type HostHealth, listAbsentHosts } from './host-health.js';
 
 /** An A or AAAA record. The name is in lower case and has no final dot. */
 interface AddressRecord {
@@ -42,6 +46,7 @@ interface WorkloadSources {
   readonly id: string;
   readonly attachments: WorkloadAttachmentInfo[];
   readonly records: AddressRecord[];
+  readonly networks: string[];
   container: ContainerReport | null;
 }
 
@@ -67,6 +72,27 @@ export function listWorkloads(
     );
 }
 
+/** Lists the Docker networks of all hosts. An absent host counts with its last known containers. */
+export function listDockerNetworks(
+  report: RouterStatusReport,
+  hosts: readonly HostHealth[],
+): DockerNetworkSummary[] {
+  const labels = new Map(
+    hosts.map(({ name, nickname, state }) => [
+      name,
+      ABSENT_STATES.includes(state) ? `${nickname} (${state})` : nickname,
+    ]),
+  );
+  return (report.WeaveNet?.docker?.networks ?? []).map(({ name, subnet, containers }) => ({
+    name,
+    subnet,
+    hosts: [...new Set(containers.map(({ peer }) => peer))]
+      .map((peer) => labels.get(peer) ?? peer)
+      .sort(compareNames),
+    containers: containers.map(({ name }) => name).sort(compareNames),
+  }));
+}
+
 /** Reads the DNS entries, which the report has only in the format of Weave Net 2. */
 const listLiveDnsEntries = (dns: RouterStatusReport['DNS']) =>
   (dns?.Entries ?? [])
@@ -86,7 +112,14 @@ function collectSources(
   const byId = new Map<string, WorkloadSources>();
   const find = (peer: string, id: string) => byId.get(`${peer} ${id}`);
   const findOrAdd = (peer: string, id: string): WorkloadSources => {
-    const sources = find(peer, id) ?? { peer, id, attachments: [], records: [], container: null };
+    const sources = find(peer, id) ?? {
+      peer,
+      id,
+      attachments: [],
+      records: [],
+      networks: [],
+      container: null,
+    };
     byId.set(`${peer} ${id}`, sources);
     return sources;
   };
@@ -115,11 +148,14 @@ function collectSources(
     const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
     records.push({ name: hostname.toLowerCase().replace(/\.$/, ''), address });
   }
+  for (const { name, containers } of extras?.docker?.networks ?? []) {
+    for (const { peer, id } of containers) find(peer, id)?.networks.push(name);
+  }
   return [...byId.values()];
 }
 
 function describeWorkload(sources: WorkloadSources, domain: string, isDown: boolean): Workload {
-  const { peer, id, container, records, attachments } = sources;
+  const { peer, id, container, records, attachments, networks } = sources;
   const [attachment] = attachments;
   const ownName = container?.name ?? attachment?.container?.name ?? null;
   const { project = null, service = null } = container?.replica ?? {};
@@ -148,6 +184,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
     state: isDown ? 'unreachable' : stateOf(sources),
     addresses: [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames),
     dnsNames,
+    networks,
     peer,
     records,
     cidrs:

@@ -126,7 +126,9 @@ function explainClosed(
       : (report.DNS?.Entries ?? [])
           .filter((each) => each.Origin === peer && each.ContainerID === EXPOSE_PSEUDO_CONTAINER_ID)
           .map(({ Address }) => Address);
-  const closed = report.WeaveNet?.docker?.closedSubnets ?? [];
+  const closed = (report.WeaveNet?.docker?.networks ?? []).flatMap(({ isClosed, subnet }) =>
+    isClosed ? subnet : [],
+  );
   if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
   // A host reaches its own containers.
   const owner = report.DNS?.Entries?.find(({ Address }) => Address === destination.address)?.Origin;

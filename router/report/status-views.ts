@@ -34,6 +34,7 @@ import {
   isEstablished,
   listConnections,
 } from '../../lib/health/list-connections.js';
+import { listDockerNetworks } from '../../lib/health/list-workloads.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
 import { labelProblem, summarizeHealth } from '../../lib/health/problem-list.js';
 
@@ -76,6 +77,14 @@ export function renderStatus(report: RouterStatusReport): string {
   if (pods !== null) blocks.push(podsBlock(pods));
   const hosts = hostRows(report);
   if (hosts.length > 0) blocks.push(hosts);
+  const health = assessHostHealth(report);
+  const networks = listDockerNetworks(report, health).map(({ name, subnet, containers, hosts }) =>
+    row(
+      'DockerNetwork',
+      `${name} ${subnet} (containers: ${containers.length}; hosts: ${joined(hosts)})`,
+    ),
+  );
+  if (networks.length > 0) blocks.push(networks);
   const members = report.WeaveNet?.members ?? null;
   if (members !== null) {
     blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.fingerprint)]);
@@ -86,7 +95,7 @@ export function renderStatus(report: RouterStatusReport): string {
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
   const problems = report.WeaveNet?.problems;
   if (problems !== undefined) {
-    const verdict = formatVerdict(summarizeHealth(assessHostHealth(report), problems));
+    const verdict = formatVerdict(summarizeHealth(health, problems));
     blocks.unshift([verdict, ...problems.map(problemRow)]);
   }
   return blocks.map(lines).join('\n');

@@ -12,6 +12,7 @@ import { RttMatrix } from './rtt-matrix.js';
 import { Facts, Headline, ProblemList } from './summary.js';
 import {
   createSearch,
+  DockerNetworkTable,
   DropTable,
   EventTable,
   FlowTable,
@@ -91,7 +92,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
 
 function Columns(props: { network: NetworkStatus; search: Search; selectedId: string | null }) {
   const { network, search, selectedId } = props;
-  const { hosts, rules, routes, flows, groups } = network;
+  const { hosts, dockerNetworks, rules, routes, flows, groups } = network;
   const isAlone = hosts.length === 1;
   const isLarge = hosts.length > MAX_HOSTS_ON_NETWORK_MAP;
   const selected = hosts.find((host) => hostId(host) === selectedId);
@@ -112,6 +113,7 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
       <div class="lists">
         <AddHost isOpen={isAlone} />
         {!isAlone && <HostTable network={network} search={search} />}
+        {dockerNetworks.length > 0 && <DockerNetworkTable network={network} search={search} />}
         <WorkloadTable network={network} search={search} />
         {rules.length > 0 && <RuleTable network={network} search={search} />}
         {routes.length > 0 && <RouteTable network={network} search={search} />}

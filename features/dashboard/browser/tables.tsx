@@ -1,4 +1,4 @@
-/** The tables of workloads, rules, routes, flows, multicast groups, dropped frames and events. */
+/** The tables of workloads, networks, rules, routes, flows, multicast groups, drops and events. */
 import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
 import type {
@@ -8,6 +8,7 @@ import type {
   WorkloadSummary,
 } from '../../../lib/api/network-overview.js';
 import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.js';
+import { joinLabels } from '../../../lib/core/untrusted-text.js';
 import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
 import type { NetworkStatus } from './use-network-status.js';
 
@@ -15,6 +16,8 @@ import type { NetworkStatus } from './use-network-status.js';
 const MAX_ROWS = 40;
 const FIRST_ROWS = 25;
 const MAX_EVENTS = 8;
+/** Maximum number of names in a cell. A search for a network lists all of its containers. */
+const MAX_NAMES = 8;
 
 interface TableProps {
   readonly id: string;
@@ -117,6 +120,31 @@ export function WorkloadTable({ network: { workloads, hosts }, search }: TableCa
     </Card>
   );
 }
+
+export const DockerNetworkTable = ({ network, search }: TableCardProps) => (
+  <Card title="Docker networks">
+    <Table
+      id="networks"
+      headings={headingRow(['Name', 'Subnet', 'Hosts', 'Containers'])}
+      emptyText="No matching networks"
+    >
+      {network.dockerNetworks
+        .filter(({ name, subnet, hosts, containers }) =>
+          search.matches(name, subnet, ...hosts, ...containers),
+        )
+        .map(({ name, subnet, hosts, containers }) => (
+          <tr key={`${name} ${subnet}`}>
+            <td>{name}</td>
+            <td class="address">
+              <CopyButton>{subnet}</CopyButton>
+            </td>
+            <td>{joinLabels(hosts, MAX_NAMES)}</td>
+            <td class="note">{joinLabels(containers, MAX_NAMES) || 'none'}</td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
 
 export const RuleTable = ({ network, search }: TableCardProps) => (
   <Card title="Rules">
@@ -284,11 +312,12 @@ export interface Search {
   readonly isEmpty: boolean;
 }
 
-const searchTermsOf = ({ name, project, addresses, dnsNames }: WorkloadSummary) => [
+const searchTermsOf = ({ name, project, addresses, dnsNames, networks }: WorkloadSummary) => [
   name,
   project,
   ...addresses,
   ...dnsNames,
+  ...networks,
 ];
 
 export function createSearch({ hosts, workloads }: NetworkOverview, query: string): Search {

@@ -345,6 +345,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
   const json: NetworkOverview = {
     ...(JSON.parse(original.replaceAll(nicknameOf(6), name)) as NetworkOverview),
     rules: [{ rule: name, origin: name, unmatchedReason: name, level: 'warning' }],
+    dockerNetworks: [{ name, subnet: '10.48.0.0/24', hosts: [name], containers: [name] }],
     denied: [{ text: name, packets: 1 }],
     routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
     flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
@@ -360,6 +361,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
     'workloads',
     'rules',
     'denied',
+    'networks',
     'routes',
     'flows',
     'groups',

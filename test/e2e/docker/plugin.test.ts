@@ -47,6 +47,7 @@ const RANGE = [
 const SOON_MS = 20_000;
 
 interface Rig {
+  readonly lab: Lab;
   readonly host: Host;
   readonly docker: DockerHost;
   readonly args: readonly string[];
@@ -62,7 +63,7 @@ function pluginTest(name: string, body: (rig: Rig) => Promise<void>, options: Do
         const args = [...RANGE, ...docker.routerArgs];
         await host.startRouter({ args });
         await waitForNetwork(docker);
-        await body({ host, docker, args });
+        await body({ lab, host, docker, args });
       },
       options,
     );
@@ -324,7 +325,7 @@ pluginTest('DNS leaves out starting, paused and stopping containers', async ({ h
 
 pluginTest(
   'containers started with --net=weave get an address, DNS names and routes',
-  async ({ host, docker, args }) => {
+  async ({ lab, host, docker, args }) => {
     await docker.run('c1', '--net=weave');
     await docker.run('c2', '--net=weave', '--net-alias=shop', '--hostname=web');
     const first = await docker.addressOf('c1');
@@ -392,8 +393,32 @@ pluginTest(
       );
     assert.match((await host.weave('trace', 'in-shop', 'in-blog')).stdout, /FAULT: /);
     assert.match(await host.weaveOk('trace', 'in-shop', 'c2'), /^c2 \(10\.48\./m);
-    await assertOnlyHostReaches({ host, docker, args }, 'in-shop', inShop);
-    await assertOnlyHostReaches({ host, docker, args }, 'c3', await docker.addressOf('c3', 'own'));
+    await assertOnlyHostReaches({ lab, host, docker, args }, 'in-shop', inShop);
+    await assertOnlyHostReaches(
+      { lab, host, docker, args },
+      'c3',
+      await docker.addressOf('c3', 'own'),
+    );
+    const subnet = inShop.replace(/\d+$/, '0/24');
+    assert.ok(
+      (await host.weaveOk('status')).includes(`shop ${subnet} (containers: 2; hosts: host1)`),
+    );
+    await waitFor('the new endpoint to be identified', SOON_MS, async () =>
+      /^c2 .* shop,weave$/m.test(await host.weaveOk('ps')),
+    );
+    // Users copy this value into lists of trusted proxies.
+    const shown = await docker.ok(
+      'network',
+      'inspect',
+      '--format={{(index .IPAM.Config 0).Subnet}}',
+      'shop',
+    );
+    assert.match(shown, /^0\.[\d.]+\/32$/m);
+    // An old engine rejects every placeholder that such a VPN route covers.
+    lab.ip(host.netns, ['route add 0.0.0.0/1 dev eth0']);
+    await docker.ok(...create, 'behind-vpn');
+    lab.ip(host.netns, ['route del 0.0.0.0/1 dev eth0']);
+    await docker.ok('network', 'rm', 'behind-vpn');
     await docker.ok('network', 'disconnect', 'shop', 'c2');
     await docker.ok('rm', '-f', 'in-shop', 'in-blog');
 
@@ -405,6 +430,9 @@ pluginTest(
     const global = await refusal('network', 'create', '--driver=weave', 'global');
     assert.match(global, /not a swarm manager|--ipam-driver=weavemesh/);
     await docker.ok('network', 'create', '--ipam-driver=weavemesh', '--subnet=10.36.9.0/24', 'lan');
+    assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
+    await docker.ok('network', 'rm', 'lan');
+    await docker.ok('network', 'create', '--ipam-driver=weavemesh', 'lan');
     assert.match(await refusal('run', '--rm', '--net=lan', IMAGE, 'true'), drivers);
     await docker.ok('network', 'rm', 'lan');
     await docker.ok(...create, '--subnet=10.36.1.0/24', 'nested');

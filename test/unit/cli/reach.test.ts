@@ -496,7 +496,13 @@ test('weave trace fails between a host and a container that is only on closed ne
     { entries: [dnsEntry(H2, 'weave:expose', 'host2', '10.40.0.0')] },
   ];
   const report = withWorkloads(meshReport(), containers);
-  const docker = { containers: [], closedSubnets: ['10.50.1.0/24', '10.46.0.0/16'] };
+  const networks = ['10.50.1.0/24', '10.46.0.0/16'].map((subnet) => ({
+    name: 'shop',
+    subnet,
+    isClosed: true,
+    containers: [],
+  }));
+  const docker = { containers: [], networks };
   control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, docker } } as typeof report;
   for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
     control.peers.pings.set(Address, answer(0.5, Origin));
@@ -543,11 +549,11 @@ test("weave ps lists all hosts' workloads in a pipe as on a terminal, and keeps 
   host.rows = 24;
   assert.deepEqual(await weave(['ps']), piped);
   assert.deepEqual(piped.stdout.split('\n'), [
-    'NAME        PROJECT  HOST   STATE      ADDRESS    DNS NAME',
-    'blog-db-1   blog     host2  running    10.32.0.4  db.blog.weave.local',
-    'shop-app-1  shop     host1  unhealthy  10.32.0.1  app.shop.weave.local',
-    'shop-app-1  shop     host2  healthy    10.32.0.2  app.shop.weave.local',
-    'shop-db-1   shop     host3  running    10.32.0.3  db.shop.weave.local',
+    'NAME        PROJECT  HOST   STATE      ADDRESS    DNS NAME              NETWORKS',
+    'blog-db-1   blog     host2  running    10.32.0.4  db.blog.weave.local   -',
+    'shop-app-1  shop     host1  unhealthy  10.32.0.1  app.shop.weave.local  -',
+    'shop-app-1  shop     host2  healthy    10.32.0.2  app.shop.weave.local  -',
+    'shop-db-1   shop     host3  running    10.32.0.3  db.shop.weave.local   -',
     '',
   ]);
   const named = await weave(['ps', 'shop-app-1']);

@@ -12,7 +12,7 @@ import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
 import { explainNotReady } from '../../../lib/health/problem-list.js';
 import { renderStatus } from '../../../router/report/status-views.js';
 import { findSources } from '../../../scripts/reference/sources.js';
-import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
+import { nameOf, nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { createFault, createWarning, withProblems } from '../../support/problems.js';
@@ -66,6 +66,28 @@ function withExtras(report: RouterStatusReport, extras: object): RouterStatusRep
     WeaveNet: { ...report.WeaveNet, ...extras },
   } as RouterStatusReport);
 }
+
+test('weave status lists Docker networks, marks absent hosts, and leaves the rest to --full', async () => {
+  const containers = [2, 0, 0].map((host) => ({ peer: nameOf(host), id: '', name: 'app' }));
+  const networks = Array.from({ length: 12 }, (_, index) => ({
+    name: `net${index}`,
+    subnet: `10.48.${index}.0/24`,
+    containers: index === 0 ? containers : [],
+  }));
+  const report = withExtras(syntheticReport(3, { stopped: 2 }), { docker: { networks } });
+  const screen = await screenOf(answersFor(report));
+  const hosts = /^net0 +10.48.0.0.24 +3 +(.*)\nnet1 +10.48.1.0.24 +0 +-$/m.exec(screen)?.[1];
+  assert.deepEqual(
+    new Set(hosts?.split(', ')),
+    new Set([nicknameOf(0), `${nicknameOf(2)} (stopped)`]),
+  );
+  assert.match(screen, /^net9 .*\n… and 2 more$/m);
+  assert.equal(
+    renderStatus(withExtras(emptyReport(), { docker: { networks } })).match(/DockerNetwork: /g)
+      ?.length,
+    12,
+  );
+});
 
 test('weave status starts with the overall health and a table of hosts', async () => {
   const lines = (await screenOf(answersFor(syntheticReport(2)))).split('\n');

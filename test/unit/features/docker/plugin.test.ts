@@ -284,7 +284,7 @@ test('the Docker network and IPAM drivers respond in the format that container e
   });
   assert.match(
     (await rig.send('IpamDriver.RequestPool', '{"Pool":"","Options":null}')).text,
-    /^{"PoolID":"weave-automatic-(0[\d.]+)","Pool":"0.0.0.0\/0","Data":{"com.docker.network.gateway":"\1\/0"}}$/,
+    /^{"PoolID":"weave-automatic-(0[\d.]+)","Pool":"\1\/32","Data":{"com.docker.network.gateway":"\1\/32"}}$/,
   );
   assert.deepEqual(await rig.ask('IpamDriver.RequestPool', { Pool: '10.36.8.0/24' }), {
     PoolID: 'weave-10.36.8.0/24-10.36.8.0/24',
