@@ -115,7 +115,7 @@ const addressOf = (host: WholeHost, project: Project, service: string): Promise<
 async function waitReplicaStates(host: WholeHost, states: readonly string[]): Promise<void> {
   await waitFor(`weave ps to show ${states}`, SOON_MS, async () => {
     const rows = (await type(host, 'weave ps')).matchAll(
-      /^shop-app-1 +shop +(\S+) +(\S+) +\S+ +app\.shop\.weave\.local$/gm,
+      /^shop-app-1 +shop +(\S+) +(\S+) +\S+ +app\.shop\.weave\.local +shop_default$/gm,
     );
     assert.deepEqual(
       [...rows].map(([, name, state]) => `${name} ${state}`).sort(),

@@ -9,6 +9,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import type { PeerConnectionReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { assessHostHealth } from '../../../lib/health/host-health.js';
 import { assembleProblems } from '../../../lib/health/problem-list.js';
 import { syntheticReport } from '../../support/browser/synthetic-network.js';
@@ -502,7 +503,7 @@ test('weave trace fails between a host and a container that is only on closed ne
     isClosed: true,
     containers: [],
   }));
-  const docker = { containers: [], networks };
+  const docker = preserveEmptyJsonArrays({ containers: [], networks });
   control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, docker } } as typeof report;
   for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
     control.peers.pings.set(Address, answer(0.5, Origin));
