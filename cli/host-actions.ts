@@ -222,6 +222,8 @@ export interface HostInspector {
    */
   disabledForwardingSysctl(): string | null;
   hasDefaultRoute(): boolean;
+  /** Reports whether /etc/resolv.conf sends this host's DNS queries to systemd-resolved. */
+  usesSystemdResolved(): boolean;
   /** Returns the first address that `weave join-token` prints, in CIDR notation, or null. */
   underlayCidr(): string | null;
   /**

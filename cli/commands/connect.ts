@@ -1,5 +1,6 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 
+import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { flag, list } from '../argument-types.js';
 import { CommandUsageError, defineChangeCommand } from '../command-interface.js';
 
@@ -15,7 +16,13 @@ export const connect = defineChangeCommand({
     // At least one peer is required, unless `--replace` is given. `--replace` without any peers
     // clears the peer list.
     if (peers.length === 0 && !replace) throw new CommandUsageError('expected a peer');
-    return { changed: await context.router.connect(peers, { replace }), text: '', fields: {} };
+    const changed = await context.router.connect(peers, { replace });
+    const warnings = peers.map(async (peer) => {
+      const { ip, host } = parseTargetAddress(peer);
+      if (ip !== null || (await context.host.resolveAllAddresses(host)).length > 0) return [];
+      return `Warning: cannot resolve ${host}. The router keeps trying; if the name is wrong, run 'weave forget ${peer}'`;
+    });
+    return { changed, text: '', fields: {}, notes: (await Promise.all(warnings)).flat() };
   },
 });
 

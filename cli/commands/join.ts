@@ -18,7 +18,11 @@ import { toHex } from '../../lib/core/bytes.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import {
+  getTargetPortOrDefault,
+  isPrivateTarget,
+  parseTargetAddress,
+} from '../../lib/core/peer-target-address.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
@@ -181,6 +185,11 @@ export const joinToken = defineChangeCommand({
       printNote(
         `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
       );
+      if (issued.peer.split(',').every(isPrivateTarget)) {
+        printNote(
+          'The command has only private addresses. If this is a cloud server and the other host is outside its network, replace them with its public address.',
+        );
+      }
     }
     if (isEphemeral && !context.isJsonOutput) {
       printNote(

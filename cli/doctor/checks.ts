@@ -229,7 +229,15 @@ const CHECKS: Readonly<Record<string, Check>> = {
     if (dns == null) return [];
     try {
       await sources.queryDns(`doctor.${dns.Domain}`);
-      return [createPassedCheck('names', `the DNS server at ${dns.Address} responds`)];
+      const text = `the DNS server at ${dns.Address} responds`;
+      if (sources.usesSystemdResolved()) return [createPassedCheck('names', text)];
+      return [
+        createPassedCheck(
+          'names',
+          `${text} to workloads, but this host's own programs are not set up to resolve workload names`,
+          'if they need to, use systemd-resolved, unless your resolver already forwards the domain to the router',
+        ),
+      ];
     } catch (error) {
       if (!(error instanceof CliCommandError)) throw error;
       return [

@@ -99,6 +99,9 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
     return [...new Set(ports)].filter((port) => port !== DEFAULT_MESH_PORT).sort((a, b) => a - b);
   },
 
+  usesSystemdResolved: () =>
+    /^nameserver\s+127\.0\.0\.53\b/m.test(readIfExists('/etc/resolv.conf') ?? ''),
+
   hasUfw: (family) =>
     /^ENABLED=yes/m.test(readIfExists('/etc/ufw/ufw.conf') ?? '') &&
     (family === 4 || /^IPV6=yes/m.test(readIfExists('/etc/default/ufw') ?? '')),

@@ -183,6 +183,14 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
       problem === null ? nickname.replace(`-${nameSuffixOf(name ?? '')}`, '') : [],
     ),
   );
+  const mayBeOffline = hosts
+    .slice(1)
+    .every(({ problem }) => problem?.code === HOST_UNREACHABLE.code);
+  const withOfflineHint = (host: HostHealth): HostHealth => {
+    if (!mayBeOffline || host.problem === null) return host;
+    const text = `no host responds, so this one may be offline: check its own network connection first. If that works, ${host.problem.fix?.text}`;
+    return { ...host, problem: { ...host.problem, fix: { text, command: null } } };
+  };
   const withSuggestedFix = (host: HostHealth): HostHealth => {
     const { problem, name, nickname } = host;
     const isUnexplained = [HOST_UNREACHABLE.code, CONNECTION_FAILED.code].includes(
@@ -202,7 +210,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   const isAbsentEphemeral = ({ name, state }: HostHealth): boolean =>
     ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
-    ...hosts.map(withSuggestedFix),
+    ...hosts.map(withSuggestedFix).map(withOfflineHint),
     ...accountForNodes(
       weaveNet?.podNetwork?.nodes ?? [],
       hosts,

@@ -52,6 +52,7 @@ const HEALTHY: DoctorDataSources = {
   hasStrictRpFilter: () => false,
   listeningPorts: () => [],
   hasUfw: () => false,
+  usesSystemdResolved: () => true,
   report: async () => fake<RouterStatusReport>({ ...emptyReport(), ...ROUTER }),
   notReadyReason: async () => null,
   vmPorts: async () => [],
@@ -114,6 +115,34 @@ async function problemIn(
   assert.equal(problems.length, 1, JSON.stringify(problems));
   return problems[0] as Problem;
 }
+
+test("weave doctor says when the host's own programs lack the names of workloads", async () => {
+  for (const isUsed of [true, false]) {
+    const findings = await runDoctorChecks(
+      { ...HEALTHY, usesSystemdResolved: () => isUsed },
+      null,
+      true,
+    );
+    assert.equal(
+      findings.some(({ message }) => message.includes('own programs')),
+      !isUsed,
+    );
+  }
+});
+
+test("weave doctor suspects this host's own connection only if no host responds", async () => {
+  const owners = [
+    { peer: '02:00:00:00:09:09', nickname: 'vps', reachable: false, unreachableMs: 9000 },
+  ];
+  for (const count of [1, 2]) {
+    const base = syntheticReport(count);
+    const report = withProblems(
+      fake<RouterStatusReport>({ ...base, WeaveNet: { ...base.WeaveNet, ipam: { owners } } }),
+    );
+    const { fix } = await problemIn({ report: async () => report });
+    assert.equal(fix?.text.includes('may be offline'), count === 1);
+  }
+});
 
 test("weave doctor shows each of the router's problems once, even if a probe finds it too", async () => {
   const blocked = fault('route-blocked').create('routes/10.9.0.0/16', 'blocked for 5 s');

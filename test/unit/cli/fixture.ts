@@ -236,6 +236,7 @@ export class FakeHost implements HostActions {
     hasStrictRpFilter: () => false,
     listeningPorts: () => [],
     hasUfw: () => false,
+    usesSystemdResolved: () => true,
   };
 
   answer: ConnectionError | null = null;

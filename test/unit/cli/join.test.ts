@@ -306,6 +306,13 @@ test('join-token prints every address, and quotes the brackets that a shell woul
   assert.match(stdout, / join '10\.0\.2\.15,\[2001:db8::1:1234\]'\n$/);
 });
 
+test('join-token points out that its command has only private addresses', async (t) => {
+  const { host, weave } = await fixture(t);
+  assert.doesNotMatch((await weave(['join-token'])).stderr, /only private addresses/);
+  host.underlayAddresses = () => ['172.31.0.5'];
+  assert.match((await weave(['join-token'])).stderr, /only private addresses/);
+});
+
 test('weave join dials a private address once, and then waits to be dialled', async (t) => {
   const { host, weave } = await fixture(t, false);
   const token = `weave-${'A'.repeat(54)}`;

@@ -111,9 +111,9 @@ test('commands print JSON with --output json', async (t) => {
       pid: 1,
     },
   };
-  assert.deepEqual(await json('connect', 'host2'), { changed: true });
-  assert.deepEqual(await json('status', 'targets'), ['host2']);
-  assert.deepEqual(await json('forget', 'host2'), { changed: true });
+  assert.deepEqual(await json('connect', '192.0.2.2'), { changed: true });
+  assert.deepEqual(await json('status', 'targets'), ['192.0.2.2']);
+  assert.deepEqual(await json('forget', '192.0.2.2'), { changed: true });
   assert.deepEqual(await json('status', 'targets'), []);
   assert.equal(((await json('status')) as RouterStatusReport).Version, 'unreleased');
   const whole = await weave(['--output=json', 'status']);
@@ -153,8 +153,11 @@ test('commands print JSON with --output json', async (t) => {
 });
 
 test('weave connect and weave forget update the connection targets', async (t) => {
-  const { control, weave } = await fixture(t);
-  assert.deepEqual(await weave(['connect', 'a', 'b:7000']), ok(''));
+  const { host, control, weave } = await fixture(t);
+  for (const name of ['a', 'c']) host.resolved.set(name, '192.0.2.9');
+  const mistyped = await weave(['connect', 'a', 'b:7000']);
+  assert.deepEqual([mistyped.code, mistyped.stdout], [0, '']);
+  assert.match(mistyped.stderr, /^Warning: cannot resolve b\. .*'weave forget b:7000'\n$/);
   assert.deepEqual(control.peers.targets, ['a', 'b:7000']);
   assert.deepEqual(await weave(['connect', '--replace', 'c']), ok(''));
   assert.deepEqual(control.peers.targets, ['c']);
