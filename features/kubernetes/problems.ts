@@ -39,6 +39,13 @@ export const NODE_REPLACED = defineFault('node-replaced', {
     "if another machine has replaced this one, shut this one down; otherwise, shut the other one down or correct the kubelet's --node-ip, and then delete this node's Weave Net pod",
 });
 
+export const NODE_ADDRESS_AMBIGUOUS = defineWarning('node-address-ambiguous', {
+  meaning:
+    "A node's InternalIP leads to another machine from here, which misdirects monitoring and Services with hostNetwork pods.",
+  advice:
+    'give each site its own subnet, and each node its own address; until then, reach nodes at the address in their annotation weave-net/bridge-address',
+});
+
 export const DELETED_NODES_ADMITTED = defineWarning('deleted-nodes-admitted', {
   meaning:
     'Deleted nodes still have access to the network, because the password cannot be changed.',

@@ -27,7 +27,7 @@ import {
   NETWORKS,
 } from '../support/cluster/networks.js';
 import type { ClusterNode } from '../support/cluster/node.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
 import {
   inPod,
   queryWebServer,
@@ -46,6 +46,7 @@ const LIMIT_MS = 20_000;
 const ROLLOUT_LIMIT_MS = 300_000;
 const PUBLIC_IP = '198.51.100.1';
 const CLOUD_IP = '10.0.0.4';
+const METRICS_IMAGE = 'gcr.io/k8s-staging-metrics-server/metrics-server:master';
 const MANIFEST = manifestText('base/weave-net.yaml');
 const GUIDE = readFileSync(join(projectRoot, 'docs/guides/home-and-cloud.md'), 'utf8');
 
@@ -91,19 +92,21 @@ function addDslLan(lab: Lab, netns: string): Lan {
   return addHomeLan(lab, netns, host);
 }
 
+async function importImage(node: ClusterNode, archive: string): Promise<void> {
+  const command = ['ctr', '-n', 'k8s.io', 'images', 'import', '--local', archive];
+  const { code, stderr } = await node.exec(command, { timeoutMs: 6 * LIMIT_MS });
+  assert.equal(code, 0, stderr);
+}
+
 /** Replaces the API server's process with kubeadm's static pod, which has the guide's volume. */
 async function moveApiServerIntoPod(lab: Lab, cluster: Cluster, node: ClusterNode): Promise<void> {
   const generated = dirname(cluster.kubeconfig);
   const manifest = join(generated, 'manifests/kube-apiserver.yaml');
   const { image } = parse(readFileSync(manifest, 'utf8')).spec.containers[0];
-  const archive = buildProgramImage(lab.folder, findProgram('kube-apiserver') ?? '', [image]);
-  const imported = await node.exec(
-    ['ctr', '-n', 'k8s.io', 'images', 'import', '--local', archive],
-    {
-      timeoutMs: 6 * LIMIT_MS,
-    },
+  await importImage(
+    node,
+    buildProgramImage(lab.folder, findProgram('kube-apiserver') ?? '', [image]),
   );
-  assert.equal(imported.code, 0, imported.stderr);
   cpSync(join(generated, 'pki'), node.path('/etc/kubernetes/pki'), { recursive: true });
   await cluster.stopApiServer();
   copyFileSync(manifest, node.path('/etc/kubernetes/manifests/kube-apiserver.yaml'));
@@ -166,6 +169,9 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
   if (programs === null || !requireTun(t)) return;
   const coredns = findProgram('coredns');
   if (coredns === null) return t.skip('requires coredns');
+  buildExtras('metrics-server');
+  const metricsServer = findProgram('metrics-server');
+  if (metricsServer === null) return t.skip('requires Go, to build metrics-server');
   const lab = Lab.forTest(t);
   const lans = new Map<number, Lan>();
   const routerOf = (number: number): string => lans.get(number)?.netns ?? assert.fail();
@@ -201,10 +207,21 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       const path = 'jsonpath={.metadata.annotations.weave-net/bridge-address}';
       return cluster.kubectlOk('get', 'node', name, '-o', path);
     };
-    const expectNoProblems = async (): Promise<void> => {
+    /** Checks that a node reports the homes' overlapping addresses, and nothing else. */
+    const assertOnlyOverlap = (node: ClusterNode, problems: readonly Problem[]): void => {
+      const shared =
+        "the wrong machine may answer at a node's InternalIP: 192.168.1.2 is shared by node-2, node-3";
+      const remote = '; 192.168.1.3 is in a local subnet, but node-4 is at another site';
+      const expected = node === cloud ? [] : [node === three ? shared + remote : shared];
+      assert.deepEqual(
+        problems.map(({ message }) => message),
+        expected,
+      );
+    };
+    const expectOnlyOverlap = async (): Promise<void> => {
       for (const node of nodes) {
-        await eventually(`no problems on ${node.name}`, async () => {
-          assert.deepEqual(await problemsOn(node), []);
+        await eventually(`the expected problems on ${node.name}`, async () => {
+          assertOnlyOverlap(node, await problemsOn(node));
           return true;
         });
       }
@@ -265,6 +282,30 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
         }
       },
     );
+
+    await check('kubectl top shows every node, with metrics-server in a home', async () => {
+      await importImage(two, buildProgramImage(lab.folder, metricsServer, [METRICS_IMAGE]));
+      const manifests = join(dirname(metricsServer), 'manifests');
+      await cluster.kubectlOk('apply', '-k', manifests);
+      const patch = JSON.parse(/deploy metrics-server -p '(.*?)'/s.exec(GUIDE)?.[1] ?? '');
+      patch.spec.template.spec.nodeName = two.name;
+      const deployment = ['-n', 'kube-system', 'deploy/metrics-server'];
+      await cluster.kubectlOk('patch', ...deployment, '-p', JSON.stringify(patch));
+      const hasMetrics = async (): Promise<string> => {
+        const table = await cluster.kubectlOk('top', 'nodes');
+        for (const { name } of nodes) assert.match(table, new RegExp(`^${name} +\\d+m`, 'm'));
+        // Only its own kubelet knows a pod, so no node has answered for another.
+        const podTable = await cluster.kubectlOk('top', 'pods');
+        for (const name of names) assert.match(podTable, new RegExp(`^${name} +\\d+m`, 'm'));
+        return table;
+      };
+      try {
+        t.diagnostic(await waitFor('metrics', 6 * LIMIT_MS, hasMetrics, KUBECTL_INTERVAL_MS));
+      } finally {
+        t.diagnostic((await cluster.kubectl('logs', ...deployment, '--tail=10')).stdout);
+        await cluster.kubectlOk('delete', '-k', manifests, '--wait=false');
+      }
+    });
 
     await check('pods reach each other directly, through Services and by name', async () => {
       for (const from of names) {
@@ -346,12 +387,12 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await expectAdmitted([{ ipBlock }], ['pod one', 'pod three', 'node-1', 'node-2']);
     });
 
-    await check('the status and the doctor find no problems on any node', async () => {
-      await expectNoProblems();
+    await check('the status and the doctor report only the overlapping addresses', async () => {
+      await expectOnlyOverlap();
       for (const node of nodes) {
         const exec = ['-n', 'kube-system', 'exec', await cluster.podOn(node), '-c', 'weave', '--'];
         const { stdout } = await cluster.kubectl(...exec, 'weave', 'doctor', '--output=json');
-        assert.deepEqual(JSON.parse(stdout).problems, [], node.name);
+        assertOnlyOverlap(node, JSON.parse(stdout).problems);
       }
     });
 
@@ -370,7 +411,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await expectDirectPath('two', 'three');
       report('direct');
       await eventually('kubectl exec', () => cluster.kubectlOk('exec', 'three', '--', 'hostname'));
-      await expectNoProblems();
+      await expectOnlyOverlap();
     });
 
     await check(
@@ -393,7 +434,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
         await eventually('kubectl exec', () =>
           cluster.kubectlOk('exec', 'three', '--', 'hostname'),
         );
-        await expectNoProblems();
+        await expectOnlyOverlap();
       },
     );
 

@@ -150,6 +150,7 @@ const REMEDIES: Remedies = {
   'self-test-failed': 'the suggested commands are only diagnostic',
   'path-mtu': 'it needs a reboot; boot/reboot runs this fix',
   'pod-path-mtu': 'it needs a Kubernetes cluster',
+  'node-address-ambiguous': 'it needs a Kubernetes cluster, and the user must renumber a LAN',
   'pod-range-differs': 'it needs a Kubernetes cluster; cluster/install runs this fix',
   'secret-missing': 'it needs a Kubernetes cluster; cluster/members runs this fix',
   'node-replaced': 'the fix requires an operator who knows which machine is the right one',

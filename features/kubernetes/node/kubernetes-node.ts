@@ -15,7 +15,7 @@ import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { type NodeContext, type RouterServices, type RunContext, watchCheck } from './context.js';
-import { maintainHostsFile } from './node-hosts-file.js';
+import { maintainHostsFile, watchNodeAddresses } from './node-addresses.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { PodRange } from './pod-range.js';
 import { ROUTER_STARTING, type WatchdogResponder } from './pod-volume.js';
@@ -98,6 +98,7 @@ export class KubernetesNode {
       aborter.abort();
     });
     maintainHostsFile(context);
+    watchNodeAddresses(context);
   }
 
   /** Lists this node in the ConfigMap, removes deleted nodes, and follows the password Secret. */

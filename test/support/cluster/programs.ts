@@ -114,6 +114,12 @@ const EXTRAS = {
       `sigs.k8s.io/network-policy-api@${POLICY_API_VERSION}`,
       'go test -vet=off -c -o $out/conformance.test ./conformance; cp config/crd/standard/policy* $out',
     ),
+  'metrics-server': () =>
+    buildInGoModule(
+      'metrics-server',
+      'sigs.k8s.io/metrics-server@v0.8.1',
+      'go build -o $out ./cmd/metrics-server; cp -R manifests/base $out/manifests',
+    ),
   multus: () =>
     buildInGoModule(
       'multus',

@@ -1,15 +1,19 @@
-/** Tests the hosts file through which the API server finds the kubelets. */
+/** Tests the hosts file through which the API server finds the kubelets, and address conflicts. */
 import assert from 'node:assert/strict';
 import { existsSync, linkSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { updateHostsFile } from '../../../../../features/kubernetes/node/node-hosts-file.js';
-import { parseIp } from '../../../../../lib/core/ip.js';
+import {
+  findAmbiguousAddresses,
+  updateHostsFile,
+} from '../../../../../features/kubernetes/node/node-addresses.js';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 
 const node = (internalIp: string, bridgeAddress: string | null) => ({
   internalIps: [parseIp(internalIp)],
   bridgeAddress,
+  isReady: true,
 });
 
 test('an existing hosts file follows the bridge addresses of the nodes, and keeps its inode', async (t) => {
@@ -34,4 +38,24 @@ test('an existing hosts file follows the bridge addresses of the nodes, and keep
   nodes.delete('home');
   await updateHostsFile(path, 'cloud', nodes);
   assert.equal(readFileSync(mounted, 'utf8'), withoutHome);
+});
+
+test("a node's address is reported only where it leads to another machine", () => {
+  const nodes = new Map([
+    ['cloud', node('10.0.0.4', null)],
+    ['terminated', { ...node('10.0.0.4', null), isReady: false }],
+    ['server', node('198.51.100.7', null)],
+    ['a', node('192.168.1.2', null)],
+    ['b', node('192.168.1.2', null)],
+    ['c', node('192.168.2.3', null)],
+  ]);
+  const seenFrom = (subnet: string, ...remote: string[]) =>
+    findAmbiguousAddresses(nodes, remote, [parseCidr(subnet)])?.message.split(': ')[1];
+  assert.equal(seenFrom('10.0.0.4/24', 'a', 'b', 'c'), undefined);
+  assert.equal(seenFrom('198.51.100.8/24', 'server'), undefined);
+  assert.equal(seenFrom('192.168.1.2/22', 'cloud'), '192.168.1.2 is shared by a, b');
+  assert.equal(
+    seenFrom('192.168.2.9/24', 'c'),
+    '192.168.2.3 is in a local subnet, but c is at another site',
+  );
 });

@@ -1,0 +1,124 @@
+/**
+ * Deals with InternalIPs that work only at their node's own site. See docs/guides/home-and-cloud.md.
+ *
+ * They are not routed through the overlay. An address that is unique among the nodes may also
+ * belong to a local machine behind the default gateway, and nothing on this host reveals that.
+ * Each kubelet also chooses its own address, so any node could attract that machine's traffic.
+ */
+
+import { open } from 'node:fs/promises';
+import { join } from 'node:path';
+import { errorCode } from '../../../lib/core/errors.js';
+import {
+  type Cidr,
+  cidrContains,
+  type Ip,
+  isPrivateAddress,
+  parseIpOrNull,
+} from '../../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { joinLabels } from '../../../lib/core/untrusted-text.js';
+import { type HostEndpoints, isPublicIpv4 } from '../../../mesh/pair/host-endpoints.js';
+import { NODE_ADDRESS_AMBIGUOUS } from '../problems.js';
+import { type RunContext, watchCheck } from './context.js';
+import type { NodeState } from './node-list.js';
+
+const HOSTS_FILE = '/etc/kubernetes/weave-hosts';
+const UPDATE_INTERVAL_MS = 2_000;
+const CHECK_INTERVAL_MS = 10_000;
+/** Maximum number of addresses in a warning, and of nodes for each address. */
+const MAX_NAMED = 5;
+
+type NodeAddresses = ReadonlyMap<string, Pick<NodeState, 'bridgeAddress' | 'internalIps'>>;
+
+/**
+ * Fills HOSTS_FILE, if it exists on the node, with the names and bridge addresses of all nodes. An
+ * API server that mounts it as its /etc/hosts, and prefers `Hostname` addresses, reaches the
+ * kubelets behind NAT through the overlay. So does metrics-server.
+ *
+ * Kubernetes has no setting for this. The kubelet overwrites addresses that others add to its Node,
+ * and a static pod gets only a copy of the node's /etc/hosts.
+ */
+export function maintainHostsFile({ config, kubernetes, membership, env }: RunContext) {
+  const path = join(config.procPath, '1/root', HOSTS_FILE);
+  const update = watchCheck(env.health, `update ${HOSTS_FILE}`, async () => {
+    await updateHostsFile(path, kubernetes.nodeName, membership.nodes.states);
+    return null;
+  });
+  env.scheduler.every(UPDATE_INTERVAL_MS, HOSTS_FILE, update);
+}
+
+/**
+ * Rewrites the file if it exists and the nodes are known. The local node gets its InternalIP, so
+ * that its logs can be read while the pod network is down.
+ */
+export async function updateHostsFile(path: string, local: string, nodes: NodeAddresses | null) {
+  if (nodes === null) return;
+  const file = await open(path, 'r+').catch((error: unknown) => {
+    if (errorCode(error) !== 'ENOENT') throw error;
+  });
+  if (file === undefined) return;
+  const lines = [...nodes].flatMap(([name, { bridgeAddress, internalIps }]) => {
+    const address = (name === local && internalIps[0]) || parseIpOrNull(bridgeAddress ?? '');
+    return address === null ? [] : `${address} ${name}\n`;
+  });
+  const text = `127.0.0.1 localhost\n::1 localhost\n${lines.sort().join('')}`;
+  try {
+    if ((await file.readFile('utf8')) === text) return;
+    // Write in place, because a container's bind mount would not follow a rename.
+    await file.truncate((await file.write(text, 0)).bytesWritten);
+  } finally {
+    await file.close();
+  }
+}
+
+/** Reports the nodes' addresses at which this node and its pods would reach the wrong machine. */
+export function watchNodeAddresses({ membership, mesh, hostDeps, env }: RunContext): void {
+  const { ip, netns } = hostDeps;
+  const check = watchCheck(env.health, "check the nodes' addresses", async () => {
+    const remoteNodes = [...mesh.nextHops.keys()]
+      .filter((peer) => isAtAnotherSite(mesh.endpoints, peer))
+      .flatMap((peer) => membership.nodeOf(formatPeerName(peer)) ?? []);
+    const subnets = ip.links(netns.host).flatMap(({ addresses }) => addresses);
+    return findAmbiguousAddresses(membership.nodes.states ?? new Map(), remoteNodes, subnets);
+  });
+  env.scheduler.every(CHECK_INTERVAL_MS, 'check node addresses', check);
+}
+
+/** Returns whether a peer has another public address, and no private network leads to it. */
+function isAtAnotherSite(endpoints: HostEndpoints, peer: PeerName): boolean {
+  const theirs = endpoints.of(peer).filter(isPublicIpv4);
+  const isSameNat = endpoints.own.some((own) => theirs.some(({ ip }) => ip === own.ip));
+  return theirs.length > 0 && !isSameNat && !endpoints.isPrivatelyLinked(peer);
+}
+
+/**
+ * Returns a problem if an address in a local subnet belongs to several nodes, or to a node at
+ * another site. Only ready nodes count, because clouds reuse the addresses of terminated machines.
+ */
+export function findAmbiguousAddresses(
+  nodes: ReadonlyMap<string, Pick<NodeState, 'internalIps' | 'isReady'>>,
+  remoteNodes: readonly string[],
+  localSubnets: readonly Cidr[],
+): Problem | null {
+  const owners = new Map<Ip, string[]>();
+  for (const [name, { internalIps, isReady }] of nodes) {
+    if (isReady) for (const ip of internalIps) owners.set(ip, [...(owners.get(ip) ?? []), name]);
+  }
+  const conflicts = [...owners].flatMap(([ip, names]) => {
+    const isShared = names.length > 1;
+    const isRemote = isPrivateAddress(ip) && names.some((name) => remoteNodes.includes(name));
+    if (!(isShared || isRemote) || !localSubnets.some((subnet) => cidrContains(subnet, ip)))
+      return [];
+    const listed = joinLabels(names.sort(), MAX_NAMED);
+    return isShared
+      ? `${ip} is shared by ${listed}`
+      : `${ip} is in a local subnet, but ${listed} is at another site`;
+  });
+  if (conflicts.length === 0) return null;
+  return NODE_ADDRESS_AMBIGUOUS.create(
+    'pods/node addresses',
+    `the wrong machine may answer at a node's InternalIP: ${conflicts.sort().slice(0, MAX_NAMED).join('; ')}`,
+  );
+}
