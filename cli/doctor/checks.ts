@@ -276,8 +276,8 @@ async function probeFirewall(
   const affected = assessHostHealth(report).flatMap(({ problem, connection }) =>
     problem === null || connection === null ? [] : `to ${parseTargetHost(connection.address)}`,
   );
-  // A Kubernetes node is meant to close the ports that its cluster does not need. A warning for each
-  // of them would bury the real problems.
+  // A Kubernetes node is meant to close the ports that its cluster does not need. A warning for
+  // each of them would bury the real problems.
   const isNode = report.WeaveNet?.podNetwork != null;
   const closedPorts = new Set<string>();
   const results = diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
