@@ -1,13 +1,13 @@
 /**
  * Follows docs/guides/home-and-cloud.md. No node has a public address on its interface, both homes
- * use the same LAN addresses, and their lines have the MTU of PPPoE.
+ * use the same LAN addresses, and their lines have the MTU of PPPoE. The Dockerfile builds the image.
  *
  *   gateway ─┬─ 1:1 NAT 198.51.100.1 ── node-1 10.0.0.4      the control plane
  *            ├─ NAT 198.51.100.2 ─────┬─ node-2 192.168.1.2
  *            │                        └─ node-4 192.168.1.3
  *            └─ NAT 198.51.100.3 ─────── node-3 192.168.1.2
  *
- * @tools busybox conntrack iptables kubernetes openssl
+ * @tools buildah busybox conntrack iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, cpSync, readFileSync } from 'node:fs';
@@ -18,7 +18,7 @@ import type { Ip } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.js';
-import { buildProgramImage } from '../support/cluster/images.js';
+import { buildDockerfile, buildProgramImage } from '../support/cluster/images.js';
 import {
   addHomeLan,
   addLan,
@@ -37,7 +37,7 @@ import {
   webService,
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
+import { requireTool, requireTun } from '../support/requirements.js';
 import { runSync } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
 import { holdFor, waitFor } from '../support/wait.js';
@@ -155,6 +155,23 @@ function webhookObjects(lab: Lab, node: ClusterNode): object[] {
   ];
 }
 
+const KUBELET_RULE = 'INPUT -i weave -p tcp --dport 10250 -j ACCEPT';
+
+/** Returns the iptables commands for the guide's table of ports, on top of ufw's defaults. */
+const guideFirewall = (isPublic: boolean): string[] => [
+  ...[
+    ...['-i lo', '-p icmp', '-m conntrack --ctstate ESTABLISHED,RELATED'],
+    ...['-p tcp --dport 6783', '-p udp --dport 6783', ...(isPublic ? ['-p tcp --dport 6443'] : [])],
+  ].map((match) => `-A INPUT ${match} -j ACCEPT`),
+  ...[`-A ${KUBELET_RULE}`, '-P INPUT DROP', '-P FORWARD DROP'],
+];
+
+async function iptables(node: ClusterNode, commands: readonly string[]): Promise<void> {
+  const script = commands.map((command) => `iptables ${command}`).join('\n');
+  const { code, stderr } = await node.exec(['sh', '-ec', script]);
+  assert.equal(code, 0, stderr);
+}
+
 /** Runs a `weave` command on the node itself, which works without the pod network. */
 async function weave(node: ClusterNode, ...args: string[]): Promise<string> {
   const { stdout, stderr } = await node.exec([join(projectRoot, 'weave'), ...args]);
@@ -166,7 +183,7 @@ const problemsOn = async (node: ClusterNode): Promise<readonly Problem[]> =>
 
 test('a cloud VM and nodes in two homes form one cluster', async (t) => {
   const programs = requirePrograms(t);
-  if (programs === null || !requireTun(t)) return;
+  if (programs === null || !requireTun(t) || !requireTool(t, 'buildah')) return;
   const coredns = findProgram('coredns');
   if (coredns === null) return t.skip('requires coredns');
   buildExtras('metrics-server');
@@ -180,6 +197,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
     const cluster = await Cluster.start(lab, programs, {
       nodes: 1,
       spares: 3,
+      productImage: await buildDockerfile(lab.folder),
       controlPlaneOnNode: true,
       clusterConfiguration: parse(configuration.replaceAll('PUBLIC_IP', PUBLIC_IP)),
       images: (folder) => [buildProgramImage(folder, coredns, [COREDNS_IMAGE])],
@@ -396,6 +414,33 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       }
     });
 
+    await check("the guide's firewall adds no warning, but a missing rule does", async () => {
+      try {
+        for (const node of nodes) await iptables(node, guideFirewall(node === cloud));
+        for (const node of nodes) {
+          const exec = [
+            '-n',
+            'kube-system',
+            'exec',
+            await cluster.podOn(node),
+            '-c',
+            'weave',
+            '--',
+          ];
+          await eventually(`no warning on ${node.name}`, async () => {
+            const { stdout } = await cluster.kubectl(...exec, 'weave', 'doctor', '--output=json');
+            assertOnlyOverlap(node, JSON.parse(stdout).problems);
+            assert.match(stdout, /keeps pods from these TCP ports: [0-9, ]*6782/);
+            return true;
+          });
+        }
+        await iptables(two, [`-D ${KUBELET_RULE}`]);
+        assert.match(await weave(two, 'doctor'), /^warning .* TCP port 10250 /m);
+      } finally {
+        for (const node of nodes) await iptables(node, ['-P INPUT ACCEPT', '-P FORWARD ACCEPT']);
+      }
+    });
+
     await check("the paths return after a home's public address has changed", async () => {
       const startedMs = performance.now();
       lab.ip(routerOf(3), [
@@ -448,6 +493,29 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       const address = (await readyPods(cluster, ['three'])).get('three')?.status.podIP ?? '';
       for (const from of ['one', 'two'])
         await eventually('pod three', async () => (await ask(from, address)).by === 'three');
+    });
+
+    await check('uninstalling names the node that is off, and finishes without it', async () => {
+      await three.powerOff();
+      await cluster.delete(MANIFEST);
+      const uninstalled = cluster.runUninstallScript();
+      await waitFor(
+        'three clean nodes',
+        ROLLOUT_LIMIT_MS,
+        async () =>
+          (await cluster.pods('kube-system', 'name=weave-net-uninstall')).filter(isReady).length ===
+          3,
+        KUBECTL_INTERVAL_MS,
+      );
+      // The script reports every 15 seconds.
+      await holdFor(20_000);
+      await cluster.kubectlOk('delete', 'node', three.name);
+      const { code, stdout, stderr } = await uninstalled;
+      assert.equal(code, 0, stderr);
+      assert.match(
+        stdout,
+        /\.\.\.\nWaiting for node node-3; .* pod weave-net-uninstall-\w+\n(?!Waiting for node)/,
+      );
     });
   });
 });

@@ -42,6 +42,8 @@ function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
   if (file.endsWith('/cluster/upstream.test.js')) return 170;
   if (/\/(newcomer|policy-conformance)\.test\.js$/.test(file)) return 90;
+  // This file also builds the container image.
+  if (file.endsWith('/home-and-cloud.test.js')) return 45;
   if (/\/test\/(chaos|fuzz)\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
   return /\/test\/(boot|arm64)\//.test(file) ? 45 : 20;

@@ -64,6 +64,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   ansible: large({ 'ansible-playbook': 'ansible-core', 'ssh-keygen': 'openssh-client' }),
   'apt-ftparchive': large({ 'apt-ftparchive': 'apt-utils' }),
   binutils: large({ strip: 'binutils' }),
+  buildah: large({ buildah: 'buildah', mmdebstrap: 'mmdebstrap' }),
   chromium: large({ chromium: 'chromium' }),
   'cni-plugins': large(CNI_PLUGINS),
   createrepo_c: large({ createrepo_c: 'createrepo-c' }),

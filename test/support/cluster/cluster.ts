@@ -54,6 +54,8 @@ export interface ClusterOptions {
   readonly nftables?: readonly string[];
   /** Names of nodes without any CNI plugin. */
   readonly bare?: readonly string[];
+  /** The archive of the Weave Net image. By default, one is assembled from this checkout's build. */
+  readonly productImage?: string;
   /** Builds additional images to load on every node, and returns the archive paths. */
   readonly images?: (folder: string) => readonly string[];
   /** Names of nodes with NRI disabled, so that the container runtime does not report pod starts. */
@@ -140,7 +142,10 @@ export class Cluster {
     const images =
       options.nodes === 0
         ? []
-        : [...buildImages(imageFolder, programs), ...(options.images?.(imageFolder) ?? [])];
+        : [
+            ...buildImages(imageFolder, programs, options.productImage),
+            ...(options.images?.(imageFolder) ?? []),
+          ];
     const machines = lans.map((nodeLan, index) => {
       const number = index + 1;
       const name = `node-${number}`;

@@ -1,5 +1,5 @@
 /**
- * Builds single-layer container images in `docker save` format, without a registry. The Weave Net
+ * Builds container images in `docker save` format, without a registry. The Weave Net
  * image follows the project's Dockerfile, and the other images are assembled from local binaries.
  */
 import { createHash } from 'node:crypto';
@@ -14,8 +14,11 @@ import {
 } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { debianMirror } from '../conda-forge.js';
 import { addProgram, buildImageTree } from '../lab/image-tree.js';
-import { runSync } from '../shell.js';
+import { inOuterNetwork } from '../outer-network.js';
+import { runOk, runSync } from '../shell.js';
+import { TOOL_CACHE } from '../tool-cache.js';
 import { findProgram, type Programs, REFERENCE_PLUGINS } from './programs.js';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
@@ -124,10 +127,28 @@ export function buildPolicyConformanceImage(
   return pack(root, config, ['registry.k8s.io/e2e-test-images/agnhost:2.45']);
 }
 
-/** Builds the busybox, kube-proxy and Weave Net images, and returns the archive paths. */
-export function buildImages(folder: string, programs: Programs): string[] {
+/** Runs the Dockerfile with buildah, which takes minutes, and returns the archive path. */
+export async function buildDockerfile(folder: string): Promise<string> {
+  const archive = join(folder, 'dockerfile.tar');
+  const script = join(distRoot, '../test/support/cluster/build-image.sh');
+  const [mirror] = debianMirror();
+  if (mirror === undefined) throw new Error('building the image requires a Debian mirror');
+  const argv = [script, join(TOOL_CACHE, 'buildah'), mirror, PRODUCT_IMAGE, archive];
+  await runOk(inOuterNetwork(['unshare', '--mount', ...argv]), { timeoutMs: 20 * 60_000 });
+  return archive;
+}
+
+/**
+ * Builds the busybox, kube-proxy and Weave Net images, and returns the archive paths.
+ * @param product The archive of a Weave Net image that has already been built.
+ */
+export function buildImages(folder: string, programs: Programs, product?: string): string[] {
   mkdirSync(folder);
-  return [buildBusybox, buildKubeProxy, buildProduct].map((build) => build(folder, programs));
+  return [
+    buildBusybox(folder, programs),
+    buildKubeProxy(folder, programs),
+    product ?? buildProduct(folder, programs),
+  ];
 }
 
 function buildKubeProxy(folder: string, programs: Programs): string {
