@@ -113,6 +113,7 @@ export class Testbed {
     const { host } = this.hosts[name];
     await host.cutPower();
     await host.powerOn();
+    await host.ok(`ip address replace ${toIpv6(this.hosts[name].address)}/64 dev eth0 nodad`);
     await host.ok('mkdir -p /run/docker/plugins; weave launch');
     await host.startDocker();
   }
