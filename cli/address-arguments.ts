@@ -5,15 +5,20 @@
  * Source: docs/weave-net-2/cli.md 3.
  */
 import { isIP } from 'node:net';
-import { ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
 import {
   ADDRESS_SPEC_PATTERN,
   type AddressesReply,
   type AddressSpec,
   WorkloadEndpoints,
 } from '../lib/api/workload-endpoints.js';
+import { stripPrefixLength } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
-import { type ChangeOutcome, type CommandContext, CommandUsageError } from './command-interface.js';
+import {
+  type ChangeOutcome,
+  type CommandContext,
+  CommandUsageError,
+  ignoreRouterError,
+} from './command-interface.js';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP =
@@ -50,13 +55,6 @@ export function splitAddressArguments(args: readonly string[]): AddressArguments
   return { addresses, rest };
 }
 
-/** Strips the prefix length from a CIDR such as 10.2.1.5/24. */
-export const addressFromCidr = (cidr: string): string => cidr.split('/')[0] as string;
-
-/** Formats addresses as Weave Net 2 prints them: space-separated, without prefix lengths. */
-const formatAddressList = (cidrs: readonly string[]): string =>
-  cidrs.map(addressFromCidr).join(' ');
-
 /** Converts the router's reply to the result of `weave attach`, `detach`, `expose` or `hide`. */
 export const toAddressOutcome = ({
   changed,
@@ -64,7 +62,7 @@ export const toAddressOutcome = ({
   error,
 }: AddressesReply): ChangeOutcome<'addresses'> => ({
   changed,
-  text: `${formatAddressList(addresses)}\n`,
+  text: `${addresses.map(stripPrefixLength).join(' ')}\n`,
   fields: { addresses },
   notes: error === undefined ? [] : [`Note: ${error}`],
 });
@@ -92,11 +90,8 @@ export async function awaitAddressAllocation<T>(
     for (const problem of problems) context.printNote(`  ${formatProblem(problem)}`);
   };
   const cancel = context.host.runAfter(EXPLAIN_AFTER_MS, () => {
-    explain().catch((error: unknown) => {
-      // Ignore API errors here, because the main request will report the same error.
-      if (!(error instanceof RouterUnreachableError || error instanceof ApiResponseError))
-        throw error;
-    });
+    // Ignore API errors here, because the main request will report the same error.
+    explain().catch(ignoreRouterError);
   });
   try {
     return await request;

@@ -23,7 +23,7 @@ export interface CommandContext {
   readonly printNote: (text: string) => void;
   /** Whether `--output json` was given. */
   readonly isJsonOutput: boolean;
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
   /**
    * The API endpoint given with `--socket`, or null if the option is absent. `weave launch` passes
    * this value on to the router that it starts.
@@ -143,18 +143,14 @@ export const EXIT_CODES = {
 export class CliCommandError extends Error {
   readonly exitCode: number;
 
-  constructor(exitCode: number, message: string) {
+  constructor(message: string, exitCode: number = EXIT_CODES.failed) {
     super(message);
     this.exitCode = exitCode;
   }
 }
 
 /** An invalid command line. The message says what was expected. */
-export class CommandUsageError extends CliCommandError {
-  constructor(message: string) {
-    super(EXIT_CODES.failed, message);
-  }
-}
+export class CommandUsageError extends CliCommandError {}
 
 /** The issuer of a join token did not answer, so a later attempt may succeed. */
 export class IssuerUnreachableError extends CliCommandError {
@@ -162,7 +158,7 @@ export class IssuerUnreachableError extends CliCommandError {
   readonly isOffline: boolean;
 
   constructor(isTimeout: boolean, message: string, isOffline = false) {
-    super(isTimeout ? EXIT_CODES.timeout : EXIT_CODES.refused, message);
+    super(message, isTimeout ? EXIT_CODES.timeout : EXIT_CODES.refused);
     this.isOffline = isOffline;
   }
 }
@@ -186,19 +182,19 @@ export function toCliCommandError(error: unknown): CliCommandError | null {
   if (error instanceof CliCommandError) return error;
   // These errors come from the parsers that the CLI shares with the router.
   if (error instanceof RequestError || error instanceof DecodeError) {
-    return new CliCommandError(EXIT_CODES.badInput, error.message);
+    return new CliCommandError(error.message, EXIT_CODES.badInput);
   }
-  if (error instanceof HostsFileError) return new CliCommandError(EXIT_CODES.failed, error.message);
+  if (error instanceof HostsFileError) return new CliCommandError(error.message);
   if (error instanceof RouterUnreachableError) {
-    return new CliCommandError(UNREACHABLE_EXIT[error.reason], error.message);
+    return new CliCommandError(error.message, UNREACHABLE_EXIT[error.reason]);
   }
   if (error instanceof ApiResponseError) {
-    return new CliCommandError(REFUSED_EXIT.get(error.status) ?? EXIT_CODES.failed, error.message);
+    return new CliCommandError(error.message, REFUSED_EXIT.get(error.status));
   }
   // A failed system call (a full disk, for example) is not a bug. Node.js's error message already
   // names the path and the cause, so print it unchanged.
   if (error instanceof Error && 'syscall' in error) {
-    return new CliCommandError(EXIT_CODES.failed, error.message);
+    return new CliCommandError(error.message);
   }
   return null;
 }
@@ -211,8 +207,25 @@ export async function failIfRouterUnreachable<T>(request: Promise<T>): Promise<T
   try {
     return await request;
   } catch (error) {
-    if (error instanceof RouterUnreachableError)
-      throw new CliCommandError(EXIT_CODES.failed, error.message);
+    if (error instanceof RouterUnreachableError) throw new CliCommandError(error.message);
     throw error;
   }
+}
+
+/** Fails the command unless it runs as root. */
+export function assertRoot({ isRoot }: HostActions): void {
+  if (!isRoot) throw new CliCommandError("weave must be run as 'root' when run locally");
+}
+
+/** Converts an expected error as `toCliCommandError` does. Rethrows any other, which is a bug. */
+export function toFailureOrRethrow(error: unknown): CliCommandError {
+  const failure = toCliCommandError(error);
+  if (failure === null) throw error;
+  return failure;
+}
+
+/** Returns null if the router was unreachable or rejected the request. Rethrows other errors. */
+export function ignoreRouterError(error: unknown): null {
+  if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
+  throw error;
 }

@@ -192,8 +192,8 @@ export async function assertOnOverlay(
   }
   const exit = WeaveNet?.exitNodes?.summary;
   throw new CliCommandError(
-    EXIT_CODES.badInput,
     `cannot probe ${label}: it is outside the overlay's subnets, and no workload answers for it; test it with 'ping' instead${exit ? `. On this host, ${exit}` : ''}`,
+    EXIT_CODES.badInput,
   );
 }
 

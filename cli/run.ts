@@ -12,7 +12,7 @@ import {
   type CommandContext,
   CommandUsageError,
   EXIT_CODES,
-  toCliCommandError,
+  toFailureOrRethrow,
 } from './command-interface.js';
 import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';
 import {
@@ -46,7 +46,7 @@ interface CliDeps {
    */
   readonly connect: (endpoint: string | null, httpAddress: string | null) => RouterApiTransport;
   readonly host: HostActions;
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
   readonly stdout: (text: string) => void;
   readonly stderr: (text: string) => void;
 }
@@ -76,8 +76,7 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
     }
     return await runCommand(argv, deps);
   } catch (error) {
-    const failure = toCliCommandError(error);
-    if (failure === null) throw error;
+    const failure = toFailureOrRethrow(error);
     const { exitCode } = failure;
     const message = hideSecrets(failure.message, argv);
     const text = failure instanceof CommandUsageError ? usageError(message, name) : message;
@@ -116,14 +115,12 @@ async function runCommand(argv: readonly string[], deps: CliDeps): Promise<numbe
   if (name === '--version') return await runCommand(argv.with(argv.indexOf(name), 'version'), deps);
   if (REMOVED_COMMANDS.has(name)) {
     throw new CliCommandError(
-      EXIT_CODES.failed,
       `The 'weave ${name}' command has been removed as of Weave Net 2.0.\n` +
         "Use 'weave launch', 'weave stop' and 'weave attach' instead.",
     );
   }
   const reason = UNSUPPORTED_COMMANDS.get(name);
-  if (reason !== undefined)
-    throw new CliCommandError(EXIT_CODES.failed, `weave ${name}: ${reason}`);
+  if (reason !== undefined) throw new CliCommandError(`weave ${name}: ${reason}`);
   return await dispatchCommand(ALL_COMMANDS, argv, (globals) => {
     // Reject a remote DOCKER_HOST, unless `--local` or `--socket` selects the router explicitly.
     if (name !== 'completion' && !globals.local && globals.socket === undefined) {
@@ -149,8 +146,8 @@ function createContext(
 ): CommandContext {
   if (output !== 'text' && output !== 'json') {
     throw new CliCommandError(
-      EXIT_CODES.badInput,
       `--output: expected text or json, got "${output}"`,
+      EXIT_CODES.badInput,
     );
   }
   const socket = givenSocket ?? null;
@@ -191,7 +188,7 @@ function assertLocalDockerHost(dockerHost = ''): void {
   );
   if (['localhost', '0.0.0.0', hostname(), ...addresses].includes(host)) return;
   throw new CliCommandError(
-    EXIT_CODES.badInput,
     `DOCKER_HOST points to ${host}, but weave only controls the host that it runs on; run the command there, or run 'unset DOCKER_HOST' to act on this host`,
+    EXIT_CODES.badInput,
   );
 }

@@ -9,16 +9,9 @@ const COUNTED_TYPES: ReadonlySet<string> = new Set([
 ]);
 const OTHER_TYPES = 'other';
 
-export type DnsDropReason =
-  | 'short'
-  | 'response'
-  | 'stranger'
-  | 'error-rate'
-  | 'flood'
-  | 'too-large'
-  | 'fault';
-
-export type DnsUpstreamFailure = 'timeout' | 'unreachable' | 'malformed' | 'loop' | 'overload';
+export type DnsCounterSnapshot = ReturnType<DnsCounters['snapshot']>;
+export type DnsDropReason = keyof DnsCounterSnapshot['drops'];
+export type DnsUpstreamFailure = keyof DnsCounterSnapshot['upstreamFailures'];
 
 export interface DnsQueryCount {
   readonly type: string;
@@ -32,7 +25,7 @@ export class DnsCounters {
    * types share one key and there are only 24 response codes.
    */
   readonly #queries = new Map<string, DnsQueryCount>();
-  readonly #drops: Record<DnsDropReason, number> = {
+  readonly #drops = {
     short: 0,
     response: 0,
     stranger: 0,
@@ -41,7 +34,7 @@ export class DnsCounters {
     'too-large': 0,
     fault: 0,
   };
-  readonly #upstreamFailures: Record<DnsUpstreamFailure, number> = {
+  readonly #upstreamFailures = {
     timeout: 0,
     unreachable: 0,
     malformed: 0,
@@ -70,7 +63,7 @@ export class DnsCounters {
     this.#forwardedCount++;
   }
 
-  snapshot(): DnsCounterSnapshot {
+  snapshot() {
     return {
       queries: [...this.#queries.values()],
       drops: { ...this.#drops },
@@ -78,11 +71,4 @@ export class DnsCounters {
       forwarded: this.#forwardedCount,
     };
   }
-}
-
-export interface DnsCounterSnapshot {
-  readonly queries: readonly DnsQueryCount[];
-  readonly drops: Readonly<Record<DnsDropReason, number>>;
-  readonly upstreamFailures: Readonly<Record<DnsUpstreamFailure, number>>;
-  readonly forwarded: number;
 }

@@ -178,9 +178,8 @@ export class LocalDnsZone {
       ) ?? entries[0];
     const zone = this.#findReverseZone(name);
     if (first !== undefined) {
-      const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#classAndTtl() };
-      if (type === 'PTR' || type === 'ANY')
-        return this.#buildPositiveAnswer([record as DnsZoneRecord]);
+      const record = this.#record(null, 'PTR', first.hostname);
+      if (type === 'PTR' || type === 'ANY') return this.#buildPositiveAnswer([record]);
       return this.#buildNegativeAnswer('NOERROR', zone?.owner ?? name);
     }
     if (zone === null) return FORWARD;
@@ -232,12 +231,7 @@ export class LocalDnsZone {
     for (let step = 0; step < MAX_CHAIN; step++) {
       const alias = at.find(({ type }) => type === 'CNAME');
       if (alias === undefined || at.some(({ type }) => type !== 'CNAME')) return at;
-      chain.push({
-        owner,
-        type: 'CNAME',
-        data: alias.data,
-        ...this.#classAndTtl(),
-      } as DnsZoneRecord);
+      chain.push(this.#record(owner, 'CNAME', alias.data));
       owner = alias.data;
       at = [...this.#deps.nameTable.lookUp(alias.data.toLowerCase())];
     }
@@ -265,14 +259,8 @@ export class LocalDnsZone {
         ? withoutDerivedRecords(selected)
         : selected;
     const data = new Set(visible.filter(({ type }) => type === wanted).map((entry) => entry.data));
-    return [...data].map(
-      (text) =>
-        ({
-          owner,
-          type: wanted,
-          data: wanted === 'SRV' ? parseSrv(text) : text,
-          ...this.#classAndTtl(),
-        }) as DnsZoneRecord,
+    return [...data].map((text) =>
+      this.#record(owner, wanted, wanted === 'SRV' ? parseSrv(text) : text),
     );
   }
 
@@ -313,6 +301,10 @@ export class LocalDnsZone {
     return { ...this.#buildPositiveAnswer([]), rcode, authorities: [this.#soa(owner)] };
   }
 
+  #record(owner: string | null, type: string | undefined, data: unknown): DnsZoneRecord {
+    return { owner, type, data, class: 'IN', ttl: this.#options.ttlSeconds } as DnsZoneRecord;
+  }
+
   #soa(owner: string | null): DnsZoneRecord {
     const { domain, ttlSeconds } = this.#options;
     const below = (label: string): string =>
@@ -324,10 +316,6 @@ export class LocalDnsZone {
       ...SOA_TIMERS,
       minimum: ttlSeconds,
     };
-    return { owner, type: 'SOA', data, ...this.#classAndTtl() } as DnsZoneRecord;
-  }
-
-  #classAndTtl(): { readonly class: 'IN'; readonly ttl: number } {
-    return { class: 'IN', ttl: this.#options.ttlSeconds };
+    return this.#record(owner, 'SOA', data);
   }
 }

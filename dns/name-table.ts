@@ -205,10 +205,10 @@ export class DnsNameTable {
     for (const entry of received) {
       const identity = computeNameEntryKey(entry);
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
-      const isKnown = isAuthoritative
-        ? isSameVersion
-        : (a: DnsNameEntry, b: DnsNameEntry) => !isNewerNameEntry(a, b);
-      if (known !== undefined && isKnown(entry, known)) continue;
+      const isKnown =
+        known !== undefined &&
+        (isAuthoritative ? isSameVersion(entry, known) : !isNewerNameEntry(entry, known));
+      if (isKnown) continue;
       if (
         (known === undefined && !this.#hasRoom(entry.origin)) ||
         !this.#hasRoomForParents(entry)
@@ -307,15 +307,10 @@ export class DnsNameTable {
 
   #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
     if (known !== undefined) this.#removeFromIndexes(identity, known);
-    let entries = this.#byOrigin.get(entry.origin);
-    if (entries === undefined) {
-      entries = new Map();
-      this.#byOrigin.set(entry.origin, entries);
-    }
-    entries.set(identity, entry);
+    addTo(this.#byOrigin, entry.origin, identity, entry);
     this.#size++;
     if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
-    else this.#countTombstones(entry.origin, 1);
+    else addToCount(this.#tombstoneCountByPeer, entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
     this.onChange(isLiveNameEntry(entry) ? entry : null);
   }
@@ -335,7 +330,7 @@ export class DnsNameTable {
   #removeFromIndexes(identity: string, entry: DnsNameEntry): void {
     this.#size--;
     if (!isLiveNameEntry(entry)) {
-      this.#countTombstones(entry.origin, -1);
+      addToCount(this.#tombstoneCountByPeer, entry.origin, -1);
       return;
     }
     const name = canonicalizeDomainName(entry.hostname);
@@ -355,17 +350,9 @@ export class DnsNameTable {
     }
   }
 
-  #countTombstones(origin: PeerName, step: 1 | -1): void {
-    const count = (this.#tombstoneCountByPeer.get(origin) ?? 0) + step;
-    if (count === 0) this.#tombstoneCountByPeer.delete(origin);
-    else this.#tombstoneCountByPeer.set(origin, count);
-  }
-
   #countSubdomain(name: string, step: 1 | -1): void {
     for (let above = parentDomain(name); above !== ROOT_DOMAIN; above = parentDomain(above)) {
-      const count = (this.#subdomainCounts.get(above) ?? 0) + step;
-      if (count === 0) this.#subdomainCounts.delete(above);
-      else this.#subdomainCounts.set(above, count);
+      addToCount(this.#subdomainCounts, above, step);
     }
   }
 }
@@ -388,9 +375,9 @@ function listSorted(entries: EntriesByKey | undefined): readonly DnsNameEntry[] 
 }
 
 /** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */
-function addTo(
-  index: Map<string, EntriesByKey>,
-  key: string,
+function addTo<Key>(
+  index: Map<Key, EntriesByKey>,
+  key: Key,
   identity: string,
   entry: DnsNameEntry,
 ): boolean {
@@ -411,4 +398,11 @@ function removeFrom(index: Map<string, EntriesByKey>, key: string, identity: str
   entries.delete(identity);
   sortedEntries.delete(entries);
   return entries.size === 0 && index.delete(key);
+}
+
+/** Adjusts the count for a key, and removes the key when its count reaches zero. */
+function addToCount<Key>(counts: Map<Key, number>, key: Key, step: 1 | -1): void {
+  const count = (counts.get(key) ?? 0) + step;
+  if (count === 0) counts.delete(key);
+  else counts.set(key, count);
 }

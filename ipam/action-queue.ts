@@ -25,9 +25,9 @@ export class IpamActionQueue {
   readonly #gossipData: GossipData;
   readonly #takeChange: () => IpamStateDelta;
 
-  constructor(deps: { readonly news: GossipData; readonly takeChange: () => IpamStateDelta }) {
-    this.#gossipData = deps.news;
-    this.#takeChange = deps.takeChange;
+  constructor(gossipData: GossipData, takeChange: () => IpamStateDelta) {
+    this.#gossipData = gossipData;
+    this.#takeChange = takeChange;
   }
 
   /** Marks the state as changed, so that the next poll returns a `persist` action. */
@@ -48,6 +48,10 @@ export class IpamActionQueue {
 
   completeRequest(id: IpamRequestId, result: IpamResult): void {
     this.#actions.push({ type: 'complete', id, result });
+  }
+
+  failRequest(id: IpamRequestId, code: string, text: string): void {
+    this.completeRequest(id, { status: 'failed', code, text });
   }
 
   reportConflictCheckDone(strays: readonly AddressInPeerRangeStatus[]): void {

@@ -143,10 +143,7 @@ export class Allocator implements GossipChannel {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
     this.#gossipData = new IpamGossipUpdate(() => this.#sender.encodeState(this.#nowMs));
-    this.#outbox = new IpamActionQueue({
-      news: this.#gossipData,
-      takeChange: () => this.#takeChange(),
-    });
+    this.#outbox = new IpamActionQueue(this.#gossipData, () => this.#takeChange());
     this.#tuning = tuning;
     // Each component only calls those that are constructed before it, or this class's callbacks.
     const { random, mesh } = deps;
@@ -156,7 +153,12 @@ export class Allocator implements GossipChannel {
     const peers = new IpamPeerTable(options, mesh, deps.membership);
     const claims = new ClaimTable(universe);
     const pauseTracker = new AllocationPauseTracker(localPeer);
-    const ringConsensus = this.#createRingConsensus();
+    const ringConsensus = new InitialRingConsensus(options, {
+      peers,
+      outbox,
+      nowMs: () => this.#nowMs,
+      onAgreed: (owners) => this.#createRing(owners),
+    });
     const allocationState = new AllocationState(
       { localPeer, universe, tuning },
       { claims, unmanagedAddresses: this.#unmanagedAddresses, outbox, countEvent },
@@ -198,7 +200,7 @@ export class Allocator implements GossipChannel {
       claims,
       peers,
       signatures,
-      departures,
+      departures: departures.votes,
       sender,
       conflictReporter,
     });
@@ -580,7 +582,7 @@ export class Allocator implements GossipChannel {
       this.#requests.refuse(subnet, text, nowMs);
     if (this.#options.init.mode !== 'observer' && !this.#isEphemeral)
       this.#requests.requestSpareSubnets(nowMs);
-    this.#departures.handleTick(nowMs);
+    this.#departures.votes.handleTick(nowMs);
     this.#handshakes.handleTick(nowMs);
     this.#reportConflict();
     this.#finishInput(nowMs);
@@ -673,9 +675,10 @@ export class Allocator implements GossipChannel {
   #startRequest(what: string, nowMs: number, run: (id: IpamRequestId) => void): IpamRequestId {
     this.#nowMs = nowMs;
     const id = this.#nextRequestId++;
-    if (this.#localRanges.isLeaving) this.#failRequest(id, 'ipam-leaving', `${what} cancelled`);
+    if (this.#localRanges.isLeaving)
+      this.#outbox.failRequest(id, 'ipam-leaving', `${what} cancelled`);
     else if (this.#requests.isFull) {
-      this.#failRequest(
+      this.#outbox.failRequest(
         id,
         'ipam-too-many-requests',
         `${what} rejected: too many pending requests`,
@@ -683,29 +686,6 @@ export class Allocator implements GossipChannel {
     } else run(id);
     this.#finishInput(nowMs);
     return id;
-  }
-
-  #failRequest(id: IpamRequestId, code: string, text: string): void {
-    this.#outbox.completeRequest(id, { status: 'failed', code, text });
-  }
-
-  #createRingConsensus(): InitialRingConsensus {
-    const { localPeer, init } = this.#options;
-    return new InitialRingConsensus(
-      { localPeer, init },
-      {
-        targetCount: () => this.#peers.targetCount(),
-        onAcceptorStateChanged: () => {
-          this.#outbox.requestSave();
-          this.#outbox.broadcast();
-        },
-        onBroadcastNeeded: () => this.#outbox.broadcast(),
-        nowMs: () => this.#nowMs,
-        selectOwners: (voters) => this.#peers.preferPermanent(voters),
-        onAgreed: (peers) => this.#createRing(peers),
-        onQuorumAssumed: (quorum) => this.#outbox.log('info', 'assuming quorum', { quorum }),
-      },
-    );
   }
 
   #createRing(peers: readonly PeerName[]): void {
@@ -725,7 +705,7 @@ export class Allocator implements GossipChannel {
     const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
-    this.#departures.handleRingChanged();
+    this.#departures.votes.handleRingChanged();
     if (isDisputed) this.#handshakes.restartAllHandshakes(nowMs);
     else this.#handshakes.retryUnfinished(nowMs);
     // A host that returns after an expiry may learn of the loss of its ranges only after its check.

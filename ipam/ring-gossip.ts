@@ -151,7 +151,7 @@ export class RingGossip {
         const ballot = message.state.v3?.ballot ?? null;
         const isBallotOnly = ballot?.rangesDigest !== undefined && message.state.ring === null;
         if (!isBallotOnly) this.#handleState(message.state, source, 'unicast', nowMs);
-        if (ballot !== null) this.#deps.departures.handleBallot(source, ballot, nowMs);
+        if (ballot !== null) this.#deps.departures.votes.handleBallot(source, ballot, nowMs);
         return;
       }
       case 'handshake':

@@ -12,7 +12,7 @@ import type {
   SnapshotRestoreOutcome,
   StoredAllocation,
 } from './allocator-types.js';
-import type { AddressRange } from './space/address-range.js';
+import { type AddressRange, isSameRange } from './space/address-range.js';
 
 export interface IpamSnapshotInputs {
   readonly localPeer: PeerName;
@@ -79,8 +79,7 @@ export function restoreIpamSnapshot(
 ): SnapshotRestoreOutcome {
   if (snapshot === null) return 'empty';
   if (snapshot.localPeer !== localPeer) return 'other-peer';
-  const { start, end } = snapshot.universe;
-  if (start !== universe.start || end !== universe.end) return 'other-range';
+  if (!isSameRange(snapshot.universe, universe)) return 'other-range';
   try {
     const entries = snapshot.ring.entries.map(([token, peer, version, free]) => ({
       token: token as Ipv4,

@@ -19,7 +19,7 @@ import {
   parseEndpointIp,
   parseIpOrNull,
 } from '../lib/core/ip.js';
-import type { RateLimitedLog } from '../lib/core/log.js';
+import type { LogFields, RateLimitedLog } from '../lib/core/log.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { Random } from '../lib/core/random.js';
@@ -644,12 +644,7 @@ export class SessionManager {
     this.#refusals.record(computeRateLimitKey(session.remoteAddr), refusal, nowMs);
   }
 
-  #log(
-    session: Session,
-    text: string,
-    fields: Readonly<Record<string, string | number | boolean>>,
-    nowMs: number,
-  ): void {
+  #log(session: Session, text: string, fields: LogFields, nowMs: number): void {
     const { connId, remoteAddr, outbound, introduction } = session;
     const peer = introduction === null ? {} : { peer: describePeer(introduction) };
     const kind = introduction === null ? `${text}: stranger` : text;

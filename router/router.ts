@@ -246,24 +246,17 @@ export class Router extends EventEmitter<RouterEvents> {
    */
   async #changeIdentity(change: PendingChange): Promise<void> {
     await this.#stopInstance();
-    const { config, store, env } = this.#context;
-    const { dbPrefix } = config;
+    const { config, env } = this.#context;
     const { localPeer: previousName, host } = change.previous;
     if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {
       for (const { cidr } of host.exposures()) await host.hide(cidr);
     }
     this.#identityChange = null;
     if (change.type === 'name-lost') {
-      const options = {
-        dbPrefix,
-        isNameConfigured: config.name !== null,
-        previousName,
-        nameOwner: change.nameOwner,
-      };
-      await replacePeerIdentity(options, { store, env });
+      await replacePeerIdentity(previousName, change.nameOwner, this.#context);
     } else if (change.type === 'key-revoked') {
       env.log.warn('the host key has been revoked; restarting with a new key');
-      discardHostKey(dbPrefix);
+      discardHostKey(config.dbPrefix);
     }
   }
 }

@@ -6,7 +6,7 @@
 
 import { uninstallNode } from '../features/kubernetes/index.js';
 import { systemClock } from '../lib/core/clock.js';
-import { errorCode, errorText } from '../lib/core/errors.js';
+import { errorFields } from '../lib/core/errors.js';
 import { parseStartupAction } from './options/router-config.js';
 import { createLogger, writeToStandardError } from './process/create-logger.js';
 
@@ -25,7 +25,7 @@ const request = parseStartupAction({
 });
 if (request.kind === 'run') {
   await uninstallNode(request.loaded.config, env, log).catch((error: unknown) => {
-    log.error('failed to uninstall Weave Net', { code: errorCode(error), error: errorText(error) });
+    log.error('failed to uninstall Weave Net', errorFields(error));
     process.exitCode = 1;
   });
 } else {

@@ -8,11 +8,10 @@
 import { copyFileSync, readFileSync } from 'node:fs';
 import { isBuiltin } from 'node:module';
 import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { type BuildOptions, build, type Plugin } from 'esbuild';
 import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.js';
 
-const dist = dirname(dirname(fileURLToPath(import.meta.url)));
+const dist = dirname(import.meta.dirname);
 const root = dirname(dist);
 
 /**

@@ -25,14 +25,13 @@ import {
 import { type AddressInfo, connect, type Server } from 'node:net';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { RouterClient } from '../lib/api/router-client.js';
 import { generateNetworkPassword } from '../lib/core/crypto/network-password.js';
 import { errorText } from '../lib/core/errors.js';
 
-const dist = dirname(dirname(fileURLToPath(import.meta.url)));
+const dist = dirname(import.meta.dirname);
 const CONNECT_TIMEOUT_MS = 60_000;
 const DASHBOARD_PORT = 6782;
 

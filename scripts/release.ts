@@ -14,7 +14,6 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { shellQuote } from '../cli/request-join-invitation.js';
 import {
   buildReleaseManifest,
@@ -27,7 +26,7 @@ import {
 import { errorText } from '../lib/core/errors.js';
 import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
 
-const dist = dirname(dirname(fileURLToPath(import.meta.url)));
+const dist = dirname(import.meta.dirname);
 const root = dirname(dist);
 const out = join(root, 'dist-release');
 parseProgramOptions({ options: {} });

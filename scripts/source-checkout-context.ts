@@ -1,7 +1,7 @@
 /** Runs `weave` commands for `npm start` and `npm stop`. */
 
 import { realpathSync } from 'node:fs';
-import { type CommandContext, toCliCommandError } from '../cli/command-interface.js';
+import { type CommandContext, toFailureOrRethrow } from '../cli/command-interface.js';
 import { createHostActions } from '../cli/io/create-host-actions.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
@@ -46,8 +46,7 @@ export async function runMain(main: () => Promise<number>): Promise<void> {
   try {
     process.exitCode = await main();
   } catch (error) {
-    const failure = toCliCommandError(error);
-    if (failure === null) throw error;
+    const failure = toFailureOrRethrow(error);
     console.error(adaptAdvice(failure.message));
     process.exitCode = failure.exitCode;
   }

@@ -27,6 +27,7 @@ import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-
 import { hasStoredMembership } from '../lib/api/join/io/join-files.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
+import { joinHostPort } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
 import { readLocalFile } from '../router/options/load-password.js';
 import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
@@ -79,7 +80,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
   const address = request.kind === 'run' ? request.loaded.config.status : null;
   if (address?.kind !== 'tcp') return null;
   const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;
-  return `http://${host.includes(':') ? `[${host}]` : host}:${address.port}`;
+  return `http://${joinHostPort(host, address.port)}`;
 }
 
 /** Returns the dashboard URL, or the reason why there is no dashboard. */
@@ -137,7 +138,7 @@ async function reportConnection(): Promise<void> {
 function addPurgeAdvice(error: unknown): never {
   if (!(error instanceof CliCommandError) || context.host.findLeftovers().length === 0) throw error;
   const advice = "Fix the cause and try again, or remove everything with 'npm stop -- --purge'.";
-  throw new CliCommandError(error.exitCode, `${error.message}\n${advice}`);
+  throw new CliCommandError(`${error.message}\n${advice}`, error.exitCode);
 }
 
 /** Installs or upgrades the service, unless a package or the user has provided one. */

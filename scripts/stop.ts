@@ -34,7 +34,7 @@ const hasService = unitState === 'enabled' || unitState === 'disabled';
 function disableService(): void {
   const argv = ['disable', '--now', '--quiet', SERVICE_UNIT];
   if (hasService && spawnSync('systemctl', argv, { stdio: 'inherit' }).status !== 0)
-    throw new CliCommandError(EXIT_CODES.failed, `Failed to disable ${SERVICE_UNIT}.`);
+    throw new CliCommandError(`Failed to disable ${SERVICE_UNIT}.`);
 }
 
 /**
@@ -49,7 +49,6 @@ async function retireService(isRunning: boolean): Promise<void> {
       if (Driver !== 'weavemesh') continue;
       if (await engines.hasContainers(socket, Name)) {
         throw new CliCommandError(
-          EXIT_CODES.failed,
           `Nothing was stopped, because containers use the Docker network "${Name}", and Docker would hang at boot without the router. Remove them first; 'docker ps -a -f network=${Name}' lists them.\nTo stop the router only until the next boot, run 'weave stop'. To upgrade, run only 'npm start'.`,
         );
       }
@@ -66,7 +65,7 @@ async function retireService(isRunning: boolean): Promise<void> {
     DEFAULT_CONTAINER_ENGINE_SOCKETS,
     DOCKER_PLUGIN_SOCKET_PATHS.mesh,
   );
-  if (problem !== undefined) throw new CliCommandError(EXIT_CODES.failed, problem);
+  if (problem !== undefined) throw new CliCommandError(problem);
 }
 
 /** Removes an empty directory, unless it is a mount point or a symbolic link to another disk. */
@@ -116,7 +115,7 @@ async function confirmPurge(): Promise<void> {
   if (losses.length === 0) return;
   for (const loss of losses) context.printNote(`Warning: ${loss}.`);
   if ((await context.host.confirm('Remove Weave Net anyway?')) === false)
-    throw new CliCommandError(EXIT_CODES.failed, 'Nothing was changed.');
+    throw new CliCommandError('Nothing was changed.');
 }
 
 async function purge(isRunning: boolean): Promise<number> {
@@ -151,7 +150,7 @@ async function purge(isRunning: boolean): Promise<number> {
 async function main(): Promise<number> {
   const isPurge = args.includes('--purge');
   if (args.some((arg) => arg !== '--purge')) {
-    throw new CliCommandError(EXIT_CODES.failed, 'Usage: npm stop [-- --purge]');
+    throw new CliCommandError('Usage: npm stop [-- --purge]');
   }
   const isRunning = await context.router.isRunning();
   if (!isPurge && !isRunning && !hasService) {
@@ -160,7 +159,7 @@ async function main(): Promise<number> {
   }
   if (!context.host.isRoot) {
     const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
-    throw new CliCommandError(EXIT_CODES.failed, `This command needs root. Run:\n    ${command}`);
+    throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
   if (isPurge) return await purge(isRunning);
   if (hasService) await retireService(isRunning);

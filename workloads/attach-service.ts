@@ -16,7 +16,7 @@ import type {
   WorkloadAttachmentInfo,
 } from '../lib/api/workload-endpoints.js';
 import { isContainerId } from '../lib/core/containers.js';
-import { errorCode, errorText, RequestError } from '../lib/core/errors.js';
+import { errorCode, errorFields, RequestError } from '../lib/core/errors.js';
 import { addHostsFileEntries } from '../lib/core/etc-hosts/container-entries.js';
 import { findContainerHostsFile } from '../lib/core/etc-hosts/io/container-hosts-file.js';
 import { singleFlight } from '../lib/core/io/waiting.js';
@@ -343,8 +343,7 @@ async function restoreContainerEtcHosts(
   } catch (error) {
     env.log.warn('failed to restore /etc/hosts entries in a restarted container', {
       container: container.slice(0, 12),
-      code: errorCode(error),
-      error: errorText(error),
+      ...errorFields(error),
     });
   }
 }

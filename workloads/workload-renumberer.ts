@@ -13,7 +13,7 @@ import type { AttachedWorkload } from '../host/linux/link-state.js';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
 import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../lib/api/cni-endpoint.js';
-import { errorCode, errorText } from '../lib/core/errors.js';
+import { errorCode, errorFields, errorText } from '../lib/core/errors.js';
 import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../lib/core/ip.js';
 import { formatIpv4 } from '../lib/core/numeric-ipv4.js';
 import type { Renumberer } from './addresses/address-service.js';
@@ -184,7 +184,7 @@ export class WorkloadRenumberer implements Renumberer {
     const signal = AbortSignal.timeout(this.#timeoutMs);
     const reply = await ask(signal).catch((error: unknown) => {
       if (signal.aborted) this.#timeoutMs = NEXT_LIMIT_MS;
-      const fields = { before, code: errorCode(error), error: errorText(error) };
+      const fields = { before, ...errorFields(error) };
       env.log.error('failed to allocate a replacement for a conflicting workload address', fields);
     });
     const after = reply?.addresses[0] ?? null;

@@ -160,13 +160,13 @@ export const allow = defineChangeCommand({
 
 async function readRuleFile(file: string, { host }: CommandContext): Promise<string> {
   const text = await host.readText(file === '-' ? null : file).catch((error: unknown) => {
-    throw new CliCommandError(EXIT_CODES.badInput, `cannot read ${file}: ${errorText(error)}`);
+    throw new CliCommandError(`cannot read ${file}: ${errorText(error)}`, EXIT_CODES.badInput);
   });
   // A command that fails at the start of a pipeline leaves stdin empty, which must not remove all
   // rules.
   if (file !== '-' || text.trim() !== '') return text;
   const message = 'stdin is empty; to remove all rules, pass a file that contains only a comment';
-  throw new CliCommandError(EXIT_CODES.badInput, message);
+  throw new CliCommandError(message, EXIT_CODES.badInput);
 }
 
 const countRules = (count: number): string => `${count} ${count === 1 ? 'rule' : 'rules'}`;
@@ -323,7 +323,7 @@ async function requireConsent(question: string, { host }: CommandContext): Promi
   const answer = await host.confirm(question);
   if (answer === true) return;
   const hint = answer === null ? ': add --yes to confirm without a terminal' : '';
-  throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
+  throw new CliCommandError(`nothing was changed${hint}`);
 }
 
 async function listRules(context: CommandContext): Promise<AllowOutcome> {

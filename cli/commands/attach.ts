@@ -8,9 +8,9 @@ import {
   type ContainerHostsFile,
   removeHostsFileEntries,
 } from '../../lib/core/etc-hosts/container-entries.js';
+import { stripPrefixLength } from '../../lib/core/ip.js';
 import {
   ADDRESS_HELP,
-  addressFromCidr,
   awaitAddressAllocation,
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
@@ -18,6 +18,7 @@ import {
 } from '../address-arguments.js';
 import { flag, list, repeatedValue, singleValue } from '../argument-types.js';
 import {
+  assertRoot,
   CliCommandError,
   type CommandContext,
   CommandUsageError,
@@ -91,7 +92,7 @@ export const attach = defineChangeCommand({
       options,
     });
     const reply = await awaitAddressAllocation(context, request);
-    const own = rewrites ? reply.addresses.map(addressFromCidr) : [];
+    const own = rewrites ? reply.addresses.map(stripPrefixLength) : [];
     const isEdited = hosts?.editContent((text) =>
       addHostsFileEntries(text, { hostnames: hosts.hostnames, addresses: own, extraLines: others }),
     );
@@ -121,9 +122,9 @@ async function findHosts(
   const hosts = await host.findContainerHostsFile(target, env['DOCKER_HOST']);
   if (hosts !== null) return hosts;
   throw new CliCommandError(
-    EXIT_CODES.badInput,
     `${target}: not a container on this host. ` +
       '--rewrite-hosts and --add-host need the id or name of a Docker or Podman container.',
+    EXIT_CODES.badInput,
   );
 }
 
@@ -135,7 +136,7 @@ async function cleanHosts(
 ): Promise<void> {
   try {
     const hosts = await host.findContainerHostsFile(target, env['DOCKER_HOST']);
-    const addresses = cidrs.map(addressFromCidr);
+    const addresses = cidrs.map(stripPrefixLength);
     hosts?.editContent((text) =>
       removeHostsFileEntries(text, { hostnames: hosts.hostnames, addresses }),
     );
@@ -194,11 +195,10 @@ export const expose = defineChangeCommand({
       await assertDnsEnabled('-h', context);
     }
     const masquerade = !args['without-masquerade'];
-    const anycast = args.anycast ? { anycast: true } : {};
     const request = context.router.call(WorkloadEndpoints.expose, {
       addresses: requested,
       masquerade,
-      ...anycast,
+      ...(args.anycast && { anycast: true }),
       ...(args.closed && { open: false }),
     });
     const reply = await awaitAddressAllocation(context, request);
@@ -211,7 +211,7 @@ export const expose = defineChangeCommand({
 
 /** Registers a DNS name for one of this host's overlay addresses, and returns whether it is new. */
 async function addName(name: string, cidr: string, context: CommandContext): Promise<boolean> {
-  const address = cidr.split('/')[0] as string;
+  const address = stripPrefixLength(cidr);
   const record = { container: 'weave:expose', name, data: { address } };
   return await context.router.addDnsRecord(record, { checkAlive: false });
 }
@@ -234,15 +234,13 @@ export const setup = defineChangeCommand({
   resultFields: [],
   async handler({ context }) {
     const { host, env } = context;
-    if (!host.isRoot) {
-      throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
-    }
+    assertRoot(host);
     const mode = env['HAIRPIN_MODE'] || 'true';
     const hairpin = /^(1|true)$/i.test(mode);
     if (!hairpin && !/^(0|false)$/i.test(mode)) {
       throw new CliCommandError(
-        EXIT_CODES.badInput,
         `HAIRPIN_MODE: expected true or false, got "${mode}"`,
+        EXIT_CODES.badInput,
       );
     }
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;

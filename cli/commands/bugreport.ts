@@ -7,7 +7,7 @@ import {
   type CommandContext,
   defineCommand,
   printResult,
-  toCliCommandError,
+  toFailureOrRethrow,
 } from '../command-interface.js';
 import { redactMessage } from '../redact-bugreport.js';
 import { runDoctor } from './doctor.js';
@@ -65,8 +65,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     try {
       return [title, await work()];
     } catch (error) {
-      const failure = toCliCommandError(error);
-      if (failure === null) throw error;
+      const failure = toFailureOrRethrow(error);
       return [title, `(none: ${failure.message})`];
     }
   };

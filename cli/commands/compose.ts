@@ -35,7 +35,7 @@ export const compose = defineChangeCommand({
   async handler({ context, NETWORK: named, f = [], p, 'env-file': envFiles = [] }) {
     // Without the plugin, the printed command would stop the project and fail to start it.
     if (!(await context.router.report()).Plugin)
-      throw new CliCommandError(EXIT_CODES.absent, "the router's Docker plugin is not running");
+      throw new CliCommandError("the router's Docker plugin is not running", EXIT_CODES.absent);
     const project = readProject(f, envFiles, p);
     const keys = Object.keys(project.networks);
     if (!named.every((key) => keys.includes(key)))
@@ -61,8 +61,7 @@ export const compose = defineChangeCommand({
       if (mode && !/^(none$|service:)/.test(mode))
         lines.push(`Service ${name} is on none of these networks: it has network_mode ${mode}.`);
     }
-    if (networks.length === 0)
-      throw new CliCommandError(EXIT_CODES.failed, `${joinLines(lines)}No network can move.`);
+    if (networks.length === 0) throw new CliCommandError(`${joinLines(lines)}No network can move.`);
 
     const { changed, options, note } = writeOverride(project, networks);
     const next = planMove(project, networks, ['docker', 'compose', ...options])

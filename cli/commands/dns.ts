@@ -9,6 +9,7 @@ import { type ContainerDnsRecord, isFeatureDisabledError } from '../../lib/api/r
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
+import { stripPrefixLength } from '../../lib/core/ip.js';
 import { findAttachments } from '../../lib/health/find-endpoint.js';
 import { list, required, singleValue } from '../argument-types.js';
 import {
@@ -18,8 +19,8 @@ import {
   CommandUsageError,
   defineChangeCommand,
   defineCommand,
-  EXIT_CODES,
   type HandlerArgs,
+  joinLines,
   printResult,
 } from '../command-interface.js';
 
@@ -113,12 +114,9 @@ async function resolveAddresses(
   const found = findAttachments(attachments, container);
   const cidrs = found.flatMap((attachment) => attachment.cidrs);
   if (cidrs.length === 0) {
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `${container} has no address on this host's bridge`,
-    );
+    throw new CliCommandError(`${container} has no address on this host's bridge`);
   }
-  return cidrs.map((cidr) => cidr.split('/')[0] as string);
+  return cidrs.map(stripPrefixLength);
 }
 
 async function buildRecords(
@@ -187,7 +185,7 @@ export const dnsLookup = defineCommand({
     parseHostName(name);
     const server = await context.router.dnsAddressAndPort();
     const addresses = await context.host.queryDnsServer(name, server);
-    printResult(context, addresses.map((address) => `${address}\n`).join(''), { name, addresses });
+    printResult(context, joinLines(addresses), { name, addresses });
   },
 });
 

@@ -9,9 +9,9 @@ import {
   CliCommandError,
   defineChangeCommand,
   defineCommand,
-  EXIT_CODES,
+  joinLines,
   printResult,
-  toCliCommandError,
+  toFailureOrRethrow,
 } from '../command-interface.js';
 
 const OWNS_NOTHING =
@@ -24,7 +24,7 @@ const check = defineCommand({
   async handler({ context }) {
     const { problems } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     const sentences = problems.length === 0 ? [NO_PROBLEMS] : problems.map(formatProblem);
-    printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { problems });
+    printResult(context, joinLines(sentences), { problems });
   },
 });
 
@@ -68,8 +68,7 @@ export const rmpeer = defineChangeCommand({
         if (reply.text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
         else replies.push(reply);
       } catch (error) {
-        const failure = toCliCommandError(error);
-        if (failure === null) throw error;
+        const failure = toFailureOrRethrow(error);
         failures.add(failure.message.trimEnd());
       }
     }
@@ -77,6 +76,6 @@ export const rmpeer = defineChangeCommand({
     if (failures.size === 0)
       return { changed: replies.some(({ changed }) => changed), text, fields: {} };
     if (!context.isJsonOutput) context.stdout(text);
-    throw new CliCommandError(EXIT_CODES.failed, [...failures].join('\n'));
+    throw new CliCommandError([...failures].join('\n'));
   },
 });

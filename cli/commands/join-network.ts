@@ -36,6 +36,7 @@ import {
   EXIT_CODES,
   IssuerUnreachableError,
   toCliCommandError,
+  toFailureOrRethrow,
 } from '../command-interface.js';
 import type { AcceptedJoin } from '../host-actions.js';
 import { formatPublicAddress } from '../request-join-invitation.js';
@@ -95,7 +96,7 @@ export async function joinNetwork(plan: JoinPlan, context: CommandContext): Prom
           : 'If that host is still starting, add --wait 5m.';
         const natAdvice = adviseOnNat(plan, { isRunning: await context.router.isRunning() });
         const text = `${error.message}\n  -> ${HOST_UNREACHABLE.advice}\n${advice}\n${natAdvice}`;
-        throw new CliCommandError(error.exitCode, text);
+        throw new CliCommandError(text, error.exitCode);
       }
       if (delayMs === first) printNote(`${error.message}\nWaiting for that host to answer.`);
       await host.sleep(Math.max(0, Math.min(delayMs, deadlineMs - host.nowMs())));
@@ -147,7 +148,6 @@ async function confirmEphemeral(plan: JoinPlan, context: CommandContext): Promis
   if (compareTokenWithMembership(token, standing) !== 'permanent') return;
   const { Name } = (await context.router.report()).Router;
   throw new CliCommandError(
-    EXIT_CODES.failed,
     `this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${Name}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
   );
 }
@@ -161,7 +161,6 @@ function isHeld(plan: JoinPlan, standing: JoinStanding): boolean {
   const result = token && compareTokenWithMembership(token, standing);
   if (result !== 'demotion') return result === 'held' || result === 'permanent';
   throw new CliCommandError(
-    EXIT_CODES.failed,
     "this host is an admin of the network, and a worker's token cannot take the password away from it. To make it a worker, run 'weave password rotate' on another admin. Nothing was changed",
   );
 }
@@ -211,7 +210,7 @@ async function confirmMembership(
   const fault = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
   if (fault === null) return;
   const text = `the router is running, but not connected to ${progress.admittedAt} yet`;
-  throw new CliCommandError(EXIT_CODES.timeout, `${text}\n${fault}`);
+  throw new CliCommandError(`${text}\n${fault}`, EXIT_CODES.timeout);
 }
 
 /** Lets the running router redeem the token, so that its workloads stay connected. */
@@ -272,11 +271,10 @@ async function joinWhileStopped(
   const args = saveJoin(joined, plan, context);
   progress.admittedAt = joined.peer ?? 'the issuer';
   await launch(args, progress, context).catch((error: unknown) => {
-    const failure = toCliCommandError(error);
-    if (failure === null) throw error;
+    const failure = toFailureOrRethrow(error);
     const advice =
       'This host has joined the network. Fix the problem, then run the same command again, which does not need a new token.';
-    throw new CliCommandError(failure.exitCode, `${failure.message}\n${advice}`);
+    throw new CliCommandError(`${failure.message}\n${advice}`, failure.exitCode);
   });
 }
 
@@ -311,7 +309,7 @@ async function dialOrListen(
   return await host.askToJoin(listener, plan.token, local).catch((error: unknown) => {
     // The advice for a failed dial does not apply.
     throw error instanceof IssuerUnreachableError
-      ? new CliCommandError(error.exitCode, error.message)
+      ? new CliCommandError(error.message, error.exitCode)
       : error;
   });
 }
@@ -338,7 +336,6 @@ function saveJoin(joined: AcceptedJoin, plan: JoinPlan, context: CommandContext)
   );
   if (foreign !== undefined) {
     throw new CliCommandError(
-      EXIT_CODES.failed,
       `${peer ?? 'the issuer'} sent the option --${foreign}, which this version does not accept from other hosts; nothing was changed`,
     );
   }

@@ -27,12 +27,11 @@ import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import {
-  CliCommandError,
+  assertRoot,
   type CommandContext,
   CommandUsageError,
   defineChangeCommand,
   defineCommand,
-  EXIT_CODES,
   joinLines,
   printResult,
 } from '../command-interface.js';
@@ -324,9 +323,7 @@ async function parseJoinArguments(
       "a join cannot be checked in advance; use 'weave launch --check-config' for the options",
     );
   }
-  if (!host.isRoot) {
-    throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
-  }
+  assertRoot(host);
   const token = hasToken
     ? (rest[0] as string)
     : await host.readJoinToken(findOptionValue('token-file', args));

@@ -25,10 +25,12 @@ import {
 } from '../after-launch.js';
 import { list, optional } from '../argument-types.js';
 import {
+  assertRoot,
   CliCommandError,
   type CommandContext,
   defineChangeCommand,
   EXIT_CODES,
+  ignoreRouterError,
 } from '../command-interface.js';
 import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
@@ -62,14 +64,10 @@ export interface RunningRouter {
 /** Returns the identity of the running router, or null if none responds. */
 async function findRouter(context: CommandContext): Promise<RunningRouter | null> {
   const format = '{{.WeaveNet.pid}} {{.Router.Name}} {{.Router.NickName}}';
-  try {
-    const body = await context.router.renderReport(format);
-    const [pid = '', name = '', ...nickname] = body.split(' ');
-    return { pid: Number(pid), name, nickname: nickname.join(' ') };
-  } catch (error) {
-    if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
-    throw error;
-  }
+  const body = await context.router.renderReport(format).catch(ignoreRouterError);
+  if (body === null) return null;
+  const [pid = '', name = '', ...nickname] = body.split(' ');
+  return { pid: Number(pid), name, nickname: nickname.join(' ') };
 }
 
 /**
@@ -88,7 +86,6 @@ export async function findRunningRouter(context: CommandContext): Promise<Runnin
   });
   if (version === null || Number.parseInt(version, 10) >= 3) return null;
   throw new CliCommandError(
-    EXIT_CODES.failed,
     `Weave Net ${version} is running on this host; stop it with 'docker stop weave'`,
   );
 }
@@ -104,7 +101,7 @@ export async function fetchRunningSettings({ router }: CommandContext): Promise<
     if (!(error instanceof ApiResponseError) || error.status !== ApiErrorStatus.absent) throw error;
     const version = await router.renderReport('{{.Version}}');
     const text = `Weave Net is already running, in version ${version}; stop it with 'docker stop weave'`;
-    throw new CliCommandError(EXIT_CODES.alreadyRunning, text);
+    throw new CliCommandError(text, EXIT_CODES.alreadyRunning);
   }
 }
 
@@ -113,7 +110,7 @@ export async function fetchRunningSettings({ router }: CommandContext): Promise<
  */
 export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): void {
   const unmet = host.unmetRequirement();
-  if (unmet !== null) throw new CliCommandError(EXIT_CODES.failed, unmet);
+  if (unmet !== null) throw new CliCommandError(unmet);
 }
 
 export const launch = defineChangeCommand({
@@ -230,9 +227,7 @@ export async function launchRouter(
   const request = parseLaunchRequest(args, context);
   // Check that the user is root before checking whether a router is already running, because the
   // second check is only reliable when it runs as root.
-  if (!host.isRoot) {
-    throw new CliCommandError(EXIT_CODES.failed, "weave must be run as 'root' when run locally");
-  }
+  assertRoot(host);
   const isCheckOnly = isSwitchOn('check-config', request.options);
   if (!isCheckOnly) checkHostRequirements(context);
   const requested = host.describeLaunch(request);
@@ -286,8 +281,7 @@ async function updateRouter(
   const request = isOutdated ? { ...given, password: null } : given;
   const plan = isOutdated ? host.describeLaunch(request) : requested;
   const before = await findRouter(context);
-  if (before === null)
-    throw new CliCommandError(EXIT_CODES.failed, 'the router stopped; try again');
+  if (before === null) throw new CliCommandError('the router stopped; try again');
   const { logFile } = request;
   if (logFile !== DEFAULT_LOG_PATH && !host.isLoggingTo(before.pid, logFile))
     settings.push('log-file');
@@ -371,17 +365,13 @@ async function waitForReload(
   const startMs = host.nowMs();
   let busyAtMs = startMs;
   while (host.nowMs() < Math.min(busyAtMs + RELOAD_TIMEOUT_MS, startMs + TAKE_OVER_TIMEOUT_MS)) {
-    const settings = await fetchRunningSettings(context).catch((error: unknown) => {
-      if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
-      throw error;
-    });
+    const settings = await fetchRunningSettings(context).catch(ignoreRouterError);
     if (settings !== null && (await isApplied(settings))) return;
     if (settings?.hasSuccessor !== false) busyAtMs = host.nowMs();
     await host.sleep(POLL_MS);
   }
   launched.restoreSettings?.();
   throw new CliCommandError(
-    EXIT_CODES.failed,
     "the router failed to apply the new settings or version, and keeps the previous ones; see 'journalctl -u weave'",
   );
 }
@@ -400,10 +390,7 @@ async function finishLaunch(
     const exited = launched.logTailIfExited();
     if (exited !== null) {
       const log = exited.log === '' ? '' : `\n${exited.log.trimEnd()}`;
-      throw new CliCommandError(
-        EXIT_CODES.failed,
-        `the router exited during startup; see ${request.logFile}${log}`,
-      );
+      throw new CliCommandError(`the router exited during startup; see ${request.logFile}${log}`);
     }
     const router = await findRouter(context);
     // Another router may be answering on the same socket, so check that the reply came from the
@@ -419,8 +406,8 @@ async function finishLaunch(
     }
     if (host.nowMs() > deadlineMs) {
       throw new CliCommandError(
-        EXIT_CODES.timeout,
         `the router did not respond within ${timeoutMs / 1000} s; see ${request.logFile}`,
+        EXIT_CODES.timeout,
       );
     }
     await host.sleep(POLL_MS);
@@ -447,7 +434,7 @@ export function parseLaunchRequest(
     const arg = withTwoDashes(args[i] as string);
     const match = /^--(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
     if (arg === '--version')
-      throw new CliCommandError(EXIT_CODES.badInput, "--version: use 'weave version'");
+      throw new CliCommandError("--version: use 'weave version'", EXIT_CODES.badInput);
     if (arg === '--no-restart') {
       startsAtBoot = false;
     } else if (match === null) {
@@ -455,7 +442,7 @@ export function parseLaunchRequest(
     } else {
       const value = match[2] ?? args[++i];
       if (value === undefined) {
-        throw new CliCommandError(EXIT_CODES.badInput, `${arg} needs a value`);
+        throw new CliCommandError(`${arg} needs a value`, EXIT_CODES.badInput);
       }
       if (match[1] === 'log-file') logFile = value;
       else if (match[1] === 'password') password = value;
@@ -492,7 +479,7 @@ const FIXED_OPTIONS: Readonly<Record<string, string>> = {
 };
 
 const refuse = (reason: string): CliCommandError =>
-  new CliCommandError(EXIT_CODES.alreadyRunning, `Weave Net is already running ${reason}`);
+  new CliCommandError(`Weave Net is already running ${reason}`, EXIT_CODES.alreadyRunning);
 
 /**
  * Returns the names of the settings that a restart would change. The list is empty if the router

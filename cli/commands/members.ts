@@ -23,7 +23,6 @@ import {
   CommandUsageError,
   defineChangeCommand,
   defineCommand,
-  EXIT_CODES,
   type HandlerArgs,
   joinLines,
 } from '../command-interface.js';
@@ -179,8 +178,6 @@ function parseSinceMs(text: string): number {
   return Math.max(sinceMs, 0);
 }
 
-const fail = (text: string) => new CliCommandError(EXIT_CODES.failed, text);
-
 /**
  * Returns the peer name of the one host that matches `query`.
  * @param removedAdvice The advice to print if that host has already been removed.
@@ -193,7 +190,7 @@ export function findHost(
   const { peer, revoked } = matchHost(query, report);
   if (peer !== null) return peer;
   const shown = quoteNickname(query);
-  throw fail(
+  throw new CliCommandError(
     revoked.length > 0
       ? `${shown} has already been removed; ${removedAdvice}`
       : `no host ${shown} in this network; 'weave status members' lists them`,
@@ -211,7 +208,7 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
   if (peer === null && gone.length > 0) return gone;
   const hasExpiries = report.WeaveNet?.members?.removed.some(({ reason }) => reason === 'expired');
   if (peer === null && revoked.length === 0 && hasExpiries) {
-    throw fail(
+    throw new CliCommandError(
       `no host ${quoteNickname(query)} in this network; 'weave status members' lists them. If it is an ephemeral host that expired a while ago, its token still works: find the token with 'weave join-token list', and run 'weave join-token revoke ID'`,
     );
   }
@@ -222,7 +219,7 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
 function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
   const members = extras?.members ?? null;
   if (members === null) {
-    throw fail(
+    throw new CliCommandError(
       'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
     );
   }
@@ -248,7 +245,7 @@ function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
   const peer = matches[0]?.peer ?? null;
   if (matches.every((match) => match.peer === peer)) return { peer, revoked };
   const choices = matches.map(({ peer, fingerprint }) => `${peer} (${fingerprint ?? 'no key'})`);
-  throw fail(
+  throw new CliCommandError(
     `several hosts are named ${quoteNickname(query)}; choose one by peer name or fingerprint, which 'weave status' shows on each host: ${choices.join(', ')}`,
   );
 }
@@ -280,5 +277,5 @@ async function confirm(
   const answer = await host.confirm(question);
   if (answer === true) return;
   const hint = answer === null ? '; add --yes to confirm without a terminal' : '';
-  throw new CliCommandError(EXIT_CODES.failed, `nothing was changed${hint}`);
+  throw new CliCommandError(`nothing was changed${hint}`);
 }

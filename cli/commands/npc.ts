@@ -1,7 +1,12 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
 import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.js';
 import { optional, required } from '../argument-types.js';
-import { type CommandContext, defineCommand, printResult } from '../command-interface.js';
+import {
+  type CommandContext,
+  defineCommand,
+  joinLines,
+  printResult,
+} from '../command-interface.js';
 
 const explain = defineCommand({
   command: 'explain <FROM> <TO> [PORT]',
@@ -16,7 +21,7 @@ const explain = defineCommand({
       .positional('PORT', optional('PORT[/tcp|udp|sctp]')),
   async handler({ context, FROM: from, TO: to, PORT: port = '' }) {
     const reply = await context.router.call(PolicyEndpoints.explain, { from, to, port });
-    printResult(context, reply.lines.map((line) => `${line}\n`).join(''), reply);
+    printResult(context, joinLines(reply.lines), reply);
   },
 });
 

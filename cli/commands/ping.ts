@@ -23,6 +23,7 @@ import {
   type CommandContext,
   defineCommand,
   EXIT_CODES,
+  printResult,
 } from '../command-interface.js';
 import {
   assertOnOverlay,
@@ -172,7 +173,7 @@ class PingSession {
       ({ peer } = await router.call(PING_ENDPOINT, { address }));
     if (peer === null) {
       const text = `cannot test packet sizes: unable to find the host of ${this.#target.label}, which is not replying`;
-      throw new CliCommandError(EXIT_CODES.failed, text);
+      throw new CliCommandError(text);
     }
     const neighbour = this.#nextHop(peer);
     const mtu = getLinkDetails(neighbour, this.#report)?.mtu ?? 0;
@@ -192,8 +193,7 @@ class PingSession {
     }
     const isPodNetwork = this.#report.WeaveNet?.podNetwork != null;
     const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);
-    if (isJsonOutput) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
-    else stdout(`${verdict}\n`);
+    printResult(this.#context, `${verdict}\n`, { peer, mtu, sizes: results, verdict });
     return results.some(({ answers }) => answers > 0) ? EXIT_CODES.ok : EXIT_CODES.failed;
   }
 
@@ -243,15 +243,15 @@ class PingSession {
     const { Name: localPeer } = this.#report.Router;
     if (peer === localPeer) {
       throw new CliCommandError(
-        EXIT_CODES.badInput,
         `cannot ping ${this.#target.label}, because it is the local host`,
+        EXIT_CODES.badInput,
       );
     }
     const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
     const text = `no route to ${this.#target.label}: the host is ${this.#absenceOf(peer)}`;
-    throw new CliCommandError(EXIT_CODES.failed, appendHostProblem(text, peer, this.#report));
+    throw new CliCommandError(appendHostProblem(text, peer, this.#report));
   }
 
   #absenceOf(peer: string | null): string {

@@ -2,9 +2,13 @@
 
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import { formatEvent, formatLocalTime } from '../../lib/api/overview-format.js';
-import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.js';
 import { singleValue } from '../argument-types.js';
-import { CliCommandError, defineCommand, EXIT_CODES, printResult } from '../command-interface.js';
+import {
+  CliCommandError,
+  defineCommand,
+  ignoreRouterError,
+  printResult,
+} from '../command-interface.js';
 
 // `weave report [-f TEMPLATE]` prints the router's complete state.
 // Source: docs/weave-net-2/cli.md 5, docs/weave-net-2/http-api.md 8.
@@ -49,12 +53,8 @@ export const version = defineCommand({
   command: 'version',
   describe: 'show the version of the router',
   async handler({ context }) {
-    const text = await context.router.renderReport('{{ .Version }}').catch((error: unknown) => {
-      if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) {
-        return context.host.version;
-      }
-      throw error;
-    });
+    const running = await context.router.renderReport('{{ .Version }}').catch(ignoreRouterError);
+    const text = running ?? context.host.version;
     printResult(context, `weave ${text}\n`, { version: text });
   },
 });
@@ -69,10 +69,7 @@ export const dockerBridgeIp = defineCommand({
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
     const address = context.host.interfaceAddress(name);
     if (address === null) {
-      throw new CliCommandError(
-        EXIT_CODES.failed,
-        `Cannot find an IPv4 address on the Docker bridge "${name}".`,
-      );
+      throw new CliCommandError(`Cannot find an IPv4 address on the Docker bridge "${name}".`);
     }
     // Omit the trailing newline, for compatibility with Weave Net 2.
     printResult(context, address, { address });

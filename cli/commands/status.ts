@@ -9,7 +9,7 @@ import {
   type CommandContext,
   defineCommand,
   failIfRouterUnreachable,
-  toCliCommandError,
+  toFailureOrRethrow,
 } from '../command-interface.js';
 import { formatStatusSummary } from '../status-summary.js';
 import { printPolicyStatus } from './npc.js';
@@ -101,8 +101,7 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
     ]);
     return formatStatusSummary(overview, report);
   } catch (error) {
-    const failure = toCliCommandError(error);
-    if (failure === null) throw error;
+    const failure = toFailureOrRethrow(error);
     printNote(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);
     return null;
   }

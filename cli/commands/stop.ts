@@ -7,10 +7,10 @@ import { isRevokedStatus } from '../../lib/health/connection-problems.js';
 import { getMembershipState } from '../../lib/health/host-health.js';
 import { flag } from '../argument-types.js';
 import {
+  assertRoot,
   CliCommandError,
   type CommandContext,
   defineChangeCommand,
-  EXIT_CODES,
 } from '../command-interface.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
@@ -75,18 +75,12 @@ export const reset = defineChangeCommand({
         );
       }
     } else {
-      if (!context.host.isRoot) {
-        throw new CliCommandError(
-          EXIT_CODES.failed,
-          "weave must be run as 'root' when run locally",
-        );
-      }
+      assertRoot(context.host);
       // No router is running. If the host is already clean, succeed without --force, because
       // scripts often run `weave reset` on such a host.
       changed = hasLeftovers(context);
       if (!force && changed) {
         throw new CliCommandError(
-          EXIT_CODES.failed,
           'ERROR: weave is not running; unable to remove from cluster.\n' +
             "Use 'weave reset --force' to clean up this host anyway.",
         );
@@ -107,7 +101,7 @@ export const reset = defineChangeCommand({
     for (const problem of problems) context.printNote(`Warning: ${problem}`);
     if (problems.length > 0) {
       const text = "Cleanup is incomplete. Fix the errors above, then run 'weave reset --force'.";
-      throw new CliCommandError(EXIT_CODES.failed, text);
+      throw new CliCommandError(text);
     }
     const notes = router === null && changed && !context.isJsonOutput ? [LEFT_SILENTLY] : [];
     return { changed, text: '', fields: {}, notes };

@@ -17,7 +17,7 @@ import {
 import type { FlowReport } from '../../lib/api/status-report.js';
 import { compareSeverities } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
-import { defineCommand } from '../command-interface.js';
+import { defineCommand, joinLines } from '../command-interface.js';
 import { formatTable } from '../format-table.js';
 import { formatProblemList } from '../status-summary.js';
 
@@ -119,15 +119,15 @@ function render(overview: NetworkOverview, view: TopView, rows: number): string 
   const flowLines = view.flows === null ? 0 : flows.length + 2;
   const shown = hosts.slice(0, Math.max(3, rows - OTHER_LINES - problems.length - flowLines));
   const more = hosts.length - shown.length;
-  return [
-    `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}\n`,
-    ...problems.map((line) => `${line}\n`),
-    ...(hosts.length === 0 ? [] : table(COLUMNS, shown.map(hostCells))),
-    ...(more > 0 ? [`… and ${more} more\n`] : []),
-    ...(view.flows === null ? [] : table(FLOW_COLUMNS, flows.map(flowCells))),
-    ...(drops.length > 0 ? ['\nDropped since the last update:\n'] : []),
-    ...drops.slice(0, 3).map(({ text, count }) => `  ${count} ${text}\n`),
-  ].join('');
+  return joinLines([
+    `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}`,
+    ...problems,
+    ...(hosts.length === 0 ? [] : ['', ...formatTable(COLUMNS, shown.map(hostCells))]),
+    ...(more > 0 ? [`… and ${more} more`] : []),
+    ...(view.flows === null ? [] : ['', ...formatTable(FLOW_COLUMNS, flows.map(flowCells))]),
+    ...(drops.length > 0 ? ['\nDropped since the last update:'] : []),
+    ...drops.slice(0, 3).map(({ text, count }) => `  ${count} ${text}`),
+  ]);
 }
 
 function hostCells({ nickname, address, state, path, rates }: TopHost): string[] {
@@ -135,17 +135,18 @@ function hostCells({ nickname, address, state, path, rates }: TopHost): string[]
   if (path === null) return [...first, HOST_STATE_LABELS[state]];
   const { roundTripMs: ms, lossPercent: loss } = path;
   return [
-    ...[...first, HOST_STATE_LABELS[state]],
-    ...[ms === null ? '-' : formatLatency(ms), loss === null ? '-' : `${loss} %`],
-    ...[formatBitRate(rates.sent), formatBitRate(rates.received)],
+    ...first,
+    HOST_STATE_LABELS[state],
+    ms === null ? '-' : formatLatency(ms),
+    loss === null ? '-' : `${loss} %`,
+    formatBitRate(rates.sent),
+    formatBitRate(rates.received),
   ];
 }
 
 const flowCells = ({ from, to, service, bytesPerSecond }: FlowReport): string[] => [
-  ...[from, to, service, formatBitRate(8 * bytesPerSecond)],
+  from,
+  to,
+  service,
+  formatBitRate(8 * bytesPerSecond),
 ];
-
-/** Formats a table, preceded by an empty line. */
-function table(titles: readonly string[], rows: readonly (readonly string[])[]): string[] {
-  return ['', ...formatTable(titles, rows)].map((line) => `${line}\n`);
-}

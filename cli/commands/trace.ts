@@ -1,6 +1,10 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import { AllowRuleEndpoints, LanRouteEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
+import {
+  type AdvertisedRouteInfo,
+  AllowRuleEndpoints,
+  LanRouteEndpoints,
+} from '../../lib/api/allow-and-route-endpoints.js';
 import {
   type Delivery,
   PolicyEndpoints,
@@ -115,12 +119,13 @@ export const trace = defineCommand({
   },
 });
 
-const formatPolicies = ({ lines }: PolicyVerdict): string => `Policies: ${lines.join('\n  ')}\n`;
+const formatPolicies = ({ lines }: PolicyExplanationReply): string =>
+  `Policies: ${lines.join('\n  ')}\n`;
 
 interface Network {
   readonly report: RouterStatusReport;
   readonly attachments: readonly WorkloadAttachmentInfo[];
-  readonly routes: readonly LanRoute[];
+  readonly routes: readonly AdvertisedRouteInfo[];
 }
 
 /**
@@ -236,10 +241,8 @@ async function tracePath(
   return { text: text.join(''), lost, mismatch, path };
 }
 
-type LanRoute = { readonly network: string; readonly activeGateway: string | null };
-
 /** Returns the advertised networks that contain an end's address, most specific first. */
-const findRoutesTo = ({ address }: ResolvedEndpoint, routes: readonly LanRoute[]) =>
+const findRoutesTo = ({ address }: ResolvedEndpoint, routes: readonly AdvertisedRouteInfo[]) =>
   routes
     .map(({ network, activeGateway }) => ({ cidr: parseCidr(network), activeGateway }))
     .filter(({ cidr }) => address !== null && cidrContains(cidr, parseIp(address)))
@@ -252,7 +255,7 @@ const findRoutesTo = ({ address }: ResolvedEndpoint, routes: readonly LanRoute[]
  */
 async function locate(
   found: ResolvedEndpoint,
-  advertised: readonly LanRoute[],
+  advertised: readonly AdvertisedRouteInfo[],
   report: RouterStatusReport,
   context: CommandContext,
 ): Promise<ResolvedEndpoint> {
@@ -278,11 +281,8 @@ async function probeFirewall(
     report,
     attachments,
     ...ends
-  }: Pick<TracedFlow, 'source' | 'destination'> & {
-    readonly port: PortSpec;
-    readonly report: RouterStatusReport;
-    readonly attachments: readonly WorkloadAttachmentInfo[];
-  },
+  }: Pick<TracedFlow, 'source' | 'destination'> &
+    Omit<Network, 'routes'> & { readonly port: PortSpec },
   { router, host }: CommandContext,
 ): Promise<readonly Problem[]> {
   const protocol = ({ TCP: 'tcp', UDP: 'udp', SCTP: null } as const)[port.protocol];
@@ -304,13 +304,7 @@ async function probeFirewall(
   }
 }
 
-interface PolicyVerdict {
-  /** Whether the connection is allowed, or null if this host cannot determine that. */
-  readonly allowed: boolean | null;
-  readonly lines: readonly string[];
-}
-
-const notChecked = (reason: string): PolicyVerdict => ({
+const notChecked = (reason: string): PolicyExplanationReply => ({
   allowed: null,
   lines: [`not checked, because ${reason}`],
 });
@@ -325,7 +319,7 @@ async function explainPolicies(
   port: string,
   report: RouterStatusReport,
   { router }: CommandContext,
-): Promise<PolicyVerdict> {
+): Promise<PolicyExplanationReply> {
   // The destination's host enforces the rules, with its own copy of them and of the source's name.
   const stale = listOutOfSyncHosts(report).find(
     ({ name }) => name === source.peer || name === destination.peer,

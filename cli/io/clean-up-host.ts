@@ -8,7 +8,7 @@ import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resou
 import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import { listStateFiles, removeStateFiles } from '../../lib/api/io/state-files.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+import { CliCommandError } from '../command-interface.js';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router
@@ -32,7 +32,7 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
  */
 export function findLeftoverResources(): string[] {
   const { lines, fault } = run();
-  if (fault !== null) throw new CliCommandError(EXIT_CODES.failed, fault);
+  if (fault !== null) throw new CliCommandError(fault);
   const paths = listDbPrefixes().flatMap(listStateFiles);
   return [...lines, ...paths.map((path) => `stored state: ${path}`)];
 }

@@ -5,7 +5,7 @@ import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.js';
 import { errorText } from '../../lib/core/errors.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+import { CliCommandError } from '../command-interface.js';
 import {
   redactCommandOutput,
   redactConfigFile,
@@ -125,7 +125,7 @@ export function saveBugReportFile(text: string, file: string | null): string {
     writeFileSync(path, text, { mode: 0o600, flag: 'wx' });
   } catch (error) {
     const reason = errorText(error);
-    throw new CliCommandError(EXIT_CODES.failed, `failed to write the bug report: ${reason}`);
+    throw new CliCommandError(`failed to write the bug report: ${reason}`);
   }
   return path;
 }

@@ -5,7 +5,7 @@
 import { spawnSync } from 'node:child_process';
 import { appendFileSync, existsSync, readFileSync, realpathSync, writeFileSync } from 'node:fs';
 import { parseEnv } from 'node:util';
-import { CliCommandError, EXIT_CODES, joinLines } from '../command-interface.js';
+import { CliCommandError, joinLines } from '../command-interface.js';
 
 export interface ComposeNetwork {
   /** The name in Docker, which normally starts with the project's. */
@@ -40,7 +40,7 @@ const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
 const HEADER = "# Written by 'weave compose'.\nnetworks:\n";
 const SETTINGS = ': { driver: weavemesh, ipam: { driver: weavemesh } }';
 
-const fail = (message: string) => new CliCommandError(EXIT_CODES.failed, message);
+const fail = (message: string) => new CliCommandError(message);
 const read = (path: string): string => (existsSync(path) ? readFileSync(path, 'utf8') : '');
 const repeat = (option: string, values: string[]) => values.flatMap((value) => [option, value]);
 

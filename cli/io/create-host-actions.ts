@@ -167,7 +167,7 @@ function describeLaunch(request: LaunchRequest): RequestedSettings {
   // With --check-config, the router reports all errors, and does not record them as a failed start.
   const args = ['--check-config', '--print-identity', ...request.options];
   const { status, stdout, stderr, error } = runWeaver(args, buildDaemonEnvironment(request));
-  if (status !== 0) throw new CliCommandError(status ?? 1, error?.message ?? stderr.trimEnd());
+  if (status !== 0) throw new CliCommandError(error?.message ?? stderr.trimEnd(), status ?? 1);
   const requested = JSON.parse(stdout) as RequestedSettings;
   return usesHostConfigFile(requested) ? { ...requested, overrideWarnings: [] } : requested;
 }
@@ -220,8 +220,8 @@ async function queryDnsServer(name: string, server: string): Promise<readonly st
       if (DNS_NO_RESULT.has(code)) return [];
       const isSilent = code === 'ETIMEOUT' || code === 'ECONNREFUSED';
       throw new CliCommandError(
-        isSilent ? EXIT_CODES.refused : EXIT_CODES.failed,
         `the query to the DNS server at ${server} failed: ${message}`,
+        isSilent ? EXIT_CODES.refused : EXIT_CODES.failed,
       );
     }
   };

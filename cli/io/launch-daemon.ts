@@ -50,6 +50,10 @@ import { assertPasswordIsSingleLine, retirePasswordFile, savePassword } from './
 /** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;
 
+/** Runs a systemctl command on the router's unit. */
+const systemctl = (...args: string[]) =>
+  spawnSync('systemctl', [...args, UNIT], { encoding: 'utf8' });
+
 /**
  * Reports whether the systemd unit is installed.
  * @throws {CliCommandError} If it is masked, or if it starts a different program.
@@ -58,11 +62,10 @@ function serviceIsInstalled(): boolean {
   const { state, path } = readServiceUnit() ?? { state: 'missing', path: '' };
   if (state === 'masked') {
     const text = `${UNIT} is masked; run 'systemctl unmask weave', and try again`;
-    throw new CliCommandError(EXIT_CODES.failed, text);
+    throw new CliCommandError(text);
   }
   if (state !== 'foreign') return state !== 'missing';
   throw new CliCommandError(
-    EXIT_CODES.failed,
     `${path} was installed by another version of Weave Net, such as Weave Net 2. ` +
       "Remove it, run 'systemctl daemon-reload', and try again",
   );
@@ -83,8 +86,8 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     if (fstatSync(log).isFile()) fchmodSync(log, 0o600);
   } catch (error) {
     throw new CliCommandError(
-      EXIT_CODES.badInput,
       `--log-file: cannot open the log file for writing: ${errorText(error)}`,
+      EXIT_CODES.badInput,
     );
   }
   const logStart = fstatSync(log).size;
@@ -137,12 +140,12 @@ export function saveSettingsAndStartRouter(
   if (!usesHostConfigFile(plan)) {
     if (!isService) return launchDaemon(request, program);
     const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
-    throw new CliCommandError(EXIT_CODES.badInput, `--config: ${text}`);
+    throw new CliCommandError(`--config: ${text}`, EXIT_CODES.badInput);
   }
   if (isService && request.logFile !== DEFAULT_LOG_PATH) {
     throw new CliCommandError(
-      EXIT_CODES.badInput,
       "--log-file: the systemd service logs to the journal; omit the option, and use 'journalctl -u weave'",
+      EXIT_CODES.badInput,
     );
   }
   if (isService) checkPathsAccessibleToService(request.options);
@@ -195,8 +198,7 @@ export function saveLaunchSettings(
   if (!usesHostConfigFile(plan)) return { changed: false, notes: [] };
   const isService = serviceIsInstalled();
   if (isService) checkPathsAccessibleToService(request.options);
-  const startsAtBoot = (): boolean =>
-    isService && spawnSync('systemctl', ['is-enabled', '--quiet', UNIT]).status === 0;
+  const startsAtBoot = (): boolean => isService && systemctl('is-enabled', '--quiet').status === 0;
   const readState = (): string =>
     JSON.stringify([readSettings(), readIfExists(DEFAULT_PASSWORD_PATH), startsAtBoot()]);
   const before = readState();
@@ -218,9 +220,8 @@ export function saveLaunchSettings(
 export function waitForStartingService(): void {
   const { state = 'missing' } = readServiceUnit() ?? {};
   if (['missing', 'masked', 'foreign'].includes(state)) return;
-  const args = ['show', '--property=SubState', '--value', UNIT];
-  const { stdout } = spawnSync('systemctl', args, { encoding: 'utf8' });
-  if (/^start/.test(stdout ?? '')) spawnSync('systemctl', ['start', UNIT]);
+  const { stdout } = systemctl('show', '--property=SubState', '--value');
+  if (/^start/.test(stdout ?? '')) systemctl('start');
 }
 
 export function isLoggingTo(pid: number, file: string): boolean {
@@ -264,30 +265,30 @@ function save({ password }: LaunchRequest, { configFile: { path, text } }: Launc
     // If the path is a symlink, edit its target instead of replacing the link.
     editFile(existsSync(path) ? realpathSync(path) : path, () => text, { createIfMissing: true });
   } catch (error) {
-    throw new CliCommandError(EXIT_CODES.failed, `cannot write ${path}: ${errorText(error)}`);
+    throw new CliCommandError(`cannot write ${path}: ${errorText(error)}`);
   }
 }
 
 function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
   // If the service is already running (`weave launch --take-over`), `systemctl start` would do
   // nothing. Use `systemctl reload` in that case.
-  const isRunning = spawnSync('systemctl', ['is-active', '--quiet', UNIT]).status === 0;
+  const isRunning = systemctl('is-active', '--quiet').status === 0;
   const start = isRunning ? 'reload' : 'start';
-  const result = spawnSync('systemctl', [start, UNIT], { encoding: 'utf8' });
+  const result = systemctl(start);
   if (result.status !== 0) {
     // Stop the unit, or systemd would keep trying to restart it.
-    if (!isRunning) spawnSync('systemctl', ['stop', UNIT]);
+    if (!isRunning) systemctl('stop');
     restore();
     const args = ['--unit', UNIT, '--identifier=weave', '--lines=5', '--output=cat', '--no-pager'];
     const log = spawnSync('journalctl', args, { encoding: 'utf8' }).stdout ?? '';
     const text = `${(result.stderr ?? '').trim()}\n${log}`.trimEnd();
-    throw new CliCommandError(EXIT_CODES.failed, `systemctl ${start} ${UNIT} failed: ${text}`);
+    throw new CliCommandError(`systemctl ${start} ${UNIT} failed: ${text}`);
   }
   // The unit has Type=notify, so `systemctl start` has waited until the router was ready.
   const notes = setStartAtBoot(request);
   const restoreSettings = (): void => {
     restore();
-    spawnSync('systemctl', ['reload', UNIT]);
+    systemctl('reload');
   };
   return { pid: null, logTailIfExited: () => null, notes, restoreSettings };
 }
@@ -295,7 +296,7 @@ function startService(request: LaunchRequest, restore: () => void): LaunchedRout
 /** Enables or disables the unit. Returns a warning if it could not be enabled. */
 function setStartAtBoot({ startsAtBoot }: LaunchRequest): string[] {
   const verb = startsAtBoot ? 'enable' : 'disable';
-  const { status, stderr } = spawnSync('systemctl', [verb, UNIT], { encoding: 'utf8' });
+  const { status, stderr } = systemctl(verb);
   const hasFailed = status !== 0 && startsAtBoot;
   return hasFailed ? [`Warning: the router will not start at boot: ${stderr.trim()}`] : [];
 }
@@ -348,7 +349,7 @@ export function buildDaemonEnvironment(request: LaunchRequest): NodeJS.ProcessEn
  */
 export function checkPathsAccessibleToService(options: readonly string[]): void {
   const error = findOptionHiddenFromService(options);
-  if (error !== null) throw new CliCommandError(EXIT_CODES.badInput, error);
+  if (error !== null) throw new CliCommandError(error, EXIT_CODES.badInput);
 }
 
 /**
@@ -385,7 +386,7 @@ export async function withLaunchLock<T>(work: () => Promise<T>): Promise<T> {
     }
     if (performance.now() > deadlineMs) {
       const text = `another 'weave launch' or 'weave join' has not finished; find it with 'ss -xlp | grep ${NAME}'`;
-      throw new CliCommandError(EXIT_CODES.timeout, text);
+      throw new CliCommandError(text, EXIT_CODES.timeout);
     }
   }
   try {

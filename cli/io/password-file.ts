@@ -19,10 +19,7 @@ export function savePassword(password: string | null, path: string): void {
     mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
     replaceFileSync(path, password === null ? '' : `${password}\n`);
   } catch (error) {
-    throw new CliCommandError(
-      EXIT_CODES.failed,
-      `failed to store the network password: ${errorText(error)}`,
-    );
+    throw new CliCommandError(`failed to store the network password: ${errorText(error)}`);
   }
 }
 
@@ -58,7 +55,7 @@ export function retirePasswordFile(path: string): RetiredPasswordFile {
 export function assertPasswordIsSingleLine(password: string): void {
   if (!/[\r\n]/.test(password)) return;
   throw new CliCommandError(
-    EXIT_CODES.badInput,
     'the network password contains a line break (possibly at the end), which cannot be stored in a password file; use a password without line breaks on all hosts',
+    EXIT_CODES.badInput,
   );
 }

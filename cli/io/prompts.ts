@@ -17,7 +17,7 @@ async function ask(prompt: string): Promise<string> {
   lines.close();
   if (answer !== undefined) return answer.trim();
   process.stderr.write('\n');
-  throw new CliCommandError(EXIT_CODES.failed, 'nothing was changed');
+  throw new CliCommandError('nothing was changed');
 }
 
 /** Asks a yes/no question that defaults to no. Returns null if stdin is not a terminal. */
@@ -33,7 +33,7 @@ export async function readJoinToken(file: string | null): Promise<string> {
   try {
     if (file !== null) return readFileSync(file, 'utf8').trim();
   } catch (error) {
-    throw new CliCommandError(EXIT_CODES.badInput, `--token-file: ${errorText(error)}`);
+    throw new CliCommandError(`--token-file: ${errorText(error)}`, EXIT_CODES.badInput);
   }
   if (process.stdin.isTTY) return await ask('Join token: ');
   for await (const line of createInterface({ input: process.stdin })) return line.trim();

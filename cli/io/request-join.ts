@@ -33,7 +33,7 @@ export async function askToJoin(
   },
 ): Promise<AcceptedJoin> {
   const token = parseJoinToken(text);
-  if (token === null) throw new CliCommandError(EXIT_CODES.badInput, INVALID_JOIN_TOKEN_MESSAGE);
+  if (token === null) throw new CliCommandError(INVALID_JOIN_TOKEN_MESSAGE, EXIT_CODES.badInput);
   // Load the crypto modules lazily, because no other command needs them.
   const { redeemJoinToken } = await import('../../lib/api/join/io/redeem-join-token.js');
   const { getRoleAfterJoin, removePendingJoin, saveJoinHistory, savePendingJoin } = await import(
@@ -55,7 +55,7 @@ export async function askToJoin(
           error.message,
           error.code === 'join-issuer-offline',
         );
-      throw new CliCommandError(EXIT_CODES.failed, error.message);
+      throw new CliCommandError(error.message);
     },
   );
   const { grant } = join;
@@ -72,10 +72,7 @@ export async function askToJoin(
         errorCode(error) === 'ca-key-retired'
           ? ''
           : '\nFix the problem, then run the same command again';
-      throw new CliCommandError(
-        EXIT_CODES.failed,
-        `failed to complete the join: ${errorText(error)}${advice}`,
-      );
+      throw new CliCommandError(`failed to complete the join: ${errorText(error)}${advice}`);
     }
   };
   const { peer, options } = lastJoin;

@@ -10,7 +10,6 @@
  */
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
-import { fileURLToPath } from 'node:url';
 import { findProgram, parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { buildNodePrograms } from './build-node-programs.js';
 import { buildDebianPackage } from './debian-package.js';
@@ -22,7 +21,7 @@ const PACKAGES = [
   ['rpm', 'rpmbuild', buildRpmPackage],
 ] as const;
 
-const dist = join(dirname(fileURLToPath(import.meta.url)), '../..');
+const dist = join(import.meta.dirname, '../..');
 const root = dirname(dist);
 const DEFAULT_OUT = join(root, 'dist-packages');
 const { values } = parseProgramOptions({

@@ -14,7 +14,6 @@ import {
   PRE_REMOVE_SCRIPT,
 } from './maintainer-scripts.js';
 import {
-  type DistributionInstallPaths,
   gzipText,
   MAINTAINER,
   normalizeFileModes,
@@ -31,7 +30,7 @@ const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',
   arm64: 'arm64',
 };
-const LAYOUT: DistributionInstallPaths = { zshCompletions: 'usr/share/zsh/vendor-completions' };
+const ZSH_COMPLETIONS_DIR = 'usr/share/zsh/vendor-completions';
 
 const COPYRIGHT = `Weave Net in TypeScript
 
@@ -80,7 +79,7 @@ export function buildDebianPackage(
   { architecture, compressed }: PackageTarget,
 ): string {
   const tree = join(out, `debian-${architecture}`);
-  const { version } = populatePackageTree(root, programs, tree, LAYOUT);
+  const { version } = populatePackageTree(root, programs, tree, ZSH_COMPLETIONS_DIR);
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
   writePackageFile(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
   writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, COPYRIGHT);

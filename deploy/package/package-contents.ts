@@ -38,11 +38,6 @@ export interface PackageTarget {
   readonly compressed: boolean;
 }
 
-/** Installation paths that differ between distributions. */
-export interface DistributionInstallPaths {
-  readonly zshCompletions: string;
-}
-
 export interface PackageMetadata {
   readonly version: string;
   readonly license: string;
@@ -97,12 +92,12 @@ export function populatePackageTree(
   root: string,
   programs: string,
   tree: string,
-  layout: DistributionInstallPaths,
+  zshCompletionsDir: string,
 ): PackageMetadata {
   const { license } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   rmSync(tree, { recursive: true, force: true });
   cpSync(programs, join(tree, PACKAGE_HOME), { recursive: true });
-  writeSystemFiles(root, tree, layout);
+  writeSystemFiles(root, tree, zshCompletionsDir);
   for (const file of SBOM_AND_LICENCE_FILES) {
     renameSync(join(tree, PACKAGE_HOME, file), join(tree, PACKAGE_DOC_DIR, file));
   }
@@ -110,11 +105,7 @@ export function populatePackageTree(
 }
 
 /** Adds the files outside PACKAGE_HOME to `tree`, such as the units and the man pages. */
-export function writeSystemFiles(
-  root: string,
-  tree: string,
-  layout: DistributionInstallPaths,
-): void {
+export function writeSystemFiles(root: string, tree: string, zshCompletionsDir: string): void {
   const version = readPackageVersion(import.meta.url);
   const write = (path: string, content: string | Uint8Array): void =>
     writePackageFile(tree, path, content);
@@ -133,7 +124,7 @@ export function writeSystemFiles(
   write('usr/share/man/man8/weave-net.8.gz', gzipText(renderCniPluginManPage(version)));
   write('usr/share/man/man5/weave.yaml.5.gz', gzipText(renderConfigFileManPage(version)));
   write('usr/share/bash-completion/completions/weave', generateCompletionScript('bash'));
-  write(`${layout.zshCompletions}/_weave`, generateCompletionScript('zsh'));
+  write(`${zshCompletionsDir}/_weave`, generateCompletionScript('zsh'));
   write('usr/share/fish/vendor_completions.d/weave.fish', generateCompletionScript('fish'));
   for (const file of ['alerts.yaml', 'dashboard.json']) {
     const source = join(root, 'deploy/kubernetes/chart/monitoring', file);

@@ -18,7 +18,6 @@ import { listRequiredSharedLibraries } from './elf-files.js';
 import type { Architecture } from './executables.js';
 import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.js';
 import {
-  type DistributionInstallPaths,
   MAINTAINER,
   normalizeFileModes,
   PACKAGE_DESCRIPTION,
@@ -35,7 +34,7 @@ const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',
   arm64: 'aarch64',
 };
-const LAYOUT: DistributionInstallPaths = { zshCompletions: 'usr/share/zsh/site-functions' };
+const ZSH_COMPLETIONS_DIR = 'usr/share/zsh/site-functions';
 
 /**
  * Returns the entries of the `%files` section. Directories shared with other packages are excluded.
@@ -109,7 +108,7 @@ export function buildRpmPackage(
 ): string {
   const work = join(out, `rpm-${architecture}`);
   const tree = join(work, 'tree');
-  const metadata = populatePackageTree(root, programs, tree, LAYOUT);
+  const metadata = populatePackageTree(root, programs, tree, ZSH_COMPLETIONS_DIR);
   writePackageFile(tree, `${PACKAGE_DOC_DIR}/copyright`, readFileSync(join(root, 'LICENSE')));
   normalizeFileModes(tree);
   const spec = join(work, `${PACKAGE_NAME}.spec`);

@@ -5,7 +5,7 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { CliCommandError, EXIT_CODES } from '../../cli/command-interface.js';
+import { CliCommandError } from '../../cli/command-interface.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
@@ -30,7 +30,7 @@ function provideNode(cache: string): string {
 export function linkFiles(action: 'install' | 'remove'): void {
   // Standard input may contain a join token.
   if (spawnSync('sh', [LINK_FILES_PATH, action], { stdio: ['ignore', 1, 2] }).status !== 0)
-    throw new CliCommandError(EXIT_CODES.failed, `Failed to ${action} Weave Net; see above.`);
+    throw new CliCommandError(`Failed to ${action} Weave Net; see above.`);
 }
 
 /** Installs this clone unless its version is installed, and replaces a running router. */
@@ -48,7 +48,7 @@ export function installFromSource(version: string): void {
   assemblePrograms(root, programs, provideNode(cache), architecture);
   rmSync(cache, { recursive: true, force: true });
   writeCodeCaches(`${programs}/lib/node`, `${programs}/lib/dist`);
-  writeSystemFiles(root, tree, { zshCompletions: 'usr/share/zsh/vendor-completions' });
+  writeSystemFiles(root, tree, 'usr/share/zsh/vendor-completions');
   writePackageFile(tree, 'postinst', renderPostInstallScript(''));
   normalizeFileModes(tree);
   linkFiles('install');

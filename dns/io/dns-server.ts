@@ -8,7 +8,7 @@
  */
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../lib/core/clock.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields } from '../../lib/core/errors.js';
 import { FairQueue } from '../../lib/core/io/fair-queue.js';
 import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
 import type { Cidr } from '../../lib/core/ip.js';
@@ -164,10 +164,7 @@ export class DnsServer {
     this.#resolvConf =
       path === null
         ? null
-        : new ResolvConfWatcher(
-            { path },
-            { log, onServers: (servers) => this.#setUpstreams(servers) },
-          );
+        : new ResolvConfWatcher(path, log, (servers) => this.#setUpstreams(servers));
   }
 
   async start(): Promise<void> {
@@ -239,7 +236,7 @@ export class DnsServer {
     } catch (error) {
       this.#drop('fault', client);
       if (!this.#queryLimiter.allowErrorResponse(client.address, startedMs)) return;
-      log.error('failed to handle DNS query', { code: errorCode(error), error: errorText(error) });
+      log.error('failed to handle DNS query', errorFields(error));
     }
   }
 

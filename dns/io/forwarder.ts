@@ -10,8 +10,7 @@ import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorCode } from '../../lib/core/errors.js';
-import type { Random } from '../../lib/core/random.js';
-import { randomIntBelow } from '../../lib/core/random.js';
+import { type Random, randomIntBelow } from '../../lib/core/random.js';
 import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,

@@ -26,18 +26,15 @@ export class ResolvConfWatcher {
    * Creates the watcher. `onServers` receives the listed name servers on start and after every
    * change.
    */
-  constructor(
-    options: { readonly path: string },
-    deps: { readonly log: Logger; readonly onServers: (servers: readonly string[]) => void },
-  ) {
-    this.#path = options.path;
-    this.#log = deps.log;
-    this.#onServersChanged = deps.onServers;
+  constructor(path: string, log: Logger, onServersChanged: (servers: readonly string[]) => void) {
+    this.#path = path;
+    this.#log = log;
+    this.#onServersChanged = onServersChanged;
   }
 
-  start(intervalMs = CHECK_INTERVAL_MS): void {
+  start(): void {
     this.reloadIfChanged();
-    this.#timer = new PeriodicTask(intervalMs, () => this.reloadIfChanged());
+    this.#timer = new PeriodicTask(CHECK_INTERVAL_MS, () => this.reloadIfChanged());
   }
 
   stop(): void {

@@ -123,7 +123,8 @@ export class JoinService {
     this.#networkOptions = networkOptions;
     this.#log = new RateLimitedLog(env);
     this.#tokenFile = new DurableFile(
-      { path: `${config.dbPrefix}${StateFileName.joinTokens}`, schema: z.array(issuedTokenSchema) },
+      `${config.dbPrefix}${StateFileName.joinTokens}`,
+      z.array(issuedTokenSchema),
       env,
     );
     this.#forwarder = new JoinForwarder(

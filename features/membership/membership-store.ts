@@ -120,8 +120,8 @@ export class MembershipStore {
     this.#passwordFile = passwordFile;
     this.#env = env;
     const path = `${dbPrefix}${StateFileName.members}`;
-    this.#file = new DurableFile({ path, schema: fileSchema }, env);
-    this.#stagingFile = new DurableFile({ path: `${path}.next`, schema: fileSchema }, env);
+    this.#file = new DurableFile(path, fileSchema, env);
+    this.#stagingFile = new DurableFile(`${path}.next`, fileSchema, env);
     const save = (): Promise<void> => this.#saveInBackground();
     this.#saver = new DebouncedSaver('network members', { save, health: env.health });
     env.health.watch(() => this.#findOutdatedPassword());

@@ -23,7 +23,7 @@ import {
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
 import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
 import { computeHostId } from '../../lib/core/crypto/host-key.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { errorFields, RequestError, WeaveError } from '../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   getTargetPortOrDefault,
@@ -174,8 +174,10 @@ export class RejoinService {
     } catch (error) {
       // Keep the join token even if it was rejected. Rejections are not authenticated, so an
       // attacker could have forged this one.
-      const fields = { code: errorCode(error), error: errorText(error) };
-      env.log.warn('failed to get a certificate with the stored join token; retrying', fields);
+      env.log.warn(
+        'failed to get a certificate with the stored join token; retrying',
+        errorFields(error),
+      );
     }
     this.#nextAttemptMs = env.clock.nowMs() + RETRY_MS;
   }

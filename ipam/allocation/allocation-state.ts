@@ -26,6 +26,7 @@ import {
   type AddressRange,
   intersectRanges,
   MIN_SUBNET_ADDRESSES,
+  powerBelow,
   rangeContains,
   rangeSize,
   rangesOverlap,
@@ -345,7 +346,7 @@ export class AllocationState {
    */
   #donationBlockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
-    return Math.max(1, Math.min(most, 2 ** Math.floor(Math.log2(this.#space.freeCount / 16 + 1))));
+    return Math.max(1, Math.min(most, powerBelow(this.#space.freeCount / 16 + 1)));
   }
 
   #reportStranded(addresses: readonly Ipv4[]): void {

@@ -151,17 +151,13 @@ export class PendingAddressRequests {
     return this.size >= MAX_REQUESTS;
   }
 
-  allocate(
-    id: IpamRequestId,
-    request: AllocateAddressRequest & { subnet: NumericIpv4Cidr },
-    nowMs: number,
-  ): void {
+  allocate(id: IpamRequestId, request: PendingAllocationRequest, nowMs: number): void {
     const { subnet } = request;
     const { ring } = this.#deps.allocationState;
     if (!rangesOverlap(cidrToRange(subnet), ring.range)) {
       const universe = formatRangeAsCidr(ring.range);
       const text = `range ${formatIpv4Cidr(subnet)} out of bounds: ${universe}`;
-      this.#complete(id, { status: 'failed', code: 'ipam-out-of-range', text });
+      this.#fail(id, 'ipam-out-of-range', text);
       return;
     }
     this.allocateRequests.set(id, request);
@@ -199,8 +195,7 @@ export class PendingAddressRequests {
     if (this.#refusedSubnets.size < MAX_REFUSED_SUBNETS)
       this.#refusedSubnets.set(key, { subnet, atMs: nowMs });
     for (const [id, request] of this.allocateRequests) {
-      if (formatIpv4Cidr(request.subnet) === key)
-        this.#complete(id, { status: 'failed', code: 'ipam-owner-absent', text });
+      if (formatIpv4Cidr(request.subnet) === key) this.#fail(id, 'ipam-owner-absent', text);
     }
   }
 
@@ -501,7 +496,7 @@ export class PendingAddressRequests {
     if (claim.anycast === true) {
       const universe = formatRangeAsCidr(allocationState.ring.range);
       const text = `cannot use ${formatIpv4Cidr(cidr)} as an anycast address because it is inside the allocation range ${universe}; choose an address outside that range`;
-      this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
+      this.#fail(id, 'ipam-anycast-in-range', text);
       return;
     }
     if (allocationState.ring.isEmpty) this.#deps.ringConsensus.start();
@@ -526,18 +521,18 @@ export class PendingAddressRequests {
       // The peer may be leaving, or its report may be a few seconds old, so wait before failing.
       if (claim.attemptCount < MAX_CLAIM_TRIES) return;
       const text = `address ${formatIpv4Cidr(cidr)} already in use at ${peers.describe(user)}; detach it there first`;
-      this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+      this.#fail(id, 'ipam-address-in-use', text);
     } else if (
       !claim.optimistic &&
       isAddressInRanges(allocationState.conflicts.disputedRanges, address)
     ) {
       const text = `address ${formatIpv4Cidr(cidr)} is in a range that another peer also claims to own; see 'weave ipam check'`;
-      this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
+      this.#fail(id, 'ipam-not-free', text);
     } else if (allocationState.claimInOwnRange(claim, cidr)) {
       this.#completeClaim(id);
     } else {
       const text = `Address ${formatIpv4(address)} is not free to claim`;
-      this.#complete(id, { status: 'failed', code: 'ipam-not-free', text });
+      this.#fail(id, 'ipam-not-free', text);
     }
   }
 
@@ -558,7 +553,7 @@ export class PendingAddressRequests {
     }
     const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
     const text = `address ${formatIpv4Cidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
-    this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+    this.#fail(id, 'ipam-address-in-use', text);
   }
 
   /**
@@ -591,7 +586,7 @@ export class PendingAddressRequests {
       : anonymous
         ? used
         : `address ${formatIpv4Cidr(cidr)} is already owned by ${currentOwner}`;
-    this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
+    this.#fail(id, 'ipam-address-in-use', text);
     return true;
   }
 
@@ -619,7 +614,7 @@ export class PendingAddressRequests {
     const who = formatPeerName(owner) + (nickname === '' ? '' : ` (${nickname})`);
     const text = `address ${formatIpv4Cidr(cidr)} is owned by other peer ${who}${reason}`;
     const code = reason === '' ? 'ipam-owned-by-peer' : 'ipam-unreachable-owner';
-    this.#complete(id, { status: 'failed', code, text });
+    this.#fail(id, code, text);
   }
 
   #completeClaim(id: IpamRequestId): void {
@@ -660,7 +655,11 @@ export class PendingAddressRequests {
   }
 
   #completeAsCancelled(id: IpamRequestId, what: string): void {
-    this.#complete(id, { status: 'failed', code: 'ipam-cancelled', text: `${what} cancelled` });
+    this.#fail(id, 'ipam-cancelled', `${what} cancelled`);
+  }
+
+  #fail(id: IpamRequestId, code: string, text: string): void {
+    this.#complete(id, { status: 'failed', code, text });
   }
 
   #complete(id: IpamRequestId, result: IpamResult): void {

@@ -20,16 +20,16 @@ import {
 } from '../../lib/core/numeric-ipv4.js';
 import { formatProblem, type Problem } from '../../lib/core/problem.js';
 import type { IpamStateMachine } from '../allocator.js';
-import type {
-  AllocateAddressRequest,
-  ClaimAddressRequest,
-  IpamRequestId,
-  IpamStatus,
-  LocalConflictStatus,
-  OwnedAddresses,
-  PeerRemovalOptions,
+import {
+  type AllocateAddressRequest,
+  ANONYMOUS_OWNER_ID,
+  type ClaimAddressRequest,
+  type IpamRequestId,
+  type IpamStatus,
+  type LocalConflictStatus,
+  type OwnedAddresses,
+  type PeerRemovalOptions,
 } from '../allocator-types.js';
-import { ANONYMOUS_OWNER_ID } from '../allocator-types.js';
 import type { IpamAnswer, IpamRunner } from './ipam-runner.js';
 
 /** Advice that follows the allocator's error message, whose wording is that of Weave Net 2. */

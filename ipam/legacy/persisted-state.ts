@@ -8,6 +8,7 @@ import { GobDecoder, gob } from '../../lib/core/gob/index.js';
 import type { Ipv4, NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../allocator-types.js';
+import { checkCount } from '../peers/message-codec.js';
 
 /**
  * Maximum number of workloads to decode from the stored allocations. The limit is far above what
@@ -97,13 +98,4 @@ export function legacyStateToSnapshot(
     uid: uid.toString(),
     reclaimAfterMs: null,
   };
-}
-
-function checkCount(count: number, limit: number, what: string): void {
-  if (count > limit) {
-    throw new DecodeError(
-      'ipam-state-too-large',
-      `too many ${what}: ${count} exceeds the limit of ${limit}`,
-    );
-  }
 }

@@ -9,35 +9,16 @@
  * Source: docs/weave-net-2/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamInitMode } from '../allocator-types.js';
+import type { IpamActionQueue } from '../action-queue.js';
+import type { IpamOptions } from '../allocator-types.js';
 import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
 import { decodeIpamState, encodePaxosVotes } from './message-codec.js';
-
-export interface InitialRingConsensusOptions {
-  readonly localPeer: PeerName;
-  readonly init: IpamInitMode;
-}
+import type { IpamPeerTable } from './peer-table.js';
 
 export interface InitialRingConsensusDeps {
-  /**
-   * Returns the number of hosts that this router was told to connect to. It is used to estimate the
-   * number of voters.
-   */
-  readonly targetCount: () => number;
-  /**
-   * Called when this peer's Paxos promise or accepted proposal changes. The callback must save the
-   * new state to disk and then broadcast it.
-   */
-  readonly onAcceptorStateChanged: () => void;
-  /**
-   * Called to broadcast the local IPAM state. A peer in observer mode does not vote, and relies on
-   * this broadcast to prompt other peers to send it their IPAM ring.
-   */
-  readonly onBroadcastNeeded: () => void;
-  /** Chooses the voters among which this peer proposes to divide the allocation range. */
-  readonly selectOwners: (voters: readonly PeerName[]) => readonly PeerName[];
+  readonly peers: IpamPeerTable;
+  readonly outbox: IpamActionQueue;
   readonly onAgreed: (peers: readonly PeerName[]) => void;
-  readonly onQuorumAssumed: (quorum: number) => void;
   /** Returns the monotonic time in milliseconds. */
   readonly nowMs: () => number;
 }
@@ -50,7 +31,7 @@ export interface InitialRingConsensusDeps {
 const FIRST_REPEAT_MS = 250;
 
 export class InitialRingConsensus {
-  readonly #options: InitialRingConsensusOptions;
+  readonly #options: IpamOptions;
   readonly #deps: InitialRingConsensusDeps;
   /** The local Paxos node, or null if this peer is in observer mode and does not vote. */
   #paxosNode: PaxosNode | null = null;
@@ -62,7 +43,7 @@ export class InitialRingConsensus {
   #isFinished = false;
   #retrySchedule = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
-  constructor(options: InitialRingConsensusOptions, deps: InitialRingConsensusDeps) {
+  constructor(options: IpamOptions, deps: InitialRingConsensusDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -79,7 +60,9 @@ export class InitialRingConsensus {
     if (init.mode === 'observer') return;
     const stored = votes === null ? [] : (decodeIpamState(Buffer.from(votes, 'hex')).paxos ?? []);
     this.#electors.add(localPeer);
-    this.#paxosNode = new PaxosNode({ name: localPeer, uid }, this.#deps.selectOwners);
+    this.#paxosNode = new PaxosNode({ name: localPeer, uid }, (voters) =>
+      this.#deps.peers.preferPermanent(voters),
+    );
     this.#paxosNode.restore(stored);
   }
 
@@ -138,7 +121,7 @@ export class InitialRingConsensus {
     if (nowMs < this.nextRepeatMs) return;
     const pauseMs = this.#retrySchedule.pauseMs * 2;
     this.#retrySchedule = { atMs: nowMs + pauseMs, pauseMs };
-    this.#deps.onBroadcastNeeded();
+    this.#deps.outbox.broadcast();
   }
 
   /** Proposes again, in case the last proposal was lost or superseded. */
@@ -154,7 +137,7 @@ export class InitialRingConsensus {
     }
     this.#updateQuorum();
     const { learnt, changed } = this.#paxosNode.merge(entries);
-    if (changed) this.#deps.onAcceptorStateChanged();
+    if (changed) this.#announceVote();
     if (learnt) this.#conclude();
   }
 
@@ -169,13 +152,20 @@ export class InitialRingConsensus {
 
   #propose(): void {
     if (this.#paxosNode === null) {
-      this.#deps.onBroadcastNeeded();
+      // An observer does not vote. Its broadcast prompts other peers to send their IPAM ring.
+      this.#deps.outbox.broadcast();
       return;
     }
     this.#updateQuorum();
     this.#paxosNode.propose();
-    this.#deps.onAcceptorStateChanged();
+    this.#announceVote();
     this.#conclude();
+  }
+
+  /** Saves the local acceptor state, which must be on disk before it is broadcast. */
+  #announceVote(): void {
+    this.#deps.outbox.requestSave();
+    this.#deps.outbox.broadcast();
   }
 
   #conclude(): void {
@@ -191,12 +181,12 @@ export class InitialRingConsensus {
     if (this.#paxosNode === null || !this.#isAwaitingResult) return;
     const { init } = this.#options;
     const given = init.mode === 'consensus' ? (init.peers ?? 0) : 0;
-    const expected = given > 0 ? given : 1 + this.#deps.targetCount();
+    const expected = given > 0 ? given : 1 + this.#deps.peers.targetCount();
     const electorate = Math.max(this.#voterCount, expected, this.#electors.size);
     if (electorate === this.#voterCount) return;
     this.#voterCount = electorate;
     const quorum = Math.floor(electorate / 2) + 1;
     this.#paxosNode.setQuorum(quorum);
-    if (given === 0) this.#deps.onQuorumAssumed(quorum);
+    if (given === 0) this.#deps.outbox.log('info', 'assuming quorum', { quorum });
   }
 }

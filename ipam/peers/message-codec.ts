@@ -207,13 +207,13 @@ export interface IpamGossipState {
    * not take part in the vote, or if the range has already been divided.
    */
   readonly paxos: readonly PaxosNodeEntry[] | null;
-  readonly ring: (RingState & { readonly peer: PeerName }) | null;
+  readonly ring: ReceivedRing | null;
   /** The v3 fields, or null if the sender is a legacy peer. */
   readonly v3: V3GossipFields | null;
 }
 
 /** A ring in a message. `peer` is the peer that wrote it. */
-export type ReceivedRing = NonNullable<IpamGossipState['ring']>;
+export type ReceivedRing = RingState & { readonly peer: PeerName };
 
 /** An IPv4 address together with the ID of the workload that uses it. */
 export interface AddressWithOwnerId {
@@ -317,7 +317,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
     Nicknames: state.nicknames,
     Paxos:
       state.paxos?.map(({ node, claims }) => [toNode(node), toClaims(claims)] as const) ?? null,
-    Ring: state.ring === null ? null : toRing(state.ring),
+    Ring: state.ring && toRing(state.ring),
   };
   const { v3: v3Fields } = state;
   if (v3Fields === null) return new GobEncoder().encode(plainState, value).finish();
@@ -335,7 +335,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
             Reason: vote.reason,
             RangesDigest: vote.rangesDigest ?? 0n,
           },
-    Claim: claim === null ? null : toWireClaim(claim),
+    Claim: claim && toWireClaim(claim),
   };
   return new GobEncoder().encode(fullState, full).finish();
 }
@@ -355,12 +355,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
     [value.Claim?.Owns.length ?? 0, MAX_IPAM_HANDSHAKE_LIST_LENGTH, 'ranges'],
   ] as const;
   for (const [count, limit, what] of limits) {
-    if (count > limit) {
-      throw new DecodeError(
-        'ipam-state-too-large',
-        `too many ${what} in IPAM message: ${count} exceeds the limit of ${limit}`,
-      );
-    }
+    checkCount(count, limit, `${what} in IPAM message`);
   }
   const nicknames = new Map<PeerName, string>();
   for (const [peer, nickname] of value.Nicknames) {
@@ -370,7 +365,7 @@ export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
     nowSeconds: value.Now,
     nicknames,
     paxos: value.Paxos?.map(([node, claims]) => fromNodeEntry(node, claims)) ?? null,
-    ring: value.Ring === null ? null : fromRing(value.Ring),
+    ring: value.Ring && fromRing(value.Ring),
     v3: fromV3Fields(value),
   };
 }
@@ -414,15 +409,10 @@ export function decodeIpamUnicast(bytes: Uint8Array): IpamUnicastMessage | null 
  * Decodes a standalone IPAM ring in the format that Weave Net 2 stores on disk.
  * @throws {DecodeError} If the ring is malformed or too large.
  */
-export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: PeerName } {
+export function decodeRing(bytes: Uint8Array): ReceivedRing {
   const value = new GobDecoder(bytes).next(ring);
   const count = Math.max(value.Entries.length, value.Seeds.length);
-  if (count > MAX_RING_ENTRIES) {
-    throw new DecodeError(
-      'ipam-state-too-large',
-      `too many IPAM ring entries: ${count} exceeds the limit of ${MAX_RING_ENTRIES}`,
-    );
-  }
+  checkCount(count, MAX_RING_ENTRIES, 'IPAM ring entries');
   return fromRing(value);
 }
 
@@ -433,10 +423,7 @@ export function encodePaxosVotes(entries: readonly PaxosNodeEntry[]): Uint8Array
 }
 
 function prefixed(type: number, body: Uint8Array): Uint8Array {
-  const out = new Uint8Array(body.length + 1);
-  out[0] = type;
-  out.set(body, 1);
-  return out;
+  return concatBytes(Uint8Array.of(type), body);
 }
 
 function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
@@ -455,8 +442,8 @@ function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
       Uses: message.uses.map(toRange),
       Wanted: message.wanted.map(toRange),
       Shared: message.shared.map(({ address, ident }) => ({ Address: address, Ident: ident })),
-      Transfer: transfer === null ? null : toRange(transfer),
-      Accepted: accepted === null ? null : toRange(accepted),
+      Transfer: transfer && toRange(transfer),
+      Accepted: accepted && toRange(accepted),
       ConfirmedBy: message.confirmedBy ?? [],
       ReclaimSeconds: Math.ceil((message.reclaimAfterMs ?? 0) / 1000),
     })
@@ -472,10 +459,7 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   const value = decodeWireHandshake(bytes);
   const { Claim, Uses, Wanted, Shared } = value;
   const count = Math.max(Claim.Owns.length, Uses.length, Wanted.length, Shared.length);
-  if (count > MAX_IPAM_HANDSHAKE_LIST_LENGTH) {
-    const text = `too many ranges in IPAM handshake: ${count} exceeds the limit of ${MAX_IPAM_HANDSHAKE_LIST_LENGTH}`;
-    throw new DecodeError('ipam-state-too-large', text);
-  }
+  checkCount(count, MAX_IPAM_HANDSHAKE_LIST_LENGTH, 'ranges in IPAM handshake');
   return {
     epoch: value.Epoch,
     confirms: value.Confirms,
@@ -492,8 +476,8 @@ function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
       address: Address as Ipv4,
       ident: toSafeWord(Ident, MAX_IDENT_LENGTH),
     })),
-    transfer: value.Transfer === null ? null : fromRange(value.Transfer),
-    accepted: value.Accepted === null ? null : fromRange(value.Accepted),
+    transfer: value.Transfer && fromRange(value.Transfer),
+    accepted: value.Accepted && fromRange(value.Accepted),
     ...(value.ReclaimSeconds > 0 && { reclaimAfterMs: value.ReclaimSeconds * 1000 }),
     ...(value.ConfirmedBy.length > 0 && { confirmedBy: value.ConfirmedBy.map(peerNameFromNumber) }),
   };
@@ -569,7 +553,7 @@ const toClaims = (claims: PaxosNodeEntry['claims']): ValueOf<typeof nodeClaims> 
   },
 });
 
-function toRing(state: RingState & { readonly peer: PeerName }): ValueOf<typeof ring> {
+function toRing(state: ReceivedRing): ValueOf<typeof ring> {
   return {
     Start: state.start,
     End: state.end % IPV4_ADDRESS_COUNT,
@@ -610,7 +594,7 @@ function fromNodeEntry(
   };
 }
 
-function fromRing(value: ValueOf<typeof ring>): RingState & { readonly peer: PeerName } {
+function fromRing(value: ValueOf<typeof ring>): ReceivedRing {
   const entries: RingEntry[] = value.Entries.map(({ Token, Peer, Version, Free }) => ({
     token: Token as Ipv4,
     peer: peerNameFromNumber(Peer),
@@ -648,6 +632,16 @@ function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
               rangesDigest: value.Takeover.RangesDigest,
             }),
           },
-    claim: value.Claim === null ? null : fromWireClaim(value.Claim),
+    claim: value.Claim && fromWireClaim(value.Claim),
   };
+}
+
+/** Rejects a decoded list that has more than `limit` items. */
+export function checkCount(count: number, limit: number, what: string): void {
+  if (count > limit) {
+    throw new DecodeError(
+      'ipam-state-too-large',
+      `too many ${what}: ${count} exceeds the limit of ${limit}`,
+    );
+  }
 }

@@ -4,7 +4,7 @@
  */
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { IpamMembershipView, IpamMeshView } from '../allocator-types.js';
+import type { IpamMembershipView, IpamMeshView, IpamOptions } from '../allocator-types.js';
 
 /**
  * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be
@@ -18,14 +18,8 @@ export const MIN_AUTO_TAKEOVER_DELAY_MS = 5 * 60_000;
  */
 const COMMON_KNOWLEDGE_MS = 2 * 60_000;
 
-export interface IpamPeerTableOptions {
-  readonly localPeer: PeerName;
-  readonly nickname: string;
-  readonly reclaimAfterMs: number | null;
-}
-
 export class IpamPeerTable {
-  readonly #options: IpamPeerTableOptions;
+  readonly #options: IpamOptions;
   readonly #mesh: IpamMeshView;
   readonly #membership: IpamMembershipView | null;
   #revokedOwners: ReadonlySet<PeerName> = new Set();
@@ -80,7 +74,7 @@ export class IpamPeerTable {
   #byNickname = { revision: -1, peers: new Map<string, PeerName[]>() };
 
   constructor(
-    options: IpamPeerTableOptions,
+    options: IpamOptions,
     mesh: IpamMeshView,
     membership: IpamMembershipView | null = null,
   ) {

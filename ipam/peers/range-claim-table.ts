@@ -212,19 +212,13 @@ export class ClaimTable {
 
   /** Stores the rest of a handshake message, after `storeClaim` has accepted its claim. */
   storeUsage(peer: PeerName, message: RangeHandshakeMessage): void {
-    const {
-      readiness: ringDiscardScore,
-      universe,
-      wanted: wantedAddresses,
-      shared: duplicateAddresses,
-    } = message;
     const usedAddresses = message.uses.length === 0 ? NO_RANGES : RangeSet.of(message.uses);
     this.#update(peer, {
-      ringDiscardScore,
-      universe,
+      ringDiscardScore: message.readiness,
+      universe: message.universe,
       usedAddresses,
-      wantedAddresses,
-      duplicateAddresses,
+      wantedAddresses: message.wanted,
+      duplicateAddresses: message.shared,
       isDisputed: false,
     });
     this.#indexForeignAddresses(peer);

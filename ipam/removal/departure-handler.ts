@@ -5,14 +5,10 @@
 
 import { formatDuration } from '../../lib/core/duration.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
+import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
 import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.js';
-import type { TakeoverMessage } from '../peers/message-codec.js';
-import type { IpamMessageSender } from '../peers/message-sender.js';
-import type { IpamSignatures } from '../peers/message-signatures.js';
 import type { IpamPeerTable } from '../peers/peer-table.js';
 import {
   findReasonToRefusePeerRemoval,
@@ -25,7 +21,7 @@ import {
   type RingView,
 } from '../ring/ring.js';
 import { rangeSize } from '../space/address-range.js';
-import { RangeTakeover } from './range-takeover.js';
+import { RangeTakeover, type RangeTakeoverDeps } from './range-takeover.js';
 import { RevokedRangeReleaser } from './revoked-range-releaser.js';
 
 export interface PeerDepartureHandlerOptions {
@@ -37,37 +33,31 @@ export interface PeerDepartureHandlerOptions {
   readonly takeoverVersionIncrement: number;
 }
 
-export interface PeerDepartureHandlerDeps {
-  readonly peers: IpamPeerTable;
+export interface PeerDepartureHandlerDeps
+  extends Pick<RangeTakeoverDeps, 'peers' | 'random' | 'signatures' | 'sender'> {
   readonly allocationState: AllocationState;
   readonly outbox: IpamActionQueue;
-  readonly random: Random;
-  readonly signatures: Pick<IpamSignatures, 'hasKey'>;
-  readonly sender: Pick<IpamMessageSender, 'sendBallot'>;
-  /** Called after this peer has taken over another peer's ranges. */
+  /** Called after the local peer has taken over ranges, which changes the IPAM ring. */
   readonly onRangesTakenOver: () => void;
 }
 
 export class PeerDepartureHandler {
   readonly #options: PeerDepartureHandlerOptions;
   readonly #deps: PeerDepartureHandlerDeps;
-  readonly #takeOver: RangeTakeover;
+  /** The votes on taking over the ranges of absent peers. */
+  readonly votes: RangeTakeover;
   readonly releaser: RevokedRangeReleaser;
 
   constructor(options: PeerDepartureHandlerOptions, deps: PeerDepartureHandlerDeps) {
     this.#options = options;
     this.#deps = deps;
-    this.#takeOver = new RangeTakeover(options.localPeer, {
-      peers: deps.peers,
-      random: deps.random,
-      signatures: deps.signatures,
+    this.votes = new RangeTakeover(options.localPeer, {
+      ...deps,
       ring: deps.allocationState.ring,
-      sender: deps.sender,
-      outbox: deps.outbox,
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
     });
-    this.releaser = new RevokedRangeReleaser(options.localPeer, deps.peers, this.#takeOver);
+    this.releaser = new RevokedRangeReleaser(options.localPeer, deps.peers, this.votes);
   }
 
   /**
@@ -77,51 +67,34 @@ export class PeerDepartureHandler {
   takeOver(text: string, request: IpamRequestId, options: PeerRemovalOptions, nowMs: number): void {
     const { peers, allocationState, outbox } = this.#deps;
     const { force, isDeleted = false } = options;
-    const found = resolvePeer(text, peers, allocationState.ring);
-    if (found.kind === 'ambiguous') {
-      this.#refuse(request, found.text);
+    // A peer name takes precedence, because any text can be announced as a nickname.
+    const given = parseOrNull(parsePeerName, text);
+    const owners = [...allocationState.ring.owners()].filter((owner) =>
+      given === null ? peers.nicknameOf(owner) === text : owner === given,
+    );
+    if (owners.length > 1) {
+      const list = owners.map(formatPeerName).join(', ');
+      this.#refuse(
+        request,
+        `several peers have the nickname ${text}: ${list}; specify the peer name instead`,
+      );
       return;
     }
-    if (found.kind === 'unknown' || found.peer === this.#options.localPeer) {
+    const [peer] = owners;
+    if (peer === undefined || peer === this.#options.localPeer) {
       outbox.completeRequest(request, { status: 'granted', request: 'take-over', addresses: 0 });
       return;
     }
-    const { peer } = found;
     const skipsChecks = isDeleted || peers.knownPeers.has(peer) || peers.isRevoked(peer);
     const view = { peers, rangeOwners: allocationState.ring.owners() };
     const objection = skipsChecks ? null : findReasonToRefusePeerRemoval(peer, view, force, nowMs);
-    if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
+    if (objection === null) this.votes.begin(peer, request, force, nowMs);
     else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
-  }
-
-  /**
-   * Returns whether the local peer may confirm that `peer` owns its address ranges. Returns false
-   * while the local peer is taking over those ranges, or has agreed that another peer may take them
-   * over.
-   */
-  mayConfirm(peer: PeerName): boolean {
-    return this.#takeOver.mayConfirm(peer);
-  }
-
-  get votes(): Pick<RangeTakeover, 'listReleaseVotes' | 'restoreReleaseVotes'> {
-    return this.#takeOver;
-  }
-
-  handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
-    this.#takeOver.handleBallot(from, ballot, nowMs);
-  }
-
-  handleRingChanged(): void {
-    this.#takeOver.handleRingChanged();
-  }
-
-  handleTick(nowMs: number): void {
-    this.#takeOver.handleTick(nowMs);
   }
 
   /** Transfers this peer's address ranges to another peer. Returns that peer, or null for none. */
   leave(nowMs: number, mayInherit: (peer: PeerName) => boolean = () => true): PeerName | null {
-    this.#takeOver.abandonAll(nowMs);
+    this.votes.abandonAll(nowMs);
     const { localPeer } = this.#options;
     const { peers, allocationState } = this.#deps;
     const { ring } = allocationState;
@@ -160,8 +133,7 @@ export class PeerDepartureHandler {
   }
 
   #refuse(request: IpamRequestId, text: string): void {
-    const failure = { status: 'failed', code: 'ipam-take-over-refused', text } as const;
-    this.#deps.outbox.completeRequest(request, failure);
+    this.#deps.outbox.failRequest(request, 'ipam-take-over-refused', text);
   }
 }
 
@@ -199,26 +171,4 @@ function chooseSuccessor(
   const all = [...owners, ...named];
   const connected = all.filter((peer) => peers.knownPeers.has(peer));
   return peers.preferPermanent(connected.length > 0 ? connected : all)[0] ?? null;
-}
-
-type FoundPeer =
-  | { readonly kind: 'found'; readonly peer: PeerName }
-  | { readonly kind: 'unknown' }
-  | { readonly kind: 'ambiguous'; readonly text: string };
-
-/** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
-function resolvePeer(text: string, peers: IpamPeerTable, ring: RingView): FoundPeer {
-  // A peer name takes precedence, because any text can be announced as a nickname.
-  const given = createValidatorFromParser(parsePeerName)(text) ? parsePeerName(text) : null;
-  const owning = [...ring.owners()].filter((peer) =>
-    given === null ? peers.nicknameOf(peer) === text : peer === given,
-  );
-  if (owning.length > 1) {
-    const list = owning.map(formatPeerName).join(', ');
-    return {
-      kind: 'ambiguous',
-      text: `several peers have the nickname ${text}: ${list}; specify the peer name instead`,
-    };
-  }
-  return owning[0] === undefined ? { kind: 'unknown' } : { kind: 'found', peer: owning[0] };
 }

@@ -32,38 +32,10 @@ export function chooseIpamRingToKeep(
   const peerCountByRingId = new Map<bigint, number>();
   for (const ring of rings)
     if (ring !== 0n) peerCountByRingId.set(ring, (peerCountByRingId.get(ring) ?? 0) + 1);
-  let best: bigint | null = null;
-  for (const ring of peerCountByRingId.keys()) {
-    if (
-      best === null ||
-      isBetter(ring, best, {
-        peerCountByRingId,
-        legacyRingIds: legacyRings,
-        discardScoreByRingId: readiness,
-      })
-    )
-      best = ring;
-  }
-  return best;
-}
-
-interface RingCriteria {
-  /** Number of peers that use each IPAM ring. */
-  readonly peerCountByRingId: ReadonlyMap<bigint, number>;
-  readonly legacyRingIds: ReadonlySet<bigint>;
-  readonly discardScoreByRingId: ReadonlyMap<bigint, number>;
-}
-
-function isBetter(
-  a: bigint,
-  b: bigint,
-  { peerCountByRingId, legacyRingIds, discardScoreByRingId }: RingCriteria,
-): boolean {
-  if (legacyRingIds.has(a) !== legacyRingIds.has(b)) return legacyRingIds.has(a);
-  const peersOfA = peerCountByRingId.get(a) ?? 0;
-  const peersOfB = peerCountByRingId.get(b) ?? 0;
-  if (peersOfA !== peersOfB) return peersOfA > peersOfB;
-  const readinessOfA = discardScoreByRingId.get(a) ?? 0;
-  const readinessOfB = discardScoreByRingId.get(b) ?? 0;
-  return readinessOfA === readinessOfB ? a > b : readinessOfA < readinessOfB;
+  const compare = (a: bigint, b: bigint): number =>
+    Number(legacyRings.has(b)) - Number(legacyRings.has(a)) ||
+    (peerCountByRingId.get(b) ?? 0) - (peerCountByRingId.get(a) ?? 0) ||
+    (readiness.get(a) ?? 0) - (readiness.get(b) ?? 0) ||
+    Number(b - a);
+  return [...peerCountByRingId.keys()].sort(compare)[0] ?? null;
 }

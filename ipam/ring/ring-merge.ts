@@ -13,7 +13,7 @@ import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { RingEntry, RingState } from '../allocator-types.js';
 import type { AddressRange } from '../space/address-range.js';
-import { incrementVersion, ringDistance, validateIpamRing } from './ring.js';
+import { incrementVersion, ringDistance, spanOfEntry, validateIpamRing } from './ring.js';
 
 /**
  * A conflict found while merging IPAM rings. The received ring assigns an address range to another
@@ -221,7 +221,7 @@ class RingMerger {
     }
     const tie = theirs.version === ours.version;
     const contested = ours.peer === this.#localPeer;
-    const span = contested ? this.#spanOf(index) : [];
+    const span = contested ? spanOfEntry(this.#localRing, this.#localRing.entries, index) : [];
     if (contested && span.some((range) => this.#policy.isInUse(range))) {
       this.#resolveConflict(ours, theirs, tie, span[0] as AddressRange);
     } else if (tie && this.#policy.breakTie(ours, theirs) === 'keep') this.#keepLocalEntry(ours);
@@ -255,16 +255,6 @@ class RingMerger {
     this.#result.push(entry);
     this.#coveringEntry = null;
     this.#hasChanged = true;
-  }
-
-  /** Returns the range of a local entry, split in two if it wraps around the IPAM ring. */
-  #spanOf(index: number): AddressRange[] {
-    const { start, end, entries } = this.#localRing;
-    const { token } = entries[index] as RingEntry;
-    const next = (entries[index + 1] ?? (entries[0] as RingEntry)).token;
-    if (next > token) return [{ start: token, end: next }];
-    const head = { start: token, end };
-    return next === start ? [head] : [head, { start, end: next }];
   }
 
   /**

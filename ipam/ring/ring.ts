@@ -94,6 +94,20 @@ function indexBefore(entries: readonly RingEntry[], address: number): number {
   return low === 0 ? entries.length - 1 : low - 1;
 }
 
+/** Returns the addresses that an entry covers: two ranges if it wraps around the ring's end. */
+export function spanOfEntry(
+  { start, end }: AddressRange,
+  entries: readonly RingEntry[],
+  index: number,
+): AddressRange[] {
+  const { token } = entries[index] as RingEntry;
+  const following = entries[index + 1];
+  if (following !== undefined) return [{ start: token, end: following.token }];
+  const first = (entries[0] as RingEntry).token;
+  const head = { start: token, end };
+  return first === start ? [head] : [head, { start, end: first }];
+}
+
 /**
  * Returns the number of addresses from `from` up to but excluding `to`, wrapping around at the end
  * of the allocation range. If the two addresses are equal, the result is the size of the whole
@@ -299,7 +313,7 @@ export class Ring {
     let changed = false;
     for (const i of this.#indexesOf(this.#localPeer)) {
       const entry = this.#entries[i] as RingEntry;
-      const parts = this.#partsOf(i);
+      const parts = spanOfEntry(this.range, this.#entries, i);
       if (!shouldReport(entry.free, parts)) continue;
       const free = parts.reduce((sum, part) => sum + countFree(part), 0);
       if (free === entry.free) continue;
@@ -348,7 +362,7 @@ export class Ring {
   rangesOf(peer: PeerName): AddressRange[] {
     const ranges: AddressRange[] = [];
     for (const i of this.#indexesOf(peer)) {
-      const [head, wrapped] = this.#partsOf(i);
+      const [head, wrapped] = spanOfEntry(this.range, this.#entries, i);
       ranges.push(head as AddressRange);
       if (wrapped !== undefined) ranges.unshift(wrapped);
     }
@@ -376,7 +390,8 @@ export class Ring {
     const sums = new Map<PeerName, number>();
     for (const [i, { peer, free }] of this.#entries.entries()) {
       if (peer === this.#localPeer || free === 0) continue;
-      if (!this.#partsOf(i).some((part) => rangesOverlap(part, range))) continue;
+      if (!spanOfEntry(this.range, this.#entries, i).some((part) => rangesOverlap(part, range)))
+        continue;
       sums.set(peer, (sums.get(peer) ?? 0) + free);
     }
     return sums;
@@ -406,22 +421,11 @@ export class Ring {
     const ranges: OwnedRange[] = [];
     const wrapped: OwnedRange[] = [];
     for (const [i, { peer, version, free }] of this.#entries.entries()) {
-      const [head, rest] = this.#partsOf(i);
+      const [head, rest] = spanOfEntry(this.range, this.#entries, i);
       if (head !== undefined) ranges.push({ ...head, peer, version, free });
       if (rest !== undefined) wrapped.push({ ...rest, peer, version, free });
     }
     return [...wrapped, ...ranges];
-  }
-
-  /** Returns an entry's range, split in two if it wraps around the IPAM ring. */
-  #partsOf(index: number): AddressRange[] {
-    const { token } = this.#entries[index] as RingEntry;
-    const following = this.#entries[index + 1];
-    if (following !== undefined) return [{ start: token, end: following.token }];
-    const { start, end } = this.range;
-    const first = (this.#entries[0] as RingEntry).token;
-    const head = { start: token, end };
-    return first === start ? [head] : [head, { start, end: first }];
   }
 
   #distanceToNext(index: number, from: number): number {

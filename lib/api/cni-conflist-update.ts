@@ -5,9 +5,10 @@
  * would silently have no effect.
  * Source: CNI specification 1.0.0 section 1; CNI conventions; docs/weave-net-2/kubernetes.md 2.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
+import { parseOrNull } from '../core/untrusted-text.js';
 import { CONFLIST_FILE } from './host-resource-names.js';
 
 export interface ConflistSettings {
@@ -46,8 +47,7 @@ const conflistSchema = z.object({
   ),
 });
 
-const checksumOf = (list: object): string =>
-  createHash('sha256').update(JSON.stringify(list)).digest('hex');
+const checksumOf = (list: object): string => hash('sha256', JSON.stringify(list));
 
 const weavePlugin = ({ hairpin }: ConflistSettings) => ({
   name: 'weave',
@@ -106,9 +106,5 @@ export function findConflistProblems(text: string, { hairpin }: ConflistSettings
 
 /** Parses a JSON object. Returns an empty object if the text is anything else. */
 function parseObject(text: string): Record<string, unknown> {
-  try {
-    return { ...JSON.parse(text) };
-  } catch {
-    return {};
-  }
+  return { ...parseOrNull(JSON.parse, text) };
 }

@@ -3,7 +3,7 @@
  * host chooses its own nickname, so a hostile member can copy another host's nickname, or choose
  * one that looks like part of a message.
  */
-import { truncateText } from '../core/untrusted-text.js';
+import { toUnicodeEscape, truncateText } from '../core/untrusted-text.js';
 import type { MembershipReport } from './status-report.js';
 
 const MAX_NICKNAME_CHARS = 64;
@@ -21,10 +21,7 @@ export type HostLabeler = (peer: string) => string;
  */
 export function quoteNickname(nickname: string): string {
   if (PLAIN_NICKNAME.test(nickname)) return nickname;
-  const escaped = truncateText(nickname, MAX_NICKNAME_CHARS).replace(
-    NEEDS_ESCAPE,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  );
+  const escaped = truncateText(nickname, MAX_NICKNAME_CHARS).replace(NEEDS_ESCAPE, toUnicodeEscape);
   return `"${escaped}"`;
 }
 

@@ -11,7 +11,6 @@ import {
   API_WRITE_REQUEST_TIMEOUT_MS,
   ApiErrorStatus,
   type ApiRequest,
-  type ApiResponse,
   ApiResponseError,
   type KeyValuePairs,
   type RouterApiTransport,
@@ -86,9 +85,8 @@ export class RouterClient {
         ? { query: Object.entries(request as object).filter(([, value]) => value !== undefined) }
         : { json: request, timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS };
     const timeout = timeoutMs === undefined ? {} : { timeoutMs };
-    return parseReply(
-      await this.#sendRequest({ method, path, ...payload, ...timeout }, disabledMessage),
-    );
+    const { text } = await this.#send({ method, path, ...payload, ...timeout }, disabledMessage);
+    return parseReply(text);
   }
 
   /** Reports whether a Weave Net router of any version is running on this host. */
@@ -134,20 +132,22 @@ export class RouterClient {
   }
 
   async reportText(): Promise<string> {
-    return await this.#sendRequest({
+    const { text } = await this.#send({
       method: 'GET',
       path: ApiPath.report,
       accept: 'application/json',
     });
+    return text;
   }
 
   /** Renders the report with a Go template, such as `{{.Router.Name}}`. */
   async renderReport(template: string): Promise<string> {
-    return await this.#sendRequest({
+    const { text } = await this.#send({
       method: 'GET',
       path: ApiPath.report,
       query: [['format', template]],
     });
+    return text;
   }
 
   /**
@@ -158,10 +158,7 @@ export class RouterClient {
     peers: readonly string[],
     { replace }: { readonly replace: boolean },
   ): Promise<boolean> {
-    const form: KeyValuePairs = [
-      ...peerPairs(peers),
-      ...(replace ? ([['replace', 'true']] as const) : []),
-    ];
+    const form = [...peerPairs(peers), ...flagPair('replace', replace)];
     return (await this.#sendChange({ method: 'POST', path: ApiPath.connect, form })).changed;
   }
 
@@ -194,10 +191,7 @@ export class RouterClient {
    * were reclaimed. The router rejects the request if the peer may still be running.
    */
   async removePeer(name: string, options: RemovePeerOptions): Promise<TextChangeReply> {
-    const query: KeyValuePairs = [
-      ...(options.force ? [['force', 'true'] as const] : []),
-      ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
-    ];
+    const query = [...flagPair('force', options.force), ...flagPair('deleted', options.isDeleted)];
     return await this.#sendChange({
       method: 'DELETE',
       path: fillPathPlaceholders(ApiPath.peer, name),
@@ -219,8 +213,7 @@ export class RouterClient {
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<boolean> {
     const request = nameRequest('PUT', record);
-    const alive: KeyValuePairs = checkAlive ? [['check-alive', 'true']] : [];
-    const query = [...request.query, ...alive];
+    const query = [...request.query, ...flagPair('check-alive', checkAlive)];
     return (await this.#sendChange({ ...request, query }, DNS_DISABLED)).changed;
   }
 
@@ -254,7 +247,7 @@ export class RouterClient {
 
   /** Asks the router to stop, without waiting for it to exit. */
   async stop(): Promise<void> {
-    await this.#sendRequest({ method: 'POST', path: ApiPath.stop });
+    await this.#send({ method: 'POST', path: ApiPath.stop });
   }
 
   /**
@@ -262,22 +255,17 @@ export class RouterClient {
    * @param linger Whether the router should keep forwarding until that process is ready.
    */
   async handOver({ linger = false } = {}): Promise<void> {
-    const query: KeyValuePairs = linger ? [['linger', 'true']] : [];
-    await this.#sendRequest({ method: 'POST', path: ApiPath.handOver, query });
+    const query = flagPair('linger', linger);
+    await this.#send({ method: 'POST', path: ApiPath.handOver, query });
   }
 
-  #get(path: string, unknownRouteMessage?: string): Promise<string> {
-    return this.#sendRequest({ method: 'GET', path }, unknownRouteMessage);
+  async #get(path: string, unknownRouteMessage?: string): Promise<string> {
+    return (await this.#send({ method: 'GET', path }, unknownRouteMessage)).text;
   }
 
   async #sendChange(request: ApiRequest, unknownRouteMessage?: string): Promise<TextChangeReply> {
     const timed = { timeoutMs: API_WRITE_REQUEST_TIMEOUT_MS, ...request };
-    const { body, isUnchanged } = await this.#send(timed, unknownRouteMessage);
-    return { text: body, changed: !isUnchanged };
-  }
-
-  async #sendRequest(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
-    return (await this.#send(request, unknownRouteMessage)).body;
+    return await this.#send(timed, unknownRouteMessage);
   }
 
   /**
@@ -287,10 +275,9 @@ export class RouterClient {
   async #send(
     request: ApiRequest,
     unknownRouteMessage = `the running router does not support ${request.method} ${request.path}`,
-  ): Promise<ApiResponse> {
-    const response = await this.#transport.send(request);
-    const { status, body } = response;
-    if (status >= 200 && status < 300) return response;
+  ): Promise<TextChangeReply> {
+    const { status, body, isUnchanged } = await this.#transport.send(request);
+    if (status >= 200 && status < 300) return { text: body, changed: !isUnchanged };
     const text = body.trimEnd();
     const isUnknownRoute =
       status === ApiErrorStatus.absent && (text === '' || text.startsWith('404'));
@@ -313,6 +300,9 @@ function parseReply(text: string) {
     throw new ApiResponseError(ApiErrorStatus.badAnswer, reason);
   }
 }
+
+/** Encodes a boolean parameter, which is omitted when false. */
+const flagPair = (name: string, isSet = false): KeyValuePairs => (isSet ? [[name, 'true']] : []);
 
 const peerPairs = (peers: readonly string[]): KeyValuePairs => peers.map((peer) => ['peer', peer]);
 

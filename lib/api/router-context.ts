@@ -32,7 +32,7 @@ export interface BaseContext<Config = unknown, State = unknown> {
   readonly store: StoredState<State>;
   readonly env: Env;
   readonly version: string;
-  readonly processEnv: Readonly<Record<string, string | undefined>>;
+  readonly processEnv: Readonly<NodeJS.ProcessEnv>;
   /** Stops what has been added to it when the router stops, even after a failed start. */
   readonly scope: Scope;
   /** Adds a feature's routes, status, metrics and events to those that the router serves. */

@@ -2,7 +2,7 @@
  * How clients reach the router: the transport interface, its errors, its limits and the addresses.
  */
 import { RequestError, WeaveError } from '../core/errors.js';
-import { parseIpOrNull } from '../core/ip.js';
+import { joinHostPort, parseIpOrNull } from '../core/ip.js';
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './host-resource-names.js';
 
 export type KeyValuePairs = readonly (readonly [string, string])[];
@@ -203,7 +203,7 @@ export function parseApiAddress(text: string): ApiAddress {
  */
 export function listCandidateApiAddresses(
   socketOption: string | null,
-  env: Readonly<Record<string, string | undefined>>,
+  env: Readonly<NodeJS.ProcessEnv>,
   httpAddress: string | null = null,
 ): ApiAddress[] {
   if (socketOption !== null) return [parseApiAddress(socketOption)];
@@ -225,6 +225,5 @@ export function listCandidateApiAddresses(
 
 export function formatApiAddress(endpoint: ApiAddress): string {
   if (endpoint.kind === 'unix') return endpoint.path;
-  const { host, port } = endpoint;
-  return `${host.includes(':') ? `[${host}]` : host}:${port}`;
+  return joinHostPort(endpoint.host, endpoint.port);
 }

@@ -79,6 +79,12 @@ export function errorCode(error: unknown): string {
   return typeof code === 'string' ? code : 'internal-error';
 }
 
+/** Returns the log fields that describe an error. */
+export const errorFields = (error: unknown) => ({
+  code: errorCode(error),
+  error: errorText(error),
+});
+
 const SHORTAGES: ReadonlySet<string> = new Set(['EMFILE', 'ENFILE', 'ENOMEM']);
 
 /** Returns whether an error was caused by this host running out of memory or file descriptors. */

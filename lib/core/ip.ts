@@ -158,7 +158,7 @@ export function isPrivateAddress(ip: Ip): boolean {
 
 /** Formats an endpoint as `192.0.2.1:6783` or `[2001:db8::7]:6783`. */
 export function formatEndpoint({ ip, port }: Endpoint): string {
-  return isIpv6(ip) ? `[${ip}]:${port}` : `${ip}:${port}`;
+  return joinHostPort(ip, port);
 }
 
 /** Parses an IP address and a non-zero port. Returns null if the string is invalid. */
@@ -250,3 +250,8 @@ export const IPV6_OPTION_HEADERS: readonly number[] = [0, 43, 60];
  * IGMP, IPv6 fragments, AH and ICMPv6.
  */
 export const PROTOCOLS_WITHOUT_OFFLOADS: readonly number[] = [1, 2, 44, 51, 58];
+
+/** Formats HOST:PORT, with an IPv6 address in brackets. */
+export function joinHostPort(host: string, port: number): string {
+  return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
+}

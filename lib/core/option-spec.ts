@@ -2,8 +2,7 @@
 
 import * as z from 'zod';
 import { isUnicastNetwork } from './cidr-validation.js';
-import type { ConfigError } from './errors.js';
-import { errorText } from './errors.js';
+import { type ConfigError, errorText } from './errors.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
 import { isSocketPath, parseListenAddress } from './listen-address.js';
 

@@ -97,3 +97,11 @@ export const withFormattedPeer = <T extends { readonly peer: PeerName }>({ peer,
   peer: formatPeerName(peer),
   ...rest,
 });
+
+/** Converts six bytes to a peer name that is also a valid MAC address for the bridge. */
+export function toLocallyAdministeredPeerName(bytes: Uint8Array): PeerName {
+  const name = new Uint8Array(bytes);
+  // Set the locally administered bit and clear the multicast bit. Source: IEEE 802-2014 8.
+  name[0] = ((name[0] as number) & 0xfe) | 0x02;
+  return peerNameFromBytes(name);
+}

@@ -6,13 +6,14 @@
 import { parseUnicastIpOrNull } from './cidr-validation.js';
 import { RequestError } from './errors.js';
 import {
-  formatEndpoint,
   type Ip,
   isIpv6,
   isLinkLocal,
   isPrivateAddress,
+  joinHostPort,
   parseIpOrNull,
 } from './ip.js';
+import { parseOrNull } from './untrusted-text.js';
 
 /** A peer address to connect to. Its host name has not been resolved yet. */
 export interface ParsedPeerAddress {
@@ -97,11 +98,7 @@ export function formatTargetArgument(target: string): string {
  * returned unchanged.
  */
 export function normalizeTargetAddress(text: string): string {
-  try {
-    return parseTargetAddress(text).text;
-  } catch {
-    return text;
-  }
+  return parseOrNull(parseTargetAddress, text)?.text ?? text;
 }
 
 /**
@@ -115,11 +112,7 @@ const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.te
  * brackets. Invalid input is returned unchanged.
  */
 export function parseTargetHost(text: string): string {
-  try {
-    return parseTargetAddress(text).host;
-  } catch {
-    return text;
-  }
+  return parseOrNull(parseTargetAddress, text)?.host ?? text;
 }
 
 /**
@@ -127,11 +120,7 @@ export function parseTargetHost(text: string): string {
  * invalid or has no numeric port.
  */
 export function parseTargetPort(text: string): number | null {
-  try {
-    return Number(parseTargetAddress(text).port) || null;
-  } catch {
-    return null;
-  }
+  return Number(parseOrNull(parseTargetAddress, text)?.port) || null;
 }
 
 /**
@@ -151,8 +140,7 @@ export function getTargetPortOrDefault(
 
 /** Returns the target address with its port replaced. */
 export function replaceTargetPort(text: string, port: number): string {
-  const { ip, host } = parseTargetAddress(text);
-  return ip === null ? `${host}:${port}` : formatEndpoint({ ip, port });
+  return joinHostPort(parseTargetAddress(text).host, port);
 }
 
 /** Returns whether a target is a private or loopback address, which differs from site to site. */

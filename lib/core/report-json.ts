@@ -6,6 +6,7 @@
  * - Empty lists are written as `null`. Use `preserveEmptyJsonArrays` to get `[]` instead.
  * Source: docs/weave-net-2/http-api.md 8, test/vectors/data/status-pages.json.
  */
+import { toUnicodeEscape } from './untrusted-text.js';
 
 const listsKeptWhenEmpty = new WeakSet<object>();
 
@@ -40,10 +41,7 @@ export function isDictionaryObject(value: object): boolean {
 const PLAIN = /^[ !#-%'-;=?-[\]-~]*$/;
 
 function quote(text: string): string {
-  return JSON.stringify(text).replace(
-    /[<>&\u2028\u2029]/g,
-    (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  );
+  return JSON.stringify(text).replace(/[<>&\u2028\u2029]/g, toUnicodeEscape);
 }
 
 /**

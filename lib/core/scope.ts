@@ -1,5 +1,5 @@
 /** Stops what a program or a feature has started, in reverse order. */
-import { errorCode, errorText } from './errors.js';
+import { errorFields } from './errors.js';
 import type { Logger } from './log.js';
 
 export class Scope {
@@ -42,8 +42,7 @@ export class Scope {
       } catch (error) {
         this.#log.error('component did not stop cleanly', {
           component: next.name,
-          code: errorCode(error),
-          error: errorText(error),
+          ...errorFields(error),
         });
       }
     }

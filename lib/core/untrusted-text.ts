@@ -93,10 +93,7 @@ const PLAIN = /^[ -~]*$/;
 export function escapeUnprintable(text: string): string {
   // Fast path for plain ASCII. Large reports contain millions of such strings.
   if (PLAIN.test(text)) return text;
-  return text.replace(
-    UNPRINTABLE,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  );
+  return text.replace(UNPRINTABLE, toUnicodeEscape);
 }
 
 /** Escapes unprintable characters in multi-line output, but keeps its newlines and tabs. */
@@ -109,14 +106,7 @@ export const escapeTerminalOutput = (text: string): string =>
 export function createValidatorFromParser(
   parse: (text: string) => unknown,
 ): (text: string) => boolean {
-  return (text) => {
-    try {
-      parse(text);
-      return true;
-    } catch {
-      return false;
-    }
-  };
+  return (text) => parseOrNull(parse, text) !== null;
 }
 
 /** Joins up to `limit` distinct labels with commas, and appends "and N more" for the rest. */
@@ -128,9 +118,18 @@ export function joinLabels(labels: readonly string[], limit: number): string {
 
 /** Parses JSON, or returns null if the text is not valid JSON. */
 export function parseJsonOrNull(text: string): unknown {
+  return parseOrNull(JSON.parse, text);
+}
+
+/** Returns the result of `parse`, or null if it throws. */
+export function parseOrNull<T>(parse: (text: string) => T, text: string): T | null {
   try {
-    return JSON.parse(text);
+    return parse(text);
   } catch {
     return null;
   }
 }
+
+/** Formats a UTF-16 code unit as a JSON escape sequence. */
+export const toUnicodeEscape = (character: string): string =>
+  `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;

@@ -3,7 +3,7 @@
  * it can communicate through this router (docs/weave-net-2/wire-protocol.md 5.5). The payloads are
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
@@ -36,9 +36,9 @@ export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
   #bytes: number;
 
-  constructor(payload: Uint8Array) {
-    this.#payloads = [payload];
-    this.#bytes = payload.length;
+  constructor(...payloads: Uint8Array[]) {
+    this.#payloads = payloads;
+    this.#bytes = payloads.reduce((sum, { length }) => sum + length, 0);
   }
 
   encode(): readonly Uint8Array[] {
@@ -54,12 +54,7 @@ export class OpaqueGossipData implements GossipData {
    * send queues of other neighbours may refer to them.
    */
   merge(other: GossipData): OpaqueGossipData {
-    const merged = new OpaqueGossipData(new Uint8Array(0));
-    merged.#payloads.pop();
-    for (const payload of [...this.#payloads, ...other.encode()]) {
-      merged.#payloads.push(payload);
-      merged.#bytes += payload.length;
-    }
+    const merged = new OpaqueGossipData(...this.#payloads, ...other.encode());
     const full = (): boolean =>
       merged.#bytes > MAX_PENDING_RELAY_BYTES ||
       merged.#payloads.length > MAX_PENDING_RELAY_PAYLOADS;
@@ -85,7 +80,7 @@ export class RelayOnlyGossipChannel implements PartialGossipChannel {
   }
 
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): OpaqueGossipData | null {
-    const digest = createHash('sha256').update(payload).digest('base64');
+    const digest = hash('sha256', payload, 'base64');
     if (nowMs - (this.#seenAtMsByHash.get(digest) ?? -Infinity) <= RELAY_DEDUP_WINDOW_MS)
       return null;
     for (const [old, sinceMs] of this.#seenAtMsByHash) {

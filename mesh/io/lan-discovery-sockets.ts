@@ -3,7 +3,7 @@
  * socket per local address, because receivers dial the source address of an announcement.
  */
 import { DgramAsPromised } from 'dgram-as-promised';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { errorCode, errorFields, errorText, WeaveError } from '../../lib/core/errors.js';
 import { type Ip, isIpv6, parseIpOrNull } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { LocalIpv6Address } from '../../lib/core/stable-ipv6-addresses.js';
@@ -202,6 +202,6 @@ export class LanDiscoverySockets {
   }
 
   #logFailure(what: string, error: unknown, address?: string): void {
-    this.#deps.log.debug(what, { address, code: errorCode(error), error: errorText(error) });
+    this.#deps.log.debug(what, { address, ...errorFields(error) });
   }
 }

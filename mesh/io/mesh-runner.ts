@@ -4,7 +4,7 @@
  */
 import { equalBytes } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -238,7 +238,7 @@ export class MeshRunner {
       mesh.handleBytes(connId, chunk, clock.nowMs());
     } catch (error) {
       const stack = error instanceof Error ? error.stack : undefined;
-      const fields = { connId, code: errorCode(error), error: errorText(error), stack };
+      const fields = { connId, ...errorFields(error), stack };
       log.error('internal error while handling a message; closing the connection', fields);
       mesh.handleInternalError(connId, clock.nowMs());
     }
@@ -342,8 +342,7 @@ export class MeshRunner {
         try {
           onTargetsChanged(action.texts, action.neighbours);
         } catch (error) {
-          const fields = { code: errorCode(error), error: errorText(error) };
-          log.warn('failed to save the list of configured peers', fields);
+          log.warn('failed to save the list of configured peers', errorFields(error));
         }
     }
   }

@@ -4,7 +4,7 @@
  * (docs/weave-net-2/http-api.md 7).
  */
 import { WeaveError } from '../../lib/core/errors.js';
-import { formatEndpoint, type Ip, isIpv6, parseEndpoint } from '../../lib/core/ip.js';
+import { type Ip, isIpv6, joinHostPort, parseEndpoint } from '../../lib/core/ip.js';
 import type { DialError } from '../peer/dial-target.js';
 
 /** Error messages, keyed by Node.js error code. */
@@ -40,7 +40,7 @@ export function describeDialFailure(
 ): DialError {
   const remote = parseEndpoint(address);
   const localIp = localIps.find((ip) => remote !== null && isIpv6(ip) === isIpv6(remote.ip));
-  const local = withPort(localIp ?? '', 0);
+  const local = joinHostPort(localIp ?? '', 0);
   const { code, words } = describe(error);
   return { code, text: `dial tcp ${local}->${address}: connect: ${words}` };
 }
@@ -49,13 +49,10 @@ export function describeDialFailure(
 export function createListenError(error: Error, ip: Ip | '', port: number): WeaveError {
   const { code, words } = describe(error);
   const hint = code === 'tcp-eaddrinuse' ? ' (is another Weave router running on this host?)' : '';
-  return new WeaveError(code, `listen tcp ${withPort(ip, port)}: bind: ${words}${hint}`, {
+  return new WeaveError(code, `listen tcp ${joinHostPort(ip, port)}: bind: ${words}${hint}`, {
     cause: error,
   });
 }
-
-const withPort = (ip: Ip | '', port: number): string =>
-  ip === '' ? `:${port}` : formatEndpoint({ ip, port });
 
 function describe(error: Error): { code: string; words: string } {
   const code = (error as NodeJS.ErrnoException).code;

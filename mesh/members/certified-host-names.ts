@@ -13,7 +13,7 @@ import {
   toDnsLabel,
 } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
+import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { CertifiedName, HostCertificate } from './trust-record.js';
 
 /** Marks a nickname that imitates a certified name. A certified name never contains a dot. */
@@ -74,9 +74,7 @@ export class CertifiedHostNames {
 
   /** Resolves a command argument, which is a peer name or a host name. Returns null if neither. */
   resolve(host: string): PeerName | null {
-    return createValidatorFromParser(parsePeerName)(host)
-      ? parsePeerName(host)
-      : this.peerNamed(host);
+    return parseOrNull(parsePeerName, host) ?? this.peerNamed(host);
   }
 
   /** Like `peerNamed`, but ignores provisional names, which may still belong to a workload. */

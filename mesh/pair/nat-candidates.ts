@@ -9,8 +9,7 @@
  *   address  4 or 16 bytes
  *   port     2 bytes, big-endian
  */
-import type { ByteReader } from '../../lib/core/bytes.js';
-import { ByteWriter } from '../../lib/core/bytes.js';
+import { type ByteReader, ByteWriter } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import {
   cidrContains,

@@ -126,25 +126,22 @@ export class RelayedPeerManager {
   }
 
   #createKeyExchange(): PairKeyExchange | null {
-    const { name, ciphers, members } = this.#options;
+    const { members } = this.#options;
     if (members === null) return null;
     const { random, transports, countEvent } = this.#deps;
-    return new PairKeyExchange(
-      { name, ciphers },
-      {
-        keys: members,
-        random,
-        onKey: (peer, key) => transports.setPairKey(peer, key),
-        localCandidates: (peer) => (this.#mayPunchHoleTo(peer) ? this.#localCandidates() : []),
-        onKeyAgreed: (paired, nowMs) => {
-          if (!this.#mayPunchHoleTo(paired.peer)) return;
-          if (!this.holePuncher?.isOpen(paired.peer)) this.#deps.refreshNatMapping();
-          this.holePuncher?.handlePairKey(paired, nowMs);
-        },
-        onPathMtu: (peer, mtu) => transports.setPairMtu(peer, mtu),
-        countEvent,
+    return new PairKeyExchange(this.#options, {
+      keys: members,
+      random,
+      onKey: (peer, key) => transports.setPairKey(peer, key),
+      localCandidates: (peer) => (this.#mayPunchHoleTo(peer) ? this.#localCandidates() : []),
+      onKeyAgreed: (paired, nowMs) => {
+        if (!this.#mayPunchHoleTo(paired.peer)) return;
+        if (!this.holePuncher?.isOpen(paired.peer)) this.#deps.refreshNatMapping();
+        this.holePuncher?.handlePairKey(paired, nowMs);
       },
-    );
+      onPathMtu: (peer, mtu) => transports.setPairMtu(peer, mtu),
+      countEvent,
+    });
   }
 
   /** Returns false if hole punching is disabled, or if UDP must not be used with this peer. */
@@ -207,7 +204,12 @@ export class RelayedPeerManager {
     this.#nextHops = added.length === 0 ? unicast : new Map([...unicast, ...added]);
     this.#deps.transports.setForwarding({
       ...this.#forwardingTables,
-      ...{ peers, direct, sealed, sealingPolicy, avoided, unicast: this.#nextHops },
+      peers,
+      direct,
+      sealed,
+      sealingPolicy,
+      avoided,
+      unicast: this.#nextHops,
       ...(lost.length + added.length > 0 && { broadcast: new Map([...broadcast, [name, own]]) }),
     });
   }

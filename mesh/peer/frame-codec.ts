@@ -73,7 +73,12 @@ export class FrameCodec {
     const head = input.peek(LENGTH_BYTES);
     if (head.length < LENGTH_BYTES) return null;
     const length = new DataView(head.buffer, head.byteOffset).getUint32(0);
-    if (length > this.#maxFrameBytes) throw frameTooLarge(length, this.#maxFrameBytes);
+    if (length > this.#maxFrameBytes) {
+      throw new ProtocolError(
+        'frame-too-large',
+        `incoming control message of ${length} bytes exceeds the limit of ${this.#maxFrameBytes} bytes`,
+      );
+    }
     if (input.length < LENGTH_BYTES + length) return null;
     input.take(LENGTH_BYTES);
     return this.#open(input.take(length));
@@ -114,11 +119,4 @@ function checkMessageSize(message: Uint8Array, seals: SessionCiphers | null): vo
       `outgoing control message of ${size} bytes exceeds the limit of ${MAX_CONTROL_FRAME_BYTES} bytes`,
     );
   }
-}
-
-function frameTooLarge(length: number, limit: number): ProtocolError {
-  return new ProtocolError(
-    'frame-too-large',
-    `incoming control message of ${length} bytes exceeds the limit of ${limit} bytes`,
-  );
 }

@@ -3,7 +3,7 @@
  * values are strings.
  * Source: docs/weave-net-2/wire-protocol.md 3.5.
  */
-import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
+import { ProtocolError } from '../../lib/core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
 import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import {
@@ -12,7 +12,7 @@ import {
   parsePeerName,
   UNKNOWN_PEER,
 } from '../../lib/core/peer-name.js';
-import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
+import { parseOrNull, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
 import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digest-sync.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
@@ -206,11 +206,8 @@ function parseRange(text = ''): string | null {
 }
 
 function parseName(text: string): PeerName {
-  let name: PeerName;
-  try {
-    name = parsePeerName(text);
-  } catch (error) {
-    if (!(error instanceof DecodeError)) throw error;
+  const name = parseOrNull(parsePeerName, text);
+  if (name === null) {
     throw new ProtocolError(
       'feature-name',
       `invalid peer name "${toSafeWord(text)}" in the handshake`,

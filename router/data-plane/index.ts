@@ -12,7 +12,7 @@ import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-
 import type { HostContext } from '../../host/context.js';
 import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import type { Env } from '../../lib/core/env.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields, errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/waiting.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
@@ -236,8 +236,7 @@ function handleDeviceEvent(
   switch (event.type) {
     case 'tap-opened':
       attachTap().catch((error: unknown) => {
-        const fields = { code: errorCode(error), error: errorText(error) };
-        log.error('failed to attach the new TAP device to the bridge', fields);
+        log.error('failed to attach the new TAP device to the bridge', errorFields(error));
       });
       return;
     case 'loop-ended':

@@ -26,65 +26,65 @@ export function registerDataPlaneMetrics(metrics: ReportMetrics<RouterStatusRepo
   metrics.addCounter({
     name: 'weave_frames_captured_total',
     help: 'Frames received from the local bridge.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.framesCaptured,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.framesCaptured,
   });
   metrics.addCounter({
     name: 'weave_frames_injected_total',
     help: 'Frames delivered to the local bridge.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.framesInjected,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.framesInjected,
   });
   metrics.addCounter({
     name: 'weave_datagrams_encrypted_total',
     help: 'Total number of datagrams encrypted.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.datagramsSealed,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.datagramsSealed,
   });
   metrics.addCounter({
     name: 'weave_datagrams_decrypted_total',
     help: 'Total number of datagrams decrypted.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.datagramsOpened,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.datagramsOpened,
   });
   metrics.addCounter({
     name: 'weave_rekeys_total',
     help: 'Total number of data plane key rotations.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.keyChanges,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.keyChanges,
   });
   metrics.addCounter({
     name: 'weave_mss_clamped_total',
     help: 'TCP connections whose MSS was clamped to the path MTU.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.mssClamped,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.mssClamped,
   });
   metrics.addCounter({
     name: 'weave_congestion_marks_total',
     help: 'Frames marked with ECN because their flow sent faster than the router could forward.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.congestionMarks,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.congestionMarks,
   });
   metrics.addCounter({
     name: 'weave_mac_moves_total',
     help: 'Number of times that a MAC address moved from one peer to another.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.macMoves,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.macMoves,
   });
   metrics.addCounter({
     name: 'weave_macs_not_learnt_total',
     help: 'Frames whose source MAC address was not learnt because the sending peer introduced too many new MAC addresses.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.macsNotLearnt,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.macsNotLearnt,
   });
   metrics.addCounter({
     name: 'weave_arp_unicast_requests_total',
     help: 'ARP requests and IPv6 neighbour solicitations that were sent as unicast instead of being flooded.',
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.unicastArpRequests,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.unicastArpRequests,
   });
   metrics.addCounter({
     name: 'weave_drops_total',
     help: 'Frames and datagrams dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.dataPlane?.drops,
+    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.drops,
   });
   metrics.addGauge({
     name: 'weave_offload_enabled',
     help: 'Whether a data plane offload feature is enabled (1) or disabled (0), by feature.',
     labelNames: ['offload'],
-    read: ({ WeaveNet: extras }) =>
-      (extras?.dataPlane?.offloads ?? []).map(({ name: offload, enabled }) => [
+    read: ({ WeaveNet }) =>
+      (WeaveNet?.dataPlane?.offloads ?? []).map(({ name: offload, enabled }) => [
         { offload },
         enabled ? 1 : 0,
       ]),
@@ -92,21 +92,21 @@ export function registerDataPlaneMetrics(metrics: ReportMetrics<RouterStatusRepo
   metrics.addGauge({
     name: 'weave_fastdp_enabled',
     help: 'Whether kernel forwarding is enabled for unencrypted connections.',
-    read: ({ WeaveNet: extras }) => extras?.fastdp?.enabled === true,
+    read: ({ WeaveNet }) => WeaveNet?.fastdp?.enabled === true,
   });
   metrics.addCounter({
     name: 'weave_fastdp_drops_total',
     help: 'Received VXLAN frames that were dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.fastdp?.refused,
+    read: ({ WeaveNet }) => WeaveNet?.fastdp?.refused,
   });
 }
 
 type TrafficCounter = Exclude<keyof PeerTraffic, 'peer'>;
 
 function perPeer(sent: TrafficCounter, received: TrafficCounter) {
-  return ({ WeaveNet: extras }: RouterStatusReport): MetricSample[] =>
-    (extras?.dataPlane?.traffic ?? []).flatMap(({ peer, ...counters }) => [
+  return ({ WeaveNet }: RouterStatusReport): MetricSample[] =>
+    (WeaveNet?.dataPlane?.traffic ?? []).flatMap(({ peer, ...counters }) => [
       [{ peer, direction: 'sent' }, counters[sent]],
       [{ peer, direction: 'received' }, counters[received]],
     ]);

@@ -1,21 +1,11 @@
 /** Decides which clients may use the API. */
 import type { Socket } from 'node:net';
+import type { IncomingHttpMessage } from '../../lib/core/http/io/http-routes.js';
 import { findTcpSocketOwnerUid } from '../../lib/sys/netlink/socket-owner.js';
 
 // Protects the API against CSRF and DNS rebinding from a browser on this host. A cross-site request
 // is recognised by its `Origin` or `Sec-Fetch-Site` header. DNS rebinding is recognised by a domain
 // name in the `Host` header. Clients such as curl and the CLI are not affected.
-
-interface CrossSiteCheckHeaders {
-  readonly host?: string | undefined;
-  readonly origin?: string | undefined;
-  readonly fetchSite?: string | undefined;
-  /**
-   * Whether the request is a top-level browser navigation, such as a click on a link. Such requests
-   * are safe to allow, because the page that contains the link cannot read the response.
-   */
-  readonly isNavigation?: boolean;
-}
 
 type CrossSiteRejection = {
   readonly reason: 'foreign-origin' | 'foreign-host';
@@ -29,10 +19,15 @@ type CrossSiteRejection = {
  *   and for read-only listeners that are exposed to the network.
  */
 export function checkCrossSiteRequest(
-  headers: CrossSiteCheckHeaders,
+  { method, headers }: IncomingHttpMessage,
   checkHost: boolean,
 ): CrossSiteRejection | null {
-  const { host, origin, fetchSite, isNavigation = false } = headers;
+  const { host, origin, 'sec-fetch-site': fetchSite } = headers;
+  // A navigation is a user who follows a link. The linking page cannot read the response.
+  const isNavigation =
+    method === 'GET' &&
+    headers['sec-fetch-mode'] === 'navigate' &&
+    headers['sec-fetch-dest'] === 'document';
   const foreignOrigin = origin !== undefined && origin !== `http://${host}`;
   const isFromElsewhere = fetchSite === 'cross-site' || fetchSite === 'same-site';
   if (foreignOrigin || (isFromElsewhere && !isNavigation)) {

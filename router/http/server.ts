@@ -7,7 +7,7 @@
  */
 
 import { MAX_BODY_BYTES, MAX_WAITING_API_REQUESTS } from '../../lib/api/transport.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import {
   createRequestListener,
   type HttpResponse,
@@ -223,13 +223,8 @@ function createRequestFilter(
 ): (message: IncomingHttpMessage, reply: HttpResponse) => boolean {
   return (message, reply) => {
     reply.setHeader('X-Content-Type-Options', 'nosniff');
-    const { method = '', headers } = message;
-    const { host, origin } = headers;
-    const [fetchSite, mode, destination] = ['site', 'mode', 'dest'].map(
-      (name) => headers[`sec-fetch-${name}`] as string | undefined,
-    );
-    const isNavigation = method === 'GET' && mode === 'navigate' && destination === 'document';
-    const refusal = checkCrossSiteRequest({ host, origin, fetchSite, isNavigation }, checkHost);
+    const { method = '' } = message;
+    const refusal = checkCrossSiteRequest(message, checkHost);
     if (refusal !== null) {
       counters.countRejection(refusal.reason);
       sendText(reply, 403, `${refusal.text}\n`);
@@ -265,7 +260,7 @@ function sendError(
   else if (error instanceof RequestError && status === 503) counters.countRejection('busy');
   else {
     counters.countRejection('failed');
-    log.error('API request failed', { path, code: errorCode(error), error: errorText(error) });
+    log.error('API request failed', { path, ...errorFields(error) });
   }
   // Send the client only the message of a `WeaveError`, which is written for users. The messages of
   // other errors may reveal internal details.

@@ -9,7 +9,7 @@ import { parseCommandLineSettings } from './option-sources.js';
 /** The original arguments and environment, including secrets. */
 export interface UnredactedArgsAndEnv {
   readonly argv: readonly string[];
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
 }
 
 /**

@@ -71,7 +71,7 @@ export function parseCommandLineSettings(argv: readonly string[]): OptionValuesA
 }
 
 /** Reads settings from environment variables. Empty variables count as unset, as in Weave Net 2. */
-export function readEnvironmentSettings(env: Readonly<Record<string, string | undefined>>) {
+export function readEnvironmentSettings(env: Readonly<NodeJS.ProcessEnv>) {
   const settings: OptionValueWithSource[] = [];
   for (const [option, spec] of Object.entries(optionSpecs)) {
     const given = spec.envVariable === undefined ? undefined : env[spec.envVariable];
@@ -83,18 +83,20 @@ export function readEnvironmentSettings(env: Readonly<Record<string, string | un
   return settings;
 }
 
+const COMMAND_LINE_ONLY = 'this option is only allowed on the command line';
+
 /** The options that are not allowed in the configuration file, with their error messages. */
 export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
   password:
     'not allowed in the configuration file; store the password in a separate file and set password-file',
-  config: 'this option is only allowed on the command line',
-  'check-config': 'this option is only allowed on the command line',
-  'print-identity': 'this option is only allowed on the command line',
-  'print-peer-name': 'this option is only allowed on the command line',
-  'take-over': 'this option is only allowed on the command line',
-  kubernetes: 'this option is only allowed on the command line',
-  version: 'this option is only allowed on the command line',
-  help: 'this option is only allowed on the command line',
+  config: COMMAND_LINE_ONLY,
+  'check-config': COMMAND_LINE_ONLY,
+  'print-identity': COMMAND_LINE_ONLY,
+  'print-peer-name': COMMAND_LINE_ONLY,
+  'take-over': COMMAND_LINE_ONLY,
+  kubernetes: COMMAND_LINE_ONLY,
+  version: COMMAND_LINE_ONLY,
+  help: COMMAND_LINE_ONLY,
 };
 
 /**
@@ -180,7 +182,7 @@ export const LEGACY_VARIABLES: Readonly<Record<string, LegacyVariable>> = {
 
 /** Returns an error for each variable that cannot be honoured. Empty variables count as unset. */
 export function checkLegacyVariables(
-  env: Readonly<Record<string, string | undefined>>,
+  env: Readonly<NodeJS.ProcessEnv>,
   version: string,
 ): ConfigError[] {
   return Object.entries(LEGACY_VARIABLES).flatMap(([name, { isSatisfied, advice }]) => {
@@ -198,19 +200,13 @@ export function checkLegacyVariables(
  */
 const LAUNCH_COMMENT = ' set by weave launch';
 
-interface SettingsToSave {
-  readonly settings: readonly OptionValueWithSource[];
-  /** The peers to save. If the list is empty, the peers in the file are kept. */
-  readonly peers: readonly string[];
-}
-
 /**
  * Returns the configuration file's contents with the given settings merged in.
  * @param yamlText The current contents, which must be valid. It is empty if there is no file.
  */
 export function mergeSettingsIntoYaml(
   yamlText: string,
-  { settings, peers }: SettingsToSave,
+  { settings, peers }: Pick<OptionValuesAndPeers, 'settings' | 'peers'>,
 ): string {
   const yaml = loadYaml();
   const parsed = parseConfigDocument(yamlText);
@@ -239,6 +235,7 @@ export function mergeSettingsIntoYaml(
   // encryption, as `--password=` does.
   if (settings.some(({ option, value }) => option === 'password' && value === ''))
     set('password-file', '');
+  // Without new peers, those in the file are kept.
   if (peers.length > 0) set('peers', [...peers]);
   return isSame ? yamlText : document.toString({ lineWidth: 0, flowCollectionPadding: false });
 }

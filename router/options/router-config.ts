@@ -17,7 +17,7 @@ import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js';
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
-import { type ConfigError, ConfigError as ConfigFault, errorText } from '../../lib/core/errors.js';
+import { ConfigError, errorText } from '../../lib/core/errors.js';
 import { formatHelpTable } from '../../lib/core/help-text.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
 import {
@@ -67,13 +67,8 @@ export type RouterConfig = ReturnType<typeof buildConfig>;
 function buildConfig(
   values: RouterOptionValues,
   peers: readonly string[],
-  {
-    ipam,
-    kubernetes,
-  }: {
-    readonly ipam: IpamConfig | null;
-    readonly kubernetes: KubernetesConfig | null;
-  },
+  ipam: IpamConfig | null,
+  kubernetes: KubernetesConfig | null,
   hostName: string,
 ) {
   return Object.freeze({
@@ -205,7 +200,7 @@ export interface LoadedConfig {
 export interface ConfigInput {
   /** The command-line arguments, without the interpreter and the script name. */
   readonly argv: readonly string[];
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
   readonly readFile: FileReader;
   /** Returns whether the state at this path prefix belongs to a member of an encrypted network. */
   readonly hasMembership?: (dbPrefix: string) => boolean;
@@ -347,7 +342,7 @@ function loadConfig(
     warnings.push(...found.warnings);
     if (isMember && source?.kind === 'text' && password === null) warnings.push(STAYS_ENCRYPTED);
   } catch (error) {
-    if (!(error instanceof ConfigFault)) throw error;
+    if (!(error instanceof ConfigError)) throw error;
     errors.push(error);
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
@@ -356,7 +351,7 @@ function loadConfig(
     values.kubernetes || input.env['KUBE_API'] || input.env['KUBERNETES_SERVICE_HOST'];
   if (values['expect-npc'] && !hasCluster) {
     errors.push(
-      new ConfigFault(
+      new ConfigError(
         '--expect-npc',
         "network policies need a Kubernetes API server; remove the option, and restrict traffic with 'weave allow'",
       ),
@@ -365,13 +360,13 @@ function loadConfig(
   const isUnencrypted = password === null && passwordFile === null && !isMember;
   if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(
-      new ConfigFault('--min-protocol-version', 'protocol version 3 requires a password'),
+      new ConfigError('--min-protocol-version', 'protocol version 3 requires a password'),
     );
   }
   const ipam = loadIpam(values, settings, errors);
   const kubernetes = values.kubernetes ? buildKubernetesConfig(input.env, ipam, errors) : null;
   if (errors.length > 0) return { loaded: null, errors };
-  const config = buildConfig(values, peers, { ipam, kubernetes }, input.hostName);
+  const config = buildConfig(values, peers, ipam, kubernetes, input.hostName);
   warnings.push(...exposureWarnings(config), ...getIpamConfigWarnings(ipam, config.name));
   if (isPasswordUnset && !isMember) warnings.push(NO_PASSWORD);
   else if (password !== null && isWeakPassword(decodeUtf8(password))) warnings.push(WEAK_PASSWORD);
@@ -405,7 +400,7 @@ function peerError(
   const isGiven = argv.peers.includes(peer);
   const field = isGiven ? 'peers' : (file.peersField ?? 'peers');
   const hint = isGiven && /[,;]/.test(peer) ? '; separate peers with spaces' : '';
-  return new ConfigFault(field, `${problem}${hint}`);
+  return new ConfigError(field, `${problem}${hint}`);
 }
 
 /**
@@ -420,7 +415,7 @@ function readConfigFile(
   const { asked, path, reading } = findConfigFile(input, settings);
   if (reading.ok) return parseConfigFileSettings(reading.text, path);
   if (reading.isMissing && asked === undefined) return none;
-  return { ...none, errors: [new ConfigFault(asked?.field ?? '--config', reading.text)] };
+  return { ...none, errors: [new ConfigError(asked?.field ?? '--config', reading.text)] };
 }
 
 function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionValueWithSource[]) {
@@ -460,7 +455,7 @@ function parseValues(
     if (result.success) values[option] = result.data;
     else {
       const message = result.error.issues.map((issue) => issue.message).join('; ');
-      errors.push(new ConfigFault(setting?.field ?? `--${option}`, message));
+      errors.push(new ConfigError(setting?.field ?? `--${option}`, message));
     }
   }
   return errors.length > before ? null : (values as unknown as RouterOptionValues);
@@ -472,7 +467,7 @@ function checkUnsupportedOptions(settings: readonly OptionValueWithSource[]): Co
     const unsupported = unsupportedOptions.get(option);
     if (unsupported === undefined || value === '' || (unsupported.switch && value === 'false'))
       return [];
-    return new ConfigFault(field, unsupported.message);
+    return new ConfigError(field, unsupported.message);
   });
 }
 
@@ -483,11 +478,11 @@ function checkOptionConflicts(
 ): void {
   errors.push(...findListenerConflicts(values));
   if (values.resume && peers.length > 0) {
-    errors.push(new ConfigFault('--resume', 'this option cannot be combined with a list of peers'));
+    errors.push(new ConfigError('--resume', 'this option cannot be combined with a list of peers'));
   }
   if ((values['min-protocol-version'] ?? 2) > values['max-protocol-version']) {
     errors.push(
-      new ConfigFault(
+      new ConfigError(
         '--min-protocol-version',
         'the value must not be greater than --max-protocol-version',
       ),
@@ -504,7 +499,7 @@ function loadIpam(
   try {
     return buildIpamConfig(values, new Set(given));
   } catch (error) {
-    if (!(error instanceof ConfigFault)) throw error;
+    if (!(error instanceof ConfigError)) throw error;
     errors.push(error);
     return null;
   }
@@ -558,11 +553,8 @@ const WEAK_PASSWORD =
   'the password is easy to guess; generate a stronger one with "openssl rand -base64 24"';
 
 function exposureWarnings({ http, httpChanges }: RouterConfig): string[] {
-  const warnings: string[] = [];
-  if (httpChanges === 'any' && http?.kind === 'tcp' && !isLoopback(http)) {
-    warnings.push('--http-changes any: anyone who can reach --http-addr controls the network');
-  }
-  return warnings;
+  if (httpChanges !== 'any' || http?.kind !== 'tcp' || isLoopback(http)) return [];
+  return ['--http-changes any: anyone who can reach --http-addr controls the network'];
 }
 
 const SECRET_OPTIONS = new Set(['password', 'token']);

@@ -8,14 +8,17 @@ import { rmSync } from 'node:fs';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { readPendingJoin, removePendingJoin } from '../../lib/api/join/io/join-files.js';
 import { WeaveError } from '../../lib/core/errors.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import {
+  formatPeerName,
+  type PeerName,
+  toLocallyAdministeredPeerName,
+} from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { RouterContext } from '../context.js';
 import type { PeersState } from '../state/peers-state.js';
-import { toLocallyAdministeredPeerName } from './choose-peer-name.js';
 import { PEER_NAME_CHANGED } from './problems.js';
 
 /** How long `weave status` shows the warning about a changed peer name. */
@@ -32,27 +35,18 @@ export type IdentityChange =
   | { readonly type: 'key-revoked' }
   | { readonly type: 'joined'; readonly isRenamed: boolean };
 
-interface ReplaceIdentityOptions {
-  readonly dbPrefix: string;
-  /** The peer name that this host must stop using, or null if it had not chosen a name yet. */
-  readonly previousName: PeerName | null;
-  /**
-   * Whether the duplicate peer name was set explicitly with `--name`. In that case the router
-   * refuses to start with the same name again, and tells the user how to fix the conflict.
-   */
-  readonly isNameConfigured: boolean;
-  readonly nameOwner: PeerNameOwner;
-}
-
 /**
  * Replaces the peer name with a random one and deletes the state tied to the old name. The router
  * must be stopped.
  */
 export async function replacePeerIdentity(
-  { dbPrefix, previousName: name, isNameConfigured, nameOwner }: ReplaceIdentityOptions,
-  { store, env: { clock, random, log } }: Pick<RouterContext, 'store' | 'env'>,
+  previousName: PeerName,
+  nameOwner: PeerNameOwner,
+  { config, store, env }: Pick<RouterContext, 'config' | 'store' | 'env'>,
 ): Promise<void> {
-  const former = name === null ? '' : formatPeerName(name);
+  const { dbPrefix } = config;
+  const { clock, random, log } = env;
+  const former = formatPeerName(previousName);
   const peerName = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));
   const described = describePeerNameOwner(nameOwner);
   // Delete the old state before storing the new name. If the process dies in between, the next
@@ -65,7 +59,8 @@ export async function replacePeerIdentity(
     nameConflict: { name: former, ownerDescription: described, atMs: clock.wallMs() },
   });
   await store.flush();
-  if (isNameConfigured) return;
+  // With `--name`, the next start fails instead, and explains how to fix the conflict.
+  if (config.name !== null) return;
   log.warn(
     'duplicate peer name, probably from a cloned disk; switching to a new peer name and new addresses',
     {

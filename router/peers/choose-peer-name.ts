@@ -14,11 +14,10 @@
 
 import { createHash } from 'node:crypto';
 import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
-import { WeaveError } from '../../lib/core/errors.js';
 import {
   type PeerName,
   parsePeerName,
-  peerNameFromBytes,
+  toLocallyAdministeredPeerName,
   UNKNOWN_PEER,
 } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
@@ -50,12 +49,9 @@ export function choosePeerName(
     return { name: parsePeerName(input.storedName), source: 'last run' };
   const bridge = input.bridgeMac === null ? UNKNOWN_PEER : parsePeerName(input.bridgeMac);
   if (bridge !== UNKNOWN_PEER) return { name: bridge, source: 'bridge' };
-  try {
-    return { name: derivePeerName(input.systemIds), source: 'machine' };
-  } catch (error) {
-    if (!(error instanceof WeaveError)) throw error;
-    return { name: toLocallyAdministeredPeerName(random.bytes(6)), source: 'random' };
-  }
+  const derived = derivePeerName(input.systemIds);
+  if (derived !== null) return { name: derived, source: 'machine' };
+  return { name: toLocallyAdministeredPeerName(random.bytes(6)), source: 'random' };
 }
 
 /**
@@ -77,18 +73,13 @@ export interface SystemIds {
 /**
  * Derives the peer name from the machine ID and the hardware UUID, as Weave Net 2 does.
  * Source: docs/weave-net-2/wire-protocol.md 4.1.
- * @throws {WeaveError} `system-id-missing` if the machine has neither.
+ * @returns Null if the machine has neither.
  */
-export function derivePeerName(ids: SystemIds): PeerName {
+export function derivePeerName(ids: SystemIds): PeerName | null {
   const { machineId, hardwareUuid, hostName } = ids;
   const isSet = !UNSET.includes(Buffer.from(machineId).toString('latin1').trim());
   const id = concatBytes(isSet ? machineId : encodeUtf8(hostName), hardwareUuid);
-  if (!isSet && hardwareUuid.length === 0) {
-    throw new WeaveError(
-      'system-id-missing',
-      'cannot derive a peer name because this host has neither /etc/machine-id nor a BIOS UUID; set one with --name',
-    );
-  }
+  if (!isSet && hardwareUuid.length === 0) return null;
   return peerNameFromSystemId(id);
 }
 
@@ -98,12 +89,4 @@ export function derivePeerName(ids: SystemIds): PeerName {
 export function peerNameFromSystemId(id: Uint8Array): PeerName {
   const hash = createHash('sha256').update(SALT).update(id).digest();
   return toLocallyAdministeredPeerName(hash.subarray(0, 6));
-}
-
-/** Converts six bytes to a peer name that is also a valid MAC address for the bridge. */
-export function toLocallyAdministeredPeerName(bytes: Uint8Array): PeerName {
-  const name = new Uint8Array(bytes);
-  // Set the locally administered bit and clear the multicast bit. Source: IEEE 802-2014 8.
-  name[0] = ((name[0] as number) & 0xfe) | 0x02;
-  return peerNameFromBytes(name);
 }

@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs';
 import type { BaseContext } from '../../lib/api/router-context.js';
 import type { Env } from '../../lib/core/env.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields } from '../../lib/core/errors.js';
 import type { Scope } from '../../lib/core/scope.js';
 import type { StoredState } from '../../lib/core/stored-state.js';
 import { KernelLog } from '../../lib/sys/kernel-log.js';
@@ -143,7 +143,7 @@ export class VmCloneDetector {
   }
 
   #logUnavailable(sign: string, error: unknown): void {
-    const fields = { sign, code: errorCode(error), error: errorText(error) };
+    const fields = { sign, ...errorFields(error) };
     this.#env.log.debug('a VM clone detection method is unavailable', fields);
   }
 

@@ -23,7 +23,7 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_connections_over_tcp',
     help: 'Number of peer connections that have fallen back to TCP because UDP is blocked.',
-    read: ({ WeaveNet: extras }) => extras?.connections.filter(isConnectionOverTcp).length,
+    read: ({ WeaveNet }) => WeaveNet?.connections.filter(isConnectionOverTcp).length,
   });
   metrics.addCounter({
     name: 'weave_connection_terminations_total',
@@ -53,8 +53,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_round_trip_seconds',
     help: 'Median round-trip time to a neighbour over recent probes.',
     labelNames: ['peer'],
-    read: ({ WeaveNet: extras }) =>
-      (extras?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
+    read: ({ WeaveNet }) =>
+      (WeaveNet?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
         const known = peer !== null && measured?.roundTripMs != null;
         return known ? [[{ peer }, measured.roundTripMs / 1000]] : [];
       }),
@@ -63,8 +63,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_probes_total',
     help: 'Latency probes sent to a neighbour, by result.',
     labelNames: ['peer', 'result'],
-    read: ({ WeaveNet: extras }) =>
-      (extras?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
+    read: ({ WeaveNet }) =>
+      (WeaveNet?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
         const { totalProbes: all, totalLost: lost } = measured;
         return [
@@ -77,8 +77,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_frames_total',
     help: 'Workload frames on the link to a neighbour, by direction and by whether they arrived.',
     labelNames: ['peer', 'direction', 'result'],
-    read: ({ WeaveNet: extras }) =>
-      (extras?.connections ?? []).flatMap(({ peer, frameLoss: loss }) => {
+    read: ({ WeaveNet }) =>
+      (WeaveNet?.connections ?? []).flatMap(({ peer, frameLoss: loss }) => {
         if (peer === null || loss === undefined) return [];
         return Object.entries({ sent: loss.totalOutbound, received: loss.totalInbound }).flatMap(
           ([direction, { frames: all, lost }]): MetricSample[] => [
@@ -92,8 +92,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_handshakes_total',
     help: 'Peer handshakes, by result: ok, or failed- followed by the reason.',
     labelNames: ['result'],
-    read: ({ WeaveNet: extras }) =>
-      Object.entries(extras?.counters ?? {}).flatMap(([event, count]): MetricSample[] => {
+    read: ({ WeaveNet }) =>
+      Object.entries(WeaveNet?.counters ?? {}).flatMap(([event, count]): MetricSample[] => {
         const result = HANDSHAKE.exec(event)?.[1];
         return result === undefined ? [] : [[{ result }, count]];
       }),
@@ -102,8 +102,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_mesh_events_total',
     help: 'Number of control plane events, by event name.',
     labelNames: ['event'],
-    read: ({ WeaveNet: extras }) =>
-      Object.entries(extras?.counters ?? {}).flatMap(([event, count]): MetricSample[] =>
+    read: ({ WeaveNet }) =>
+      Object.entries(WeaveNet?.counters ?? {}).flatMap(([event, count]): MetricSample[] =>
         HANDSHAKE.test(event) ? [] : [[{ event }, count]],
       ),
   });

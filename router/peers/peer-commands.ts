@@ -11,7 +11,7 @@ import { errorText, RequestError } from '../../lib/core/errors.js';
 import { parseEndpointIp } from '../../lib/core/ip.js';
 import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
+import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { PeersState } from '../state/peers-state.js';
@@ -119,8 +119,7 @@ export class PeerCommands {
     authority?.assertAdmin();
     // Convert the nickname to a peer name first. IPAM forgets the nickname as soon as the peer's
     // address ranges have been transferred.
-    const isPeerName = createValidatorFromParser(parsePeerName)(nameOrNickname);
-    const given = isPeerName ? parsePeerName(nameOrNickname) : null;
+    const given = parseOrNull(parsePeerName, nameOrNickname);
     const isNamed = (host: { readonly peer: PeerName; readonly nickname: string }): boolean =>
       given === null ? host.nickname === nameOrNickname : host.peer === given;
     const owner = ipam?.client.status().owners.find(isNamed);

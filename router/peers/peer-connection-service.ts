@@ -22,7 +22,6 @@ import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
 import { computeHostKeyId } from '../../mesh/members/trust-record.js';
 import { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { RouterContext } from '../context.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
 import type { IdentityChange } from './change-identity.js';
@@ -280,10 +279,7 @@ export class PeerConnectionService {
     });
   }
 
-  #chooseTargets(): {
-    readonly targets: readonly string[];
-    readonly neighbours: readonly KnownPeer[];
-  } {
+  #chooseTargets() {
     const { config, store } = this.#context;
     const { configuredTargets, targets, neighbours } = store.state;
     const input = {

@@ -114,7 +114,7 @@ export class RouterInfoExchange {
 export function decodeRouterInfo(content: Uint8Array): RouterInfo {
   const reader = new ByteReader(content);
   const startedSeconds = reader.u48be();
-  const [version = '', ...words] = decodeUtf8(reader.bytes(reader.remainingBytes))
+  const [version = '', ...words] = decodeUtf8(reader.rest())
     .split(' ', 2 + MAX_PORTS)
     .map((text) => toSafeWord(text, MAX_TEXT_CHARS));
   const isBoot = (word: string): boolean => word.startsWith(BOOT_PREFIX);

@@ -1,5 +1,5 @@
 /** Installs the daemon's handlers for signals and uncaught errors. */
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields, errorText } from '../../lib/core/errors.js';
 import type { Logger } from '../../lib/core/log.js';
 
 /**
@@ -39,7 +39,7 @@ export function handleSignals(
   process.once('disconnect', () => process.exit(1));
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;
-    log.error('internal error', { code: errorCode(error), error: errorText(error), stack });
+    log.error('internal error', { ...errorFields(error), stack });
     shutDown(`internal error: ${errorText(error)}`);
   };
   process.on('uncaughtException', onUncaughtError);

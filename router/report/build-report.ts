@@ -181,7 +181,7 @@ function buildPeer(peer: PeerStatus): PeerStatusReport {
  * Returns the unicast routing table for the status report. For compatibility with Weave Net 2, it
  * includes a route to the local peer, whose next hop is the all-zero peer name.
  */
-function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }[] {
+function unicastRoutes(mesh: MeshStatus): MeshRouterReport['UnicastRoutes'] {
   const routes = mesh.routes.unicast.map((route) => ({
     Dest: formatPeerName(route.dest),
     Via: formatPeerName(route.via),

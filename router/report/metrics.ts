@@ -75,8 +75,8 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
     name: 'weave_problems',
     help: 'Number of problems shown by weave status, by code and severity. For the code operation-failed, the operation label says what failed.',
     labelNames: ['code', 'severity', 'operation'],
-    read: ({ WeaveNet: extras }) =>
-      extras?.problems?.map(({ code, severity, subject }) => {
+    read: ({ WeaveNet }) =>
+      WeaveNet?.problems?.map(({ code, severity, subject }) => {
         const operation = subject.split('/', 2).join('/');
         return [{ code, severity, ...(code === OPERATION_FAILED.code && { operation }) }, 1];
       }),
@@ -85,7 +85,7 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
     name: 'weave_api_rejections_total',
     help: 'Number of rejected API requests, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.apiRejections,
+    read: ({ WeaveNet }) => WeaveNet?.apiRejections,
   });
 }
 

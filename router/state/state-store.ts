@@ -48,10 +48,7 @@ export class StateStore implements StoredState<RouterState> {
     deps: { readonly log: Logger; readonly health: HealthTracker },
   ) {
     this.#log = deps.log;
-    this.#file = new DurableFile(
-      { path: `${options.dbPrefix}${StateFileName.router}`, schema: stateSchema },
-      deps,
-    );
+    this.#file = new DurableFile(`${options.dbPrefix}${StateFileName.router}`, stateSchema, deps);
     const marker = `${options.dbPrefix}${StateFileName.routerMarker}`;
     this.#saver = new DebouncedSaver('peers and settings', {
       save: async () => {

@@ -46,7 +46,7 @@ export interface DryRunOptions {
   /** The configured password, or null if there is none. A worker's keys are in the copied state. */
   readonly password: Uint8Array | null;
   /** The environment of the current process. */
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
 }
 
 /**

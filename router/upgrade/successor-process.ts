@@ -8,6 +8,7 @@
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Logger } from '../../lib/core/log.js';
 import {
   movePasswordToEnvironment,
@@ -64,11 +65,7 @@ export class SuccessorProcess {
 
   /** Returns the installed version, or null while a package installation makes it unreadable. */
   readInstalledVersion(): string | null {
-    try {
-      return this.#deps.readInstalledVersion();
-    } catch {
-      return null;
-    }
+    return readOrNull(this.#deps.readInstalledVersion);
   }
 
   /**

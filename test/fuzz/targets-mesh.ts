@@ -44,10 +44,8 @@ const SCHEMAS: readonly Schema<unknown>[] = [
   gob.uint64,
   gob.uint16,
   gob.int53,
-  gob.float,
   gob.string,
   gob.bytes,
-  gob.array(gob.int64, 3),
   gob.slice(inner),
   gob.map(gob.string, gob.string),
   gob.struct('Outer', {

@@ -126,25 +126,25 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_ipam_conflicts',
     help: 'Number of IP ranges that are claimed by more than one peer.',
-    read: ({ WeaveNet: extras }) => extras?.ipam?.conflicts,
+    read: ({ WeaveNet }) => WeaveNet?.ipam?.conflicts,
   });
   metrics.addGauge({
     name: 'weave_ipam_stranded',
     help: "Number of locally used IP addresses that belong to another peer's range.",
-    read: ({ WeaveNet: extras }) => extras?.ipam?.stranded,
+    read: ({ WeaveNet }) => WeaveNet?.ipam?.stranded,
   });
   metrics.addGauge({
     name: 'weave_ipam_duplicates',
     help: 'Number of IP addresses in use on both this peer and another peer.',
-    read: ({ WeaveNet: extras }) => extras?.ipam?.duplicates,
+    read: ({ WeaveNet }) => WeaveNet?.ipam?.duplicates,
   });
   metrics.addGauge({
     name: 'weave_ipam_held',
     help: 'Whether address allocation is paused, by reason; see weave ipam check.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) =>
-      extras?.ipam &&
-      HELD_REASONS.map((reason) => [{ reason }, Number(extras.ipam?.pauseReason === reason)]),
+    read: ({ WeaveNet }) =>
+      WeaveNet?.ipam &&
+      HELD_REASONS.map((reason) => [{ reason }, Number(WeaveNet.ipam?.pauseReason === reason)]),
   });
   metrics.addGauge({
     name: 'weave_ipam_ring_entries',
@@ -155,14 +155,14 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_ipam_events_total',
     help: 'Address allocator events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet: extras }) => extras?.ipam?.counters,
+    read: ({ WeaveNet }) => WeaveNet?.ipam?.counters,
   });
   metrics.addCounter({
     name: 'weave_ipam_saves_total',
     help: 'Writes of the allocator state to disk, by result.',
     labelNames: ['result'],
-    read: ({ WeaveNet: extras }) =>
-      extras?.ipam && { ok: extras.ipam.saves, failed: extras.ipam.saveFailures },
+    read: ({ WeaveNet }) =>
+      WeaveNet?.ipam && { ok: WeaveNet.ipam.saves, failed: WeaveNet.ipam.saveFailures },
   });
 }
 

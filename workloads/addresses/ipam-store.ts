@@ -80,8 +80,8 @@ export class IpamFileStore implements IpamStore {
     this.#journalPath = `${options.dbPrefix}${StateFileName.addressJournal}`;
     const path = `${options.dbPrefix}${StateFileName.addresses}`;
     const schema = snapshotSchema;
-    this.#file = new DurableFile({ path, schema }, deps);
-    this.#previousFile = new DurableFile({ path: previous(path), schema }, deps);
+    this.#file = new DurableFile(path, schema, deps);
+    this.#previousFile = new DurableFile(previous(path), schema, deps);
     this.#log = deps.log;
   }
 

@@ -20,7 +20,7 @@ import {
   readSpooledRequest,
   removeSpooledRequest,
 } from '../../lib/api/io/cni-spool.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields } from '../../lib/core/errors.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
@@ -100,8 +100,7 @@ export class CniService {
     try {
       if (bootId !== '') await this.#commands.removeLostAttachments();
     } catch (error) {
-      const fields = { code: errorCode(error), error: errorText(error) };
-      env.log.warn('failed to release pod addresses from the previous boot', fields);
+      env.log.warn('failed to release pod addresses from the previous boot', errorFields(error));
       return;
     }
     saved.registerProvider('bootId', () => currentBootId);
@@ -173,7 +172,7 @@ export class CniService {
     try {
       createSpoolDirectory(this.#spoolDirectory);
     } catch (error) {
-      const fields = { code: errorCode(error), error: errorText(error) };
+      const fields = errorFields(error);
       this.#context.env.log.warn(
         'failed to create CNI spool directory; pods deleted while the router is down may leak addresses',
         fields,

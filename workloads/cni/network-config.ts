@@ -24,7 +24,7 @@ import {
   parseIpOrNull,
 } from '../../lib/core/ip.js';
 import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
+import { createValidatorFromParser, parseOrNull } from '../../lib/core/untrusted-text.js';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;
@@ -341,7 +341,7 @@ function parseWantedAddress(field: string, text: string): RequestedPodAddress {
 }
 
 function parseWantedMac(field: string, text: string): Mac {
-  const mac = createValidatorFromParser(parseMac)(text) ? parseMac(text) : null;
+  const mac = parseOrNull(parseMac, text);
   if (mac !== null && mac !== 0 && !isMulticastOrBroadcastMac(mac)) return mac;
   const expected = 'expected a unicast MAC address like 02:00:00:00:00:05';
   throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);

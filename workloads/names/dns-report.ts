@@ -113,8 +113,8 @@ export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): 
     name: 'weave_dns_queries_total',
     help: 'DNS queries answered.',
     labelNames: ['type', 'rcode'],
-    read: ({ WeaveNet: extras }) =>
-      [...(extras?.dns?.queries ?? []), NO_QUERIES].map(({ type, rcode, count }) => [
+    read: ({ WeaveNet }) =>
+      [...(WeaveNet?.dns?.queries ?? []), NO_QUERIES].map(({ type, rcode, count }) => [
         { type, rcode },
         count,
       ]),
@@ -122,35 +122,35 @@ export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): 
   metrics.addCounter({
     name: 'weave_dns_forwarded_total',
     help: 'DNS queries forwarded to upstream resolvers.',
-    read: ({ WeaveNet: extras }) => extras?.dns?.forwarded,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.forwarded,
   });
   metrics.addCounter({
     name: 'weave_dns_drops_total',
     help: 'DNS queries dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.dns?.drops,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.drops,
   });
   metrics.addCounter({
     name: 'weave_dns_upstream_failures_total',
     help: 'Failed queries to upstream resolvers, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet: extras }) => extras?.dns?.upstreamFailures,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.upstreamFailures,
   });
   metrics.addCounter({
     name: 'weave_dns_events_total',
     help: 'DNS name table events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet: extras }) => extras?.dns?.events,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.events,
   });
   metrics.addGauge({
     name: 'weave_dns_known_entries',
     help: 'Number of DNS entries registered by all peers, excluding deleted entries.',
-    read: ({ WeaveNet: extras }) => extras?.dns?.liveEntries,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.liveEntries,
   });
   metrics.addGauge({
     name: 'weave_dns_tombstones',
     help: 'Number of deleted DNS entries that are still kept as tombstones.',
-    read: ({ WeaveNet: extras }) => extras?.dns?.tombstones,
+    read: ({ WeaveNet }) => WeaveNet?.dns?.tombstones,
   });
 }
 

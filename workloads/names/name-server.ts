@@ -8,9 +8,16 @@ import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
-import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { type Cidr, formatCidr, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  formatCidr,
+  type Ip,
+  joinHostPort,
+  networkOf,
+  parseCidr,
+} from '../../lib/core/ip.js';
 import {
   type ContainerDirectory,
   preferring,
@@ -211,7 +218,7 @@ export class NameServer {
 
   #withPort(address: string): string {
     const { clientPort } = this.#context.dns.listen;
-    return `${address.includes(':') ? `[${address}]` : address}:${clientPort}`;
+    return joinHostPort(address, clientPort);
   }
 
   /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
@@ -223,10 +230,7 @@ export class NameServer {
     try {
       await host.setDnsRedirect({ addresses, port: this.#server.port, clientPort });
     } catch (error) {
-      log.error('failed to redirect DNS queries to the DNS server', {
-        code: errorCode(error),
-        error: errorText(error),
-      });
+      log.error('failed to redirect DNS queries to the DNS server', errorFields(error));
     }
   }
 }

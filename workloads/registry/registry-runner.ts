@@ -18,7 +18,13 @@ import {
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
 } from '../../lib/core/containers.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import {
+  errorCode,
+  errorFields,
+  errorText,
+  RequestError,
+  WeaveError,
+} from '../../lib/core/errors.js';
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { Scope } from '../../lib/core/scope.js';
@@ -290,10 +296,10 @@ export class WorkloadRegistryRunner {
       try {
         await match();
       } catch (error) {
-        this.#context.env.log.warn('failed to synchronise workloads with the container engine', {
-          code: errorCode(error),
-          error: errorText(error),
-        });
+        this.#context.env.log.warn(
+          'failed to synchronise workloads with the container engine',
+          errorFields(error),
+        );
       }
     }
   }

@@ -155,10 +155,7 @@ export class WorkloadStore {
     const shape: z.ZodRawShape = Object.assign({}, ...sections.map(({ schema }) => schema.shape));
     const empty: Content = Object.assign({}, EMPTY, ...sections.map((section) => section.empty));
     this.#sections = sections;
-    this.#file = new DurableFile(
-      { path, schema: z.object({ ...shape, ...content.shape }) },
-      { log },
-    );
+    this.#file = new DurableFile(path, z.object({ ...shape, ...content.shape }), { log });
     this.#save = new DebouncedSaver('workload names and attachments', {
       save: () => this.#file.replace(this.#content(localPeer)),
       health,

@@ -23,14 +23,22 @@ import { encodeUtf8 } from '../../../lib/core/bytes.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import type { GatewayContext } from '../context.js';
-import { listExposedCidrs } from '../context.js';
-import type { Gateway } from '../route-record.js';
-import { decodeRouteRecord, EMPTY_RECORD, MAX_ROUTES, type RouteRecord } from '../route-record.js';
+import { type GatewayContext, listExposedCidrs } from '../context.js';
+import {
+  decodeRouteRecord,
+  EMPTY_RECORD,
+  type Gateway,
+  MAX_ROUTES,
+  type RouteRecord,
+} from '../route-record.js';
 import type { GatewayState } from '../state.js';
 import { RouteApprovals } from './route-approvals.js';
-import type { GatewaySelection } from './route-plan.js';
-import { listUnmasqueradedNetworks, planReturnRoute, type RouteSnapshot } from './route-plan.js';
+import {
+  type GatewaySelection,
+  listUnmasqueradedNetworks,
+  planReturnRoute,
+  type RouteSnapshot,
+} from './route-plan.js';
 
 /**
  * How long to keep using a gateway after it becomes unreachable. The period is long enough for the

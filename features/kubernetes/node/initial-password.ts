@@ -22,7 +22,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
+import { errorFields, WeaveError } from '../../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import { systemRandom } from '../../../lib/sys/random.js';
 import type { PasswordSecret } from '../options.js';
@@ -77,7 +77,7 @@ export async function waitForNetworkPassword(
       await passwordCache.write(password);
       return password;
     } catch (error) {
-      const fields = { code: errorCode(error), error: errorText(error) };
+      const fields = errorFields(error);
       if (fields.error !== last) log.warn('waiting for the network password', fields);
       last = fields.error;
       readinessFile.write(fields.error);

@@ -136,9 +136,9 @@ export class NodeFileManager {
     this.#plugins = new CniPluginDirectory(cniDirectories, usual, pluginPath, this.#hostRunner);
     this.#configDirectory = cniDirectories.configDirectory;
     const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.registration = new DurableFile({ path, schema: registrationSchema }, options);
+    this.registration = new DurableFile(path, registrationSchema, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
-    this.bridgeAddresses = new DurableFile({ path: bridge, schema: bridgeSchema }, options);
+    this.bridgeAddresses = new DurableFile(bridge, bridgeSchema, options);
   }
 
   /**

@@ -47,7 +47,7 @@ export class PodRange {
     this.#context = { ...context, api: new ClusterApi(context.client) };
     this.#readStoredRange = readStoredRange;
     const path = context.config.dbPrefix + StateFileName.podRange;
-    this.#file = new DurableFile({ path, schema: z.string() }, context.env);
+    this.#file = new DurableFile(path, z.string(), context.env);
   }
 
   /**

@@ -3,7 +3,7 @@
  * attachment. The router later executes the request and deletes the file.
  */
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { errorCode } from '../../core/errors.js';
@@ -38,7 +38,7 @@ export function spoolRequest(spoolDir: string, key: string, request: unknown): v
 }
 
 const requestPath = (spoolDir: string, key: string): string =>
-  join(spoolDir, createHash('sha256').update(key).digest('hex') + EXTENSION);
+  join(spoolDir, hash('sha256', key) + EXTENSION);
 
 /** Reports whether a request is queued for the attachment with the ID `key`. */
 export const hasSpooledRequest = (spoolDir: string, key: string): boolean =>

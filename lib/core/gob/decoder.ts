@@ -17,7 +17,7 @@ import {
   type SchemaNode,
   type StructNode,
 } from './schema.js';
-import { MAX_GOB_ELEMENTS_PER_MESSAGE, readGobStruct, WireTypeRegistry } from './wire-types.js';
+import { readGobStruct, WireTypeRegistry } from './wire-types.js';
 
 type Read = (reader: GobReader) => unknown;
 
@@ -71,8 +71,6 @@ export class GobMessageDecoder {
     switch (node.kind) {
       case 'bool':
         return scalar(id, BUILTIN_TYPE_IDS.bool, (reader) => reader.bool());
-      case 'float':
-        return scalar(id, BUILTIN_TYPE_IDS.float, (reader) => reader.float());
       case 'string':
         return scalar(id, BUILTIN_TYPE_IDS.string, (reader) => decodeUtf8(reader.bytes()));
       case 'bytes':
@@ -126,56 +124,18 @@ export class GobMessageDecoder {
     if (type?.kind !== 'map') throw mismatch(node.kind, id, type?.kind);
     const readKey = this.#readerFor(node.key, type.key);
     const readValue = this.#readerFor(node.value, type.value);
-    if (node.asPairs) {
-      return (reader) => {
-        const list: (readonly [unknown, unknown])[] = [];
-        for (
-          let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
-          left > 0;
-          left--
-        ) {
-          const key = readKey(reader);
-          list.push([key, readValue(reader)]);
-        }
-        return list;
-      };
-    }
+    const readPair = (reader: GobReader) => [readKey(reader), readValue(reader)] as const;
     return (reader) => {
-      const map = new Map<unknown, unknown>();
-      for (
-        let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
-        left > 0;
-        left--
-      ) {
-        const key = readKey(reader);
-        map.set(key, readValue(reader));
-      }
-      return map;
+      const pairs = readElements(reader, node.maxElements, readPair);
+      return node.asPairs ? pairs : new Map(pairs);
     };
   }
 
   #compileList(node: ListNode, id: number): Read {
     const type = this.#types.get(id);
     if (type?.kind !== node.kind) throw mismatch(node.kind, id, type?.kind);
-    if (type.kind === 'array' && type.length !== node.length) {
-      throw new DecodeError(
-        'gob-type-mismatch',
-        `gob array type has length ${type.length}, expected ${node.length}`,
-      );
-    }
-    const readElement = this.#readerFor(node.element, (type as { element: number }).element);
-    return (reader) => {
-      const count = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE, node.maxElements);
-      if (node.kind === 'array' && count !== node.length) {
-        throw new DecodeError(
-          'gob-count',
-          `gob array has ${count} elements, expected ${node.length}`,
-        );
-      }
-      const list: unknown[] = [];
-      for (let left = count; left > 0; left--) list.push(readElement(reader));
-      return list;
-    };
+    const readElement = this.#readerFor(node.element, type.element);
+    return (reader) => readElements(reader, node.maxElements, readElement);
   }
 }
 
@@ -285,4 +245,11 @@ export function createGobValueDecoder<T>(schema: Schema<T>): (bytes: Uint8Array)
     }
     return new GobDecoder(bytes).next(schema);
   };
+}
+
+/** Reads the length of a slice or map, and then its elements. */
+function readElements<T>(reader: GobReader, maxElements: number, read: (reader: GobReader) => T) {
+  const list: T[] = [];
+  for (let left = reader.elementCount(maxElements); left > 0; left--) list.push(read(reader));
+  return list;
 }

@@ -8,7 +8,6 @@ import { unreachable } from '../errors.js';
 import {
   BUILTIN_TYPE_IDS,
   FIRST_USER_TYPE_ID,
-  writeFloat,
   writeInt,
   writeSmallInt,
   writeUint,
@@ -17,7 +16,7 @@ import {
 import type { IntegerNode, MapNode, Schema, SchemaNode, StructNode } from './schema.js';
 
 type DefinedNode = Exclude<SchemaNode, { kind: 'optional' } | IntegerNode | { kind: ScalarKind }>;
-type ScalarKind = 'bool' | 'float' | 'string' | 'bytes';
+type ScalarKind = 'bool' | 'string' | 'bytes';
 
 /** The encoded type definitions that start a stream, and the encoder state after writing them. */
 interface TypeDefinitionPrologue {
@@ -156,7 +155,7 @@ export class GobEncoder {
     // Go's `wireType` struct has one field for each kind of type: 0 for an array, 1 for a slice, 2
     // for a struct and 3 for a map. Field deltas start from -1, so the delta of the first field
     // that is written is its field number plus one.
-    const kind = { array: 0, slice: 1, struct: 2, map: 3 }[node.kind];
+    const kind = { slice: 1, struct: 2, map: 3 }[node.kind];
     body.u8(kind + 1).u8(1);
     if (node.name === '') {
       body.u8(2);
@@ -177,7 +176,6 @@ export class GobEncoder {
         break;
       default:
         writeSmallInt(body.u8(1), this.#idOf(node.element));
-        if (node.length > 0) writeSmallInt(body.u8(1), node.length);
     }
     body.u8(0).u8(0);
   }
@@ -212,9 +210,6 @@ function writeValue(body: ByteWriter, node: SchemaNode, value: unknown): void {
     case 'bool':
       body.u8(value === true ? 1 : 0);
       break;
-    case 'float':
-      writeFloat(body, value as number);
-      break;
     case 'string':
       writeBytes(body, encodeUtf8(value as string));
       break;
@@ -235,7 +230,6 @@ function writeValue(body: ByteWriter, node: SchemaNode, value: unknown): void {
       writeMap(body, node, value as Iterable<readonly [unknown, unknown]>);
       break;
     case 'slice':
-    case 'array':
       writeUint(body, (value as readonly unknown[]).length);
       for (const element of value as readonly unknown[]) writeValue(body, node.element, element);
       break;
@@ -288,7 +282,6 @@ function writeStruct(
 function isOmitted(node: SchemaNode, value: unknown): boolean {
   switch (node.kind) {
     case 'struct':
-    case 'array':
     case 'map':
       return false;
     case 'optional':

@@ -32,8 +32,12 @@ const BYTES_PER_ELEMENT = 6;
  */
 const FREE_ELEMENTS = 2 ** 14;
 
+/**
+ * Maximum total number of list and map elements in one gob message. Legitimate messages stay below
+ * this limit even at the maximum control frame size of 10 MiB.
+ */
+const MAX_ELEMENTS_PER_MESSAGE = 2 ** 20;
 const TWO_32 = 2 ** 32;
-const floatView = new DataView(new ArrayBuffer(8));
 
 export function writeUint(writer: ByteWriter, value: number): void {
   if (value < 128) {
@@ -61,18 +65,9 @@ export function writeInt(writer: ByteWriter, value: bigint): void {
   writeUintBig(writer, value < 0n ? ((-value - 1n) << 1n) | 1n : value << 1n);
 }
 
-/** Writes a small signed integer, such as a type ID or an array length. */
+/** Writes a small signed integer, such as a type ID. */
 export function writeSmallInt(writer: ByteWriter, value: number): void {
   writeUint(writer, value < 0 ? (-value - 1) * 2 + 1 : value * 2);
-}
-
-/**
- * Writes a 64-bit float in gob's format: the bytes are reversed and then written as an unsigned
- * integer. Reversing the bytes makes common values such as 17.0 short.
- */
-export function writeFloat(writer: ByteWriter, value: number): void {
-  floatView.setFloat64(0, value);
-  writeUintBig(writer, floatView.getBigUint64(0, true));
 }
 
 /** Reads gob primitives from a single message, with bounds checks. */
@@ -136,11 +131,6 @@ export class GobReader {
     return raw % 2 === 0 ? raw / 2 : -(raw - 1) / 2 - 1;
   }
 
-  float(): number {
-    floatView.setBigUint64(0, this.uintBig(), true);
-    return floatView.getFloat64(0);
-  }
-
   /** Reads a length-prefixed byte string and returns it as a view of the message. */
   bytes(): Uint8Array {
     const length = this.uint();
@@ -160,11 +150,11 @@ export class GobReader {
    * exceed the remaining bytes, because every element takes at least one byte. The total for the
    * message is also limited in proportion to the message size. Without that limit, an attacker
    * could exhaust memory with one-byte elements that each decode to a large object.
-   * @param limit Maximum number of elements in the whole message.
    * @param maxElements Maximum number of elements in this list or map.
+   * @param limit Maximum number of elements in the whole message.
    * @throws {DecodeError} `gob-count` if a limit is exceeded.
    */
-  elementCount(limit: number, maxElements = limit): number {
+  elementCount(maxElements = Infinity, limit = MAX_ELEMENTS_PER_MESSAGE): number {
     const count = this.uint();
     this.#elementCount += count;
     const plausible = FREE_ELEMENTS + this.#bytes.length / BYTES_PER_ELEMENT;

@@ -2,7 +2,7 @@
  * Defines schemas, which describe the Go types that a caller encodes or decodes with gob. The
  * decoder matches the type definitions that it receives against the caller's schema. Create each
  * schema once, at module level, because the encoder and decoder recognise a schema by its object
- * identity.
+ * identity. No message has floats or arrays, so they have no schemas, and are only skipped.
  * Source: docs/weave-net-2/wire-protocol.md 2.
  */
 
@@ -15,7 +15,7 @@ export interface IntegerNode {
 }
 
 interface ScalarNode {
-  readonly kind: 'bool' | 'float' | 'string' | 'bytes';
+  readonly kind: 'bool' | 'string' | 'bytes';
 }
 
 export interface StructNode {
@@ -27,11 +27,9 @@ export interface StructNode {
 }
 
 export interface ListNode {
-  readonly kind: 'slice' | 'array';
+  readonly kind: 'slice';
   readonly name: string;
   readonly element: SchemaNode;
-  /** Number of elements in an array, or 0 for a slice. */
-  readonly length: number;
   /** Maximum number of elements. Longer lists are rejected before they are decoded. */
   readonly maxElements: number;
 }
@@ -81,8 +79,6 @@ function integer<T extends number | bigint>(
 }
 
 export const bool: Schema<boolean> = { node: { kind: 'bool' } };
-/** A 64-bit float, which is gob's only floating-point type. */
-export const float: Schema<number> = { node: { kind: 'float' } };
 /** A UTF-8 string. Invalid sequences decode to U+FFFD. */
 export const string: Schema<string> = { node: { kind: 'string' } };
 /** A byte slice. It decodes to a view of the input, not a copy. */
@@ -121,15 +117,7 @@ export function slice<T>(
   name = '',
   maxElements = Number.POSITIVE_INFINITY,
 ): Schema<readonly T[]> {
-  return { node: { kind: 'slice', name, element: element.node, length: 0, maxElements } };
-}
-
-/**
- * Creates a schema for a fixed-length array. Unlike a slice, an array is never omitted from a
- * struct.
- */
-export function array<T>(element: Schema<T>, length: number, name = ''): Schema<readonly T[]> {
-  return { node: { kind: 'array', name, element: element.node, length, maxElements: length } };
+  return { node: { kind: 'slice', name, element: element.node, maxElements } };
 }
 
 /**
@@ -177,8 +165,6 @@ function zeroValue(node: SchemaNode): unknown {
   switch (node.kind) {
     case 'bool':
       return false;
-    case 'float':
-      return 0;
     case 'string':
       return '';
     case 'bytes':
@@ -188,8 +174,6 @@ function zeroValue(node: SchemaNode): unknown {
       return node.isBigInt ? 0n : 0;
     case 'slice':
       return [];
-    case 'array':
-      return Array.from({ length: node.length }, () => zeroValue(node.element));
     case 'map':
       return node.asPairs ? [] : new Map();
     case 'optional':

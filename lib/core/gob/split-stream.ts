@@ -89,7 +89,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
       // every part.
       const head = content.subarray(headStart, reader.offset);
       checkRepeatedBytes(head.length);
-      for (let left = reader.elementCount(content.length); left > 0; ) {
+      for (let left = reader.elementCount(Infinity, content.length); left > 0; ) {
         const start = reader.offset;
         let count = 0;
         for (; left > 0 && reader.offset - start < partBytes; left--, count++) {

@@ -14,8 +14,7 @@ interface WireField {
 
 export type WireType =
   | { readonly kind: 'struct'; readonly fields: readonly WireField[] }
-  | { readonly kind: 'slice'; readonly element: number }
-  | { readonly kind: 'array'; readonly element: number; readonly length: number }
+  | { readonly kind: 'slice' | 'array'; readonly element: number }
   | { readonly kind: 'map'; readonly key: number; readonly value: number }
   /**
    * A type with a custom marshaller, encoded as length-prefixed bytes. Such values can only be
@@ -27,12 +26,6 @@ export type WireType =
 const MAX_TYPES = 1024;
 /** Maximum nesting depth of a skipped value. Real payloads have at most three levels. */
 const MAX_SKIP_DEPTH = 64;
-
-/**
- * Maximum total number of list and map elements in one gob message. Legitimate messages stay below
- * this limit even at the maximum control frame size of 10 MiB.
- */
-export const MAX_GOB_ELEMENTS_PER_MESSAGE = 2 ** 20;
 
 /**
  * Reads a gob struct by calling `onField` with the number of each field that is present. The
@@ -135,13 +128,13 @@ export class WireTypeRegistry {
         reader.bytes();
         break;
       case 'map':
-        for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
+        for (let left = reader.elementCount(); left > 0; left--) {
           this.skipValue(type.key, reader, depth + 1);
           this.skipValue(type.value, reader, depth + 1);
         }
         break;
       default:
-        for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--) {
+        for (let left = reader.elementCount(); left > 0; left--) {
           this.skipValue(type.element, reader, depth + 1);
         }
     }
@@ -169,8 +162,8 @@ function skipBuiltin(id: number, reader: GobReader): void {
 function readWireType(reader: GobReader): WireType {
   const found: WireType[] = [];
   readGobStruct(reader, 7, (field) => {
-    if (field === 0) found.push(readArrayType(reader));
-    else if (field === 1) found.push(readSliceType(reader));
+    if (field === 0) found.push(readListType('array', reader));
+    else if (field === 1) found.push(readListType('slice', reader));
     else if (field === 2) found.push(readStructType(reader));
     else if (field === 3) found.push(readMapType(reader));
     else {
@@ -198,24 +191,15 @@ function skipCommon(reader: GobReader): void {
   });
 }
 
-function readArrayType(reader: GobReader): WireType {
+function readListType(kind: 'slice' | 'array', reader: GobReader): WireType {
   let element = 0;
-  let length = 0;
-  readGobStruct(reader, 3, (field) => {
+  // An array has a third field for its length, which each value repeats.
+  readGobStruct(reader, kind === 'array' ? 3 : 2, (field) => {
     if (field === 0) skipCommon(reader);
     else if (field === 1) element = reader.smallInt();
-    else length = Number(reader.int());
+    else reader.int();
   });
-  return { kind: 'array', element, length };
-}
-
-function readSliceType(reader: GobReader): WireType {
-  let element = 0;
-  readGobStruct(reader, 2, (field) => {
-    if (field === 0) skipCommon(reader);
-    else element = reader.smallInt();
-  });
-  return { kind: 'slice', element };
+  return { kind, element };
 }
 
 function readMapType(reader: GobReader): WireType {
@@ -236,8 +220,7 @@ function readStructType(reader: GobReader): WireType {
       skipCommon(reader);
       return;
     }
-    for (let left = reader.elementCount(MAX_GOB_ELEMENTS_PER_MESSAGE); left > 0; left--)
-      fields.push(readField(reader));
+    for (let left = reader.elementCount(); left > 0; left--) fields.push(readField(reader));
   });
   return { kind: 'struct', fields };
 }

@@ -3,7 +3,7 @@
  * temporary file, synced and renamed, so the file is always complete. The file includes a format
  * version and a checksum. A corrupt file is reported and renamed, never silently overwritten.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../errors.js';
@@ -31,11 +31,6 @@ export function checkStateVersion(path: string, version: number): void {
   );
 }
 
-interface DurableFileOptions<T> {
-  readonly path: string;
-  readonly schema: z.ZodType<T>;
-}
-
 const fileSchema = z.object({
   schema: z.number().int(),
   /** Hex-encoded SHA-256 of the JSON text of `state`. */
@@ -44,17 +39,17 @@ const fileSchema = z.object({
 });
 const STATE_KEY = '"state":';
 
-const checksum = (text: string): string => createHash('sha256').update(text).digest('hex');
+const checksum = (text: string): string => hash('sha256', text);
 
 export class DurableFile<T> {
   readonly path: string;
-  readonly #options: DurableFileOptions<T>;
+  readonly #schema: z.ZodType<T>;
   readonly #log: Logger;
 
-  constructor(options: DurableFileOptions<T>, deps: { log: Logger }) {
-    this.path = options.path;
-    this.#options = options;
-    this.#log = deps.log;
+  constructor(path: string, schema: z.ZodType<T>, { log }: { log: Logger }) {
+    this.path = path;
+    this.#schema = schema;
+    this.#log = log;
   }
 
   /**
@@ -139,7 +134,7 @@ export class DurableFile<T> {
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
     if (checksum(state) !== file.sha256)
       throw new Error('the checksum in the state file does not match its contents');
-    return this.#options.schema.parse(file.state);
+    return this.#schema.parse(file.state);
   }
 
   #quarantine(why: string): void {

@@ -16,6 +16,7 @@ import {
 import type { Server as NetServer, Socket } from 'node:net';
 import { Duplex } from 'node:stream';
 import { errorCode, WeaveError } from '../errors.js';
+import { joinHostPort } from '../ip.js';
 import { describeBindError, type ListenAddress } from '../listen-address.js';
 import { listBusiestSourceEntries } from '../rate-limits.js';
 import { FairQueue } from './fair-queue.js';
@@ -175,8 +176,7 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
 
 function addressText(address: ListenAddress): string {
   if (address.kind === 'unix') return address.path;
-  const host = address.host ?? '';
-  return `${host.includes(':') ? `[${host}]` : host}:${address.port}`;
+  return joinHostPort(address.host ?? '', address.port);
 }
 
 // Charges the clients of an HTTP server for the CPU time that their input takes. Otherwise, Node.js

@@ -86,7 +86,7 @@ class BoltReader {
 
   bucket(header: Uint8Array): Map<string, BoltLeafElement> {
     if (header.length < BUCKET_BYTES) throw damaged('a database bucket is truncated');
-    const root = toIndex(viewOf(header).getBigUint64(0, true));
+    const root = Number(viewOf(header).getBigUint64(0, true));
     if (root !== 0) return this.leafElements(root);
     const leaves = new Map<string, BoltLeafElement>();
     this.#readPage(header.subarray(BUCKET_BYTES), leaves, 0);
@@ -110,7 +110,7 @@ class BoltReader {
       throw damaged(`database page ${page} is referenced twice`);
     this.#visitedPages.add(page);
     const view = viewOf(this.#file);
-    if (toIndex(view.getBigUint64(start, true)) !== page)
+    if (Number(view.getBigUint64(start, true)) !== page)
       throw damaged(`database page ${page} has the wrong page ID`);
     const end = start + (view.getUint32(start + 12, true) + 1) * pageBytes;
     if (end > this.#file.length) throw damaged(`database page ${page} is truncated`);
@@ -127,7 +127,7 @@ class BoltReader {
     for (let index = 0; index < count; index++) {
       const at = HEADER_BYTES + index * ELEMENT_BYTES;
       if (flags === FLAG.branch) {
-        this.#walk(toIndex(view.getBigUint64(at + 8, true)), leaves, depth + 1);
+        this.#walk(Number(view.getBigUint64(at + 8, true)), leaves, depth + 1);
       } else if (flags === FLAG.leaf) {
         const keyAt = at + view.getUint32(at + 4, true);
         const valueAt = keyAt + view.getUint32(at + 8, true);
@@ -172,8 +172,8 @@ function readMeta(file: Uint8Array, start: number): BoltMetaPage | null {
   if (pageBytes < MIN_PAGE_BYTES || pageBytes > MAX_PAGE_BYTES || !isPowerOfTwo) return null;
   return {
     pageBytes,
-    rootPage: toIndex(view.getBigUint64(16, true)),
-    pageCount: toIndex(view.getBigUint64(40, true)),
+    rootPage: Number(view.getBigUint64(16, true)),
+    pageCount: Number(view.getBigUint64(40, true)),
     transactionId: view.getBigUint64(48, true),
   };
 }
@@ -187,9 +187,3 @@ function fnv1a(bytes: Uint8Array): bigint {
 
 const viewOf = (bytes: Uint8Array): DataView =>
   new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-
-/**
- * Converts a 64-bit page number to a JavaScript number. Values large enough to lose precision fail
- * the later range checks anyway.
- */
-const toIndex = (value: bigint): number => Number(value);

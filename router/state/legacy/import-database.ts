@@ -18,7 +18,12 @@ import {
   statSync,
 } from 'node:fs';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
-import { cidrToRange, formatRange, formatRangeAsCidr } from '../../../ipam/space/address-range.js';
+import {
+  cidrToRange,
+  formatRange,
+  formatRangeAsCidr,
+  isSameRange,
+} from '../../../ipam/space/address-range.js';
 import { LEGACY_DATABASE_FILES, StateFileName } from '../../../lib/api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { type Cidr, formatCidr } from '../../../lib/core/ip.js';
@@ -116,9 +121,9 @@ async function importAddresses(
 ): Promise<number> {
   if (ring === null || universe === null) return 0;
   const range = cidrToRange(toIpv4Cidr(universe));
-  if (ring.start !== range.start || ring.end !== range.end) {
+  if (!isSameRange(ring, range)) {
     log.warn('not importing Weave Net 2 addresses because the allocation range differs', {
-      stored: formatRange({ start: ring.start, end: ring.end }),
+      stored: formatRange(ring),
       range: formatCidr(universe),
     });
     return 0;

@@ -261,7 +261,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
     `${taken.message} -> ${taken.fix?.text}`,
     /another program is using port 6783 -> find the process with 'ss -lntup/,
   );
-  const silent = new CliCommandError(7, 'no answer from the DNS server');
+  const silent = new CliCommandError('no answer from the DNS server', 7);
   assert.match(
     (await problemIn({ queryDns: () => Promise.reject(silent) })).message,
     /: no answer/,

@@ -94,7 +94,7 @@ export class FakeHost implements HostActions {
 
   describeLaunch({ options }: LaunchRequest) {
     if (options.includes(this.invalidArgument))
-      throw new CliCommandError(EXIT_CODES.badInput, `${this.invalidArgument}: invalid`);
+      throw new CliCommandError(`${this.invalidArgument}: invalid`, EXIT_CODES.badInput);
     return this.requested;
   }
 

@@ -135,7 +135,7 @@ test('weave join --wait retries while the issuer is unreachable, but not after a
 
   host.asked = [];
   host.onSleep = () => {
-    host.joinReply = new CliCommandError(EXIT_CODES.failed, 'expired');
+    host.joinReply = new CliCommandError('expired');
   };
   const refused = await weave(['join', 'h', 'weave-T', '--wait=1h']);
   assert.deepEqual([refused.code, host.asked.length], [EXIT_CODES.failed, 2]);
@@ -221,10 +221,7 @@ test('weave join ignores an old password in WEAVE_PASSWORD', async (t) => {
 
 test('weave join changes nothing if the token is refused', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.joinReply = new CliCommandError(
-    EXIT_CODES.failed,
-    'h:6783 refused to let this host join: expired',
-  );
+  host.joinReply = new CliCommandError('h:6783 refused to let this host join: expired');
   const refused = await weave(['join', 'h', 'weave-T']);
   assert.deepEqual(refused.stderr, 'h:6783 refused to let this host join: expired\n');
   assert.match((await weave(['join'])).stderr, /Not enough non-option arguments/);

@@ -28,7 +28,7 @@ const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 
 const RETRY_INTERVAL_MS = 500;
 
 export interface CniPluginDeps {
-  readonly env: Readonly<Record<string, string | undefined>>;
+  readonly env: Readonly<NodeJS.ProcessEnv>;
   readonly readStdin: () => Promise<string>;
   /**
    * Sends a request to the router. Returns null if the router is not running.

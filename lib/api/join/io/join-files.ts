@@ -61,7 +61,7 @@ const pendingJoinSchema = z.object({
 export type PendingJoin = z.infer<typeof pendingJoinSchema>;
 
 const openFile = <T>(path: string, schema: z.ZodType<T>): DurableFile<T> =>
-  new DurableFile({ path, schema }, { log: silentLogger });
+  new DurableFile(path, schema, { log: silentLogger });
 
 const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
   openFile(`${dbPrefix}${StateFileName.pendingJoin}`, pendingJoinSchema);
@@ -140,8 +140,6 @@ export function hasStoredMembership(dbPrefix: string): boolean {
   }
 }
 
-const hexSeed = z.string().regex(/^[0-9a-f]{64}$/);
-
 const historySchema = z.object({
   lastJoin: z
     .object({
@@ -156,9 +154,9 @@ const historySchema = z.object({
       tokenId: z.string(),
       /** The peer name and the key in the request. */
       name: z.string().regex(/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/),
-      hostKeySeed: hexSeed,
+      hostKeySeed: hexBytes(32),
       /** The host's stored key at the time. The request is out of date once that key changes. */
-      formerSeed: hexSeed.nullable(),
+      formerSeed: hexBytes(32).nullable(),
     })
     .nullable(),
 });

@@ -16,7 +16,7 @@ import {
   formatPeerName,
   type PeerName,
   parsePeerName,
-  peerNameFromBytes,
+  toLocallyAdministeredPeerName,
 } from '../../../core/peer-name.js';
 import {
   isPrivateTarget,
@@ -176,7 +176,7 @@ export async function redeemJoinToken(
         const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from 'weave join-token --replace ${name}'`;
         throw new WeaveError(error.code, text);
       }
-      name = formatPeerName(generatePeerName(random));
+      name = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));
     }
   }
 }
@@ -184,13 +184,6 @@ export async function redeemJoinToken(
 const isRefusal = ({ code }: WeaveError): boolean =>
   code === 'join-refused' || code === 'join-issuer-offline';
 const isTransient = ({ code }: WeaveError): boolean => code in STATUS_BY_TRANSIENT_JOIN_ERROR;
-
-/** Returns a random peer name that is a locally administered unicast MAC address. */
-function generatePeerName(random: Random): PeerName {
-  const bytes = random.bytes(6);
-  bytes[0] = ((bytes[0] as number) & 0xfe) | 0x02;
-  return peerNameFromBytes(bytes);
-}
 
 /**
  * Dials all addresses concurrently, and completes the join handshake at the first one at which the

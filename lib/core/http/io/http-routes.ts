@@ -89,11 +89,6 @@ export function sendResponse(
  */
 const ORIGIN = /^https?:\/\/[^/?]*/i;
 
-interface RouteMatch {
-  readonly route: HttpRoute;
-  readonly params: HttpRequest['params'];
-}
-
 export function createRequestListener(application: HttpApplication): RequestListener {
   const { routes, admit, onNoRoute, onError } = application;
   const fixed = new Map<string, HttpRoute>();
@@ -102,7 +97,10 @@ export function createRequestListener(application: HttpApplication): RequestList
     if (!route.path.includes(':')) fixed.set(`${route.method} ${route.path}`, route);
     else matching.push({ route, matches: match(route.path, { sensitive: true, trailing: false }) });
   }
-  const find = (path: string, method: string): RouteMatch | null => {
+  const find = (
+    path: string,
+    method: string,
+  ): { route: HttpRoute; params: HttpRequest['params'] } | null => {
     const route = fixed.get(`${method} ${path}`);
     if (route !== undefined) return { route, params: {} };
     for (const { route: candidate, matches } of matching) {

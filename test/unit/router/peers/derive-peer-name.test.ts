@@ -16,17 +16,17 @@ test('derives the same peer name from the system ID as Weave Net 2', () => {
   }
   const both = vectors.from_system_id.at(-1) as { name: string; system_id: string };
   const [machine, uuid] = both.system_id.split(/(?<=\n)/) as [string, string];
-  assert.equal(formatPeerName(derivePeerName(systemIdsOf(machine, uuid))), both.name);
-  assert.throws(() => derivePeerName(systemIdsOf('', '')), { code: 'system-id-missing' });
+  assert.equal(formatPeerName(derivePeerName(systemIdsOf(machine, uuid))!), both.name);
+  assert.equal(derivePeerName(systemIdsOf('', '')), null);
 });
 
 test('hosts with the same hardware ID and no machine ID get different peer names', () => {
   for (const machineId of ['', 'uninitialized\n']) {
     const names = ['k3d-a-server-0', 'k3d-a-agent-0'].map((hostName) =>
-      formatPeerName(derivePeerName(systemIdsOf(machineId, 'uuid\n', hostName))),
+      formatPeerName(derivePeerName(systemIdsOf(machineId, 'uuid\n', hostName))!),
     );
     assert.equal(new Set(names).size, 2);
     // A hostname alone is not enough, because many hosts are named `localhost`.
-    assert.throws(() => derivePeerName(systemIdsOf(machineId, '', 'localhost')));
+    assert.equal(derivePeerName(systemIdsOf(machineId, '', 'localhost')), null);
   }
 });
