@@ -1,6 +1,7 @@
 /**
  * Follows docs/guides/home-and-cloud.md. No node has a public address on its interface, both homes
- * use the same LAN addresses, and their lines have the MTU of PPPoE. The Dockerfile builds the image.
+ * use the same LAN addresses, and their lines have the MTU of PPPoE. The Dockerfile builds the
+ * image.
  *
  *   gateway ─┬─ 1:1 NAT 198.51.100.1 ── node-1 10.0.0.4      the control plane
  *            ├─ NAT 198.51.100.2 ─────┬─ node-2 192.168.1.2
