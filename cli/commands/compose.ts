@@ -79,14 +79,14 @@ function findObstacle(
   network: ComposeNetwork,
   project: ComposeProject,
 ): string | null {
-  const { name, driver = 'bridge', ipam, driver_opts = {} } = network;
+  const { name, ipam, driver_opts = {} } = network;
   if (project.drivers.get(name) === 'weavemesh') return null;
-  if (network.external)
-    return `it is external; move the project that defines it, or remove it and run 'docker network create --driver=weavemesh --ipam-driver=weavemesh ${name}'`;
+  const driver = network.driver ?? project.drivers.get(name) ?? 'bridge';
   const other = [driver, ipam?.driver ?? 'default'].find(
     (each) => !['bridge', 'default', 'weavemesh'].includes(each),
   );
   if (other) return `Weave Net cannot replace its driver, ${other}`;
+  if (network.external) return explainExternal(name, project);
   const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
   if (option && driver === 'bridge') return `Weave Net would ignore its option ${option[0]}`;
   if (network.enable_ipv6)
@@ -102,17 +102,45 @@ function findObstacle(
     : null;
 }
 
+/** The containers are disconnected and not stopped, so that the next run knows which ones to start. */
+function explainExternal(name: string, { containers, outsiders, drivers }: ComposeProject): string {
+  const command = [
+    ...[...containers, ...outsiders]
+      .filter(({ networks }) => networks.includes(name))
+      .map((each) => `disconnect ${name} ${each.name}`),
+    ...(drivers.has(name) ? [`rm ${name}`] : []),
+    `create --driver=weavemesh --ipam-driver=weavemesh ${name}`,
+  ]
+    .map((step) => `docker network ${step}`)
+    .join(' && ');
+  return `it is external; move the project that defines it. If none does, run '${command}', adding its --subnet and --internal, if any. That cuts off its containers until you recreate them: use 'weave compose' again in each project`;
+}
+
 /**
  * Returns the commands that apply the override. The obvious ones are wrong: `down` loses anonymous
  * volumes, and `up` reconnects containers without their aliases. `up --force-recreate` fails halfway
  * if a service that it does not name is running, and old versions keep the bridge.
  */
 function planMove(project: ComposeProject, keys: string[], compose: string[]): string[][] {
-  const { containers, drivers } = project;
+  const { containers, drivers, services } = project;
   const listServices = (isRunning: boolean) => [
     ...new Set(containers.flatMap((each) => (each.isRunning === isRunning ? each.service : []))),
   ];
   const [running, stopped] = [listServices(true), listServices(false)];
+  // Compose orders only the services that it starts, so the jobs that they wait for run again.
+  // Any other stopped dependency may now run on another host.
+  const started = new Set(running.length > 0 ? running : project.enabledServices);
+  for (const service of started) {
+    for (const job of stopped) {
+      if (services[service]?.depends_on?.[job]?.condition === 'service_completed_successfully')
+        started.add(job);
+    }
+  }
+  const withScale = (service: string): string[] => {
+    const { deploy, scale = deploy?.replicas ?? 1 } = services[service] ?? {};
+    const count = containers.filter((each) => each.service === service).length || scale;
+    return count === scale ? [service] : [`--scale=${service}=${count}`, service];
+  };
   const bridges = keys
     .map((key) => project.networks[key]?.name ?? key)
     .filter((name) => drivers.get(name) === 'bridge');
@@ -123,7 +151,7 @@ function planMove(project: ComposeProject, keys: string[], compose: string[]): s
     ...step([...compose, 'stop'], bridges.length > 0 ? running : []),
     ...step(['docker', 'network', 'rm'], bridges),
     // A stopped container refers to its network by ID, so it could never start again.
-    ...step([...up, '--no-start'], stopped),
-    [...up, '-d', ...(running.length > 0 ? running : project.enabledServices)],
+    ...step([...up, '--no-start'], stopped.filter((each) => !started.has(each)).flatMap(withScale)),
+    [...up, '-d', ...[...started].flatMap(withScale)],
   ];
 }

@@ -18,6 +18,9 @@ export interface ComposeNetwork {
 }
 
 interface ComposeService {
+  readonly scale?: number;
+  readonly deploy?: { readonly replicas?: number };
+  readonly depends_on?: Record<string, { readonly condition: string }>;
   readonly network_mode?: string;
   readonly mac_address?: string;
   readonly networks?: Record<string, { readonly mac_address?: string } | null>;
@@ -152,7 +155,12 @@ export function writeOverride({ invocation, networks }: ComposeProject, keys: st
     .filter((key) => !networks[key]?.external)
     .map((key) => `  "${key}"${SETTINGS}`);
   const entries = [...new Set([...readEntries(file), ...added])];
-  if (entries.length === 0) throw fail('nothing to move: the external networks use Weave Net');
+  if (entries.length === 0)
+    return {
+      changed: false,
+      options: [...options, ...repeat('-f', files)],
+      note: 'No override is needed.',
+    };
   const text = HEADER + joinLines(entries);
   const changed = read(file) !== text;
   writeFileSync(file, text);

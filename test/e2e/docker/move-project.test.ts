@@ -32,6 +32,13 @@ networks: { front: { driver: bridge }, back: { internal: true }, tools: {} }`,
   'docker-compose.override.yml': 'services: { db: { environment: [PASSWORD=$SECRET] } }',
   '.env': 'SECRET=hunter2',
 };
+const QUEUE = `
+services:
+  db: { ${IDLE}, healthcheck: { test: 'true', interval: 1s } }
+  init: { ${IDLE}, command: 'true', depends_on: { db: { condition: service_healthy } } }
+  cache: { ${IDLE} }
+  worker:
+    { ${IDLE}, depends_on: { init: { condition: service_completed_successfully }, cache: { condition: service_started } } }`;
 const OBSTACLES = `
 services:
   db: { ${IDLE}, networks: [default, second, lan, proxy, loopback, busy, six] }
@@ -108,6 +115,32 @@ e2e('weave compose', [], async (lab, t) => {
     await remote('docker compose run --no-deps -T app ping -c1 -w10 sql');
     await shop('docker network connect weave shop-web-1');
     await waitNoProblems(hosts);
+  });
+
+  await t.test('keeps the start order, the replicas, and a stopped dependency', async () => {
+    const queue = createProject(host2, 'queue', { 'compose.yaml': QUEUE });
+    await queue('docker compose up -d --scale worker=2; docker compose stop cache');
+    await move(queue);
+    const byStart = await queue(
+      "docker inspect -f '{{.State.StartedAt}} {{.Name}} {{.State.Status}}' $(docker compose ps -aq) | sort",
+    );
+    assert.match(
+      byStart,
+      /cache-1 created\n.*db-1 running\n.*init-1 exited(\n.*worker-\d running){2}/,
+    );
+  });
+
+  await t.test('the advice for an external network moves the projects that share it', async () => {
+    const files = {
+      'compose.yaml': `${SMALL}\nnetworks: { default: { name: edge, external: true } }`,
+    };
+    const [one, two] = [createProject(host2, 'one', files), createProject(host2, 'two', files)];
+    await one('docker network create edge; docker compose up -d');
+    const advice = await two('docker compose up -d; ! weave compose 2>&1');
+    await two(/'(docker network .*?)'/.exec(advice)?.[1] ?? assert.fail(advice));
+    for (const project of [one, two]) await move(project);
+    assert.deepEqual(await listMoved(one, 'edge'), ['edge']);
+    await one('docker exec one-db-1 ping -c1 -w10 two-db-1');
   });
 
   await t.test('doctor reports a lost alias, and its advice restores it', async () => {
