@@ -551,8 +551,12 @@ export class PendingAddressRequests {
       this.#completeClaim(id);
       return;
     }
-    const who = peers.describe(user.peer) + (user.ident === '' ? '' : ` by ${user.ident}`);
-    const text = `address ${formatIpv4Cidr(claim.cidr)} already in use at ${who}; detach it there first, or set the anycast option on both workloads to share it`;
+    // Docker's addresses have no named owner, and stay reserved while their containers are stopped.
+    const detail =
+      user.ident === formatIpv4(claim.cidr.address)
+        ? '; remove the container that has it there, even if it is stopped'
+        : `${user.ident && ` by ${user.ident}`}; detach it there first, or set the anycast option on both workloads to share it`;
+    const text = `address ${formatIpv4Cidr(claim.cidr)} already in use at ${peers.describe(user.peer)}${detail}`;
     this.#fail(id, 'ipam-address-in-use', text);
   }
 

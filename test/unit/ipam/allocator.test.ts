@@ -259,6 +259,18 @@ test('a pending allocation is cancelled when its container dies', () => {
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.2']);
 });
 
+test("a claim for a Docker container's fixed address advises removing that container", () => {
+  const rig = new IpamRig([1, 2]);
+  rig.claim(1, '_', '10.9.9.9');
+  rig.deliver();
+  const second = rig.claim(2, '_', '10.9.9.9');
+  rig.deliver();
+  assert.match(
+    JSON.stringify(rig.get(2).results.get(second)),
+    /at host1; remove the container.*stopped"/,
+  );
+});
+
 test('claiming a static address outside the allocation range fails if another host has it, and the error names the owner', () => {
   const rig = new IpamRig([1, 2]);
   const first = rig.claim(1, 'c1', '10.9.9.9');
