@@ -53,8 +53,9 @@ export const ps = defineCommand({
       return;
     }
     const chosen = names.map((name) => findAttachments(attachments, name));
-    // Like Weave Net 2, print an empty line for a workload that is not attached.
+    // Like Weave Net 2, print an empty line and succeed if a workload is not attached.
     const text = chosen.map((found, i) => {
+      if (found.length === 0) context.printNote(`${names[i]} is not attached on this host`);
       // Label a container's line with the name or ID that the user typed, cut to the length of a
       // short container ID.
       const given = (names[i] as string).slice(0, SHORT_CONTAINER_ID_LENGTH);

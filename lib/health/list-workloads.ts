@@ -11,7 +11,11 @@ import type {
   WorkloadState,
   WorkloadSummary,
 } from '../api/network-overview.js';
-import type { ContainerReport, RouterStatusReport } from '../api/status-report.js';
+import type {
+  ContainerReport,
+  DockerNetworkReport,
+  RouterStatusReport,
+} from '../api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
@@ -22,7 +26,7 @@ import {
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
 } from '../core/containers.js';
-import { parseIpOrNull, stripPrefixLength } from '../core/ip.js';
+import { cidrContains, parseCidr, parseIp, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { ABSENT_STATES, compareNames, type HostHealth, listAbsentHosts } from './host-health.js';
 
 /** An A or AAAA record. The name is in lower case and has no final dot. */
@@ -46,7 +50,7 @@ interface WorkloadSources {
   readonly id: string;
   readonly attachments: WorkloadAttachmentInfo[];
   readonly records: AddressRecord[];
-  readonly networks: string[];
+  readonly networks: DockerNetworkReport[];
   container: ContainerReport | null;
 }
 
@@ -148,8 +152,8 @@ function collectSources(
     const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
     records.push({ name: hostname.toLowerCase().replace(/\.$/, ''), address });
   }
-  for (const { name, containers } of extras?.docker?.networks ?? []) {
-    for (const { peer, id } of containers) find(peer, id)?.networks.push(name);
+  for (const network of extras?.docker?.networks ?? []) {
+    for (const { peer, id } of network.containers) find(peer, id)?.networks.push(network);
   }
   return [...byId.values()];
 }
@@ -176,15 +180,22 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
       : attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
   // An IPv6 address is normally derived from an IPv4 address, and then adds no information.
   const ipv4 = all.filter((address) => !address.includes(':'));
+  const addresses = [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames);
+  // List the networks in the order of the addresses. Of nested subnets, the narrowest sorts last.
+  networks.sort((a, b) => compareNames(a.subnet, b.subnet));
+  const ordered = addresses.flatMap(
+    (address) =>
+      networks.findLast(({ subnet }) => cidrContains(parseCidr(subnet), parseIp(address))) ?? [],
+  );
   return {
     id,
     name: ownName ?? target ?? dnsLabel ?? shortId,
     project,
     service,
     state: isDown ? 'unreachable' : stateOf(sources),
-    addresses: [...new Set(ipv4.length > 0 ? ipv4 : all)].sort(compareNames),
+    addresses,
     dnsNames,
-    networks,
+    networks: [...new Set([...ordered, ...networks])].map(({ name }) => name),
     peer,
     records,
     cidrs:

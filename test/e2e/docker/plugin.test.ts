@@ -404,7 +404,7 @@ pluginTest(
       (await host.weaveOk('status')).includes(`shop ${subnet} (containers: 2; hosts: host1)`),
     );
     await waitFor('the new endpoint to be identified', SOON_MS, async () =>
-      /^c2 .* shop,weave$/m.test(await host.weaveOk('ps')),
+      /^c2 .* weave,shop$/m.test(await host.weaveOk('ps')),
     );
     // Users copy this value into lists of trusted proxies.
     const shown = await docker.ok(

@@ -195,7 +195,10 @@ test('weave attach and weave detach print addresses, and weave ps lists the atta
     ),
   );
   const some = await weave(['ps', 'unknown', 'aaaaaaaaaaaa']);
-  assert.deepEqual(some, ok('\naaaaaaaaaaaa 1e:d2:e0:e3:0c:b6 10.32.5.1/24 10.33.1.1/24\n'));
+  assert.deepEqual(some, {
+    ...ok('\naaaaaaaaaaaa 1e:d2:e0:e3:0c:b6 10.32.5.1/24 10.33.1.1/24\n'),
+    stderr: 'unknown is not attached on this host\n',
+  });
   // A container can be selected by its name or by any prefix of its ID.
   assert.deepEqual((await weave(['ps', 'shop', 'aaaa'])).stdout.match(/10\.32\.5\.1/g)?.length, 2);
   assert.deepEqual(await weave(['detach', '10.2.1.7/24', '1234']), ok('10.2.1.7\n'));

@@ -50,6 +50,21 @@ test('a Compose container is listed once, however many names, networks and IP fa
   ]);
 });
 
+test("a container's networks are in the order of its addresses, even if their subnets are nested", () => {
+  const web = composeContainer(REMOTE, 'shop', 'web', ['10.48.7.2', '10.40.0.1', '10.36.8.2']);
+  const networks = Object.entries({
+    back: '10.48.7.0/24',
+    own: '10.36.8.0/24',
+    weave: '10.32.0.0/12',
+  }).map(([name, subnet]) => ({ name, subnet, isClosed: false, containers: [web.container] }));
+  const report = withWorkloads(BASE, [web]);
+  assert.ok(report.WeaveNet);
+  const WeaveNet = { ...report.WeaveNet, docker: { containers: [], networks } };
+  const [workload] = listWorkloads({ ...report, WeaveNet }, []);
+  assert.deepEqual(workload?.addresses, ['10.36.8.2', '10.40.0.1', '10.48.7.2']);
+  assert.deepEqual(workload.networks, ['own', 'weave', 'back']);
+});
+
 test('a container of Weave Net 2 is listed once, and records that name no workload are left out', () => {
   const entries = [
     dnsEntry(REMOTE, ID, ID.slice(0, 12), '10.32.0.2'),
