@@ -102,7 +102,7 @@ function findObstacle(
     : null;
 }
 
-/** The containers are disconnected and not stopped, so that the next run knows which ones to start. */
+/** The containers are disconnected, not stopped, so that the next run knows which to start. */
 function explainExternal(name: string, { containers, outsiders, drivers }: ComposeProject): string {
   const command = [
     ...[...containers, ...outsiders]
