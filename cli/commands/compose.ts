@@ -19,6 +19,14 @@ import {
 import { shellQuote } from '../request-join-invitation.js';
 
 const BRIDGE_NAME = 'com.docker.network.bridge.name';
+const GATEWAY_BRIDGE = 'docker_gwbridge';
+/** Source: libnetwork, default_gateway_linux.go. */
+const GATEWAY_OPTIONS = [
+  '-o',
+  `${BRIDGE_NAME}=${GATEWAY_BRIDGE}`,
+  '-o',
+  'com.docker.network.bridge.enable_icc=false',
+];
 /** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
 const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
 
@@ -67,7 +75,7 @@ export const compose = defineChangeCommand({
     const next = planMove(project, networks, ['docker', 'compose', ...options])
       .map((words) => words.map(shellQuote).join(' '))
       .join(' && ');
-    lines.push(note, 'Next, run this, which (re)starts the services that it names:', `  ${next}`);
+    lines.push(note, 'Next, run this, which recreates the services that it names:', `  ${next}`);
     lines.push('Leave out those that belong on another host, and repeat these steps there.');
     return { changed, text: joinLines(lines), fields: { networks, next } };
   },
@@ -96,9 +104,10 @@ function findObstacle(
       key in networks && (networks[key]?.mac_address ?? mac_address),
   );
   if (hasFixedMac && !ipam?.config) return 'a mac_address needs a subnet in its ipam.config';
+  // Even a stopped container counts, because it could not start on the new network.
   const outsider = project.outsiders.find(({ networks }) => networks.includes(name));
   return outsider
-    ? `Docker cannot replace it while ${outsider.name} uses it; stop that container, and recreate it after the move`
+    ? `${outsider.name} also uses it; stop that container and disconnect it from ${name}, and recreate it after the move`
     : null;
 }
 
@@ -147,7 +156,14 @@ function planMove(project: ComposeProject, keys: string[], compose: string[]): s
   const up = [...compose, 'up', '--no-deps', '--force-recreate'];
   const step = (command: string[], targets: string[]) =>
     targets.length > 0 ? [[...command, ...targets]] : [];
+  // Docker would create the gateway bridge later, possibly in the subnet that a bridge has just left.
+  const needsGateway =
+    !drivers.has(GATEWAY_BRIDGE) && keys.some((key) => project.networks[key]?.ipam?.config);
   return [
+    ...step(
+      ['docker', 'network', 'create', ...GATEWAY_OPTIONS],
+      needsGateway ? [GATEWAY_BRIDGE] : [],
+    ),
     ...step([...compose, 'stop'], bridges.length > 0 ? running : []),
     ...step(['docker', 'network', 'rm'], bridges),
     // A stopped container refers to its network by ID, so it could never start again.

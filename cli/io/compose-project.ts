@@ -3,7 +3,15 @@
  * override file. The resolved configuration contains secrets, so it is never printed or stored.
  */
 import { spawnSync } from 'node:child_process';
-import { appendFileSync, existsSync, readFileSync, realpathSync, writeFileSync } from 'node:fs';
+import {
+  appendFileSync,
+  existsSync,
+  readFileSync,
+  realpathSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
+import { dirname } from 'node:path';
 import { parseEnv } from 'node:util';
 import { CliCommandError, joinLines } from '../command-interface.js';
 
@@ -44,7 +52,9 @@ const HEADER = "# Written by 'weave compose'.\nnetworks:\n";
 const SETTINGS = ': { driver: weavemesh, ipam: { driver: weavemesh } }';
 
 const fail = (message: string) => new CliCommandError(message);
-const read = (path: string): string => (existsSync(path) ? readFileSync(path, 'utf8') : '');
+// `.env` may be the directory of a Python environment.
+const isFile = (path: string) => existsSync(path) && statSync(path).isFile();
+const read = (path: string): string => (isFile(path) ? readFileSync(path, 'utf8') : '');
 const repeat = (option: string, values: string[]) => values.flatMap((value) => [option, value]);
 
 /** Runs `docker`, and returns the lines of its output. */
@@ -95,8 +105,8 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     services,
     networks,
     containers,
-    /** The running containers that `docker compose stop` leaves alone. */
-    outsiders: all.filter((each) => each.isRunning && !containers.includes(each)),
+    /** The containers that `docker compose stop` leaves alone. */
+    outsiders: all.filter((each) => !containers.includes(each)),
     enabledServices: query(givenFiles, 'config', '--services').sort(),
     /** The drivers of the existing networks, by name. */
     drivers: new Map(drivers.map((line) => line.split('\t') as [string, string])),
@@ -166,11 +176,15 @@ export function writeOverride({ invocation, networks }: ComposeProject, keys: st
   writeFileSync(file, text);
 
   const all = [...files.filter((each) => each !== file), file];
-  if (isExplicit) {
+  if (!isExplicit && (isAutomatic || files.at(-1) === file))
+    return { changed, options, note: `Wrote ${file}.` };
+  // Other projects may share an environment file in another directory, and lack these files.
+  const isOwn =
+    !existsSync(envFile) || (isFile(envFile) && dirname(realpathSync(envFile)) === process.cwd());
+  if (isExplicit || !isOwn) {
     const note = `Wrote ${file}. Always include it in -f or COMPOSE_FILE, or Compose moves the project back.`;
     return { changed, options: [...options, ...repeat('-f', all)], note };
   }
-  if (isAutomatic || files.at(-1) === file) return { changed, options, note: `Wrote ${file}.` };
   // Appending preserves the file's mode and any symlink, and the last assignment wins.
   appendFileSync(envFile, `\nCOMPOSE_FILE="${all.join(':')}"\n`);
   return { changed: true, options, note: `Wrote ${file}, and set COMPOSE_FILE in ${envFile}.` };

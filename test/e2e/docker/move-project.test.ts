@@ -96,6 +96,26 @@ e2e('weave compose', [], async (lab, t) => {
   }
   await connectHosts(hosts);
 
+  await t.test("Docker's gateway bridge does not take a project's fixed subnet", async () => {
+    const mail = createProject(host2, 'mail', {
+      'compose.yaml': `${SMALL}\nnetworks: { default: { ipam: { config: [{ subnet: 172.18.0.0/16 }] } } }`,
+    });
+    await mail('docker compose up -d');
+    await move(mail);
+    assert.deepEqual(await listMoved(mail, 'mail'), ['mail_default']);
+    await mail('docker exec mail-db-1 ping -c1 -w10 192.0.2.1; docker compose down');
+  });
+
+  await t.test('leaves a .env alone that is shared, or is a directory', async () => {
+    const git = createProject(host1, 'git', {
+      'compose.yaml': SMALL,
+      'compose.override.yaml': SMALL,
+    });
+    for (const setUp of ['echo A=1 >../shared; ln -s ../shared .env', 'rm .env; mkdir .env'])
+      assert.match(await git(`${setUp}; weave compose 2>&1`), /-f compose.weave.yaml up/);
+    assert.equal((await git('cat ../shared')).trim(), 'A=1');
+  });
+
   await t.test('a running project behaves as it did on bridges, and spans hosts', async () => {
     const shop = createProject(host1, 'shop', SHOP);
     await shop(`docker compose --profile '*' up -d; docker compose stop job
@@ -167,7 +187,7 @@ e2e('weave compose', [], async (lab, t) => {
   await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
     const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
     const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+/g);
-    await odd('docker network create busy; docker run -d --net=busy --name=guest busybox');
+    await odd('docker network create busy; docker run -d --net=busy --name=guest busybox true');
     assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);
     await odd('weave compose second');
     assert.deepEqual(await listWritten(), ['second']);
@@ -176,6 +196,7 @@ e2e('weave compose', [], async (lab, t) => {
     assert.match(output, /mac stays.*proxy stays.*external.*six stays.*IPv4 only.*agent.*host/s);
     await odd('weave compose default');
     assert.deepEqual(await listWritten(), ['second', 'default']);
+    assert.match(await odd('docker network disconnect busy guest; weave compose'), /busy will/);
     await odd(
       "echo '# mine' >>compose.override.yml; weave compose; grep mine compose.override.yml",
     );
