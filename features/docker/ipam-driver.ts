@@ -358,6 +358,10 @@ export class IpamDriver {
   async #claim(cidr: Cidr, signal: AbortSignal): Promise<void> {
     const owner = this.#requireAllocator.client.findOwner(cidr.address);
     if (owner !== null) throw inUse(cidr, owner);
+    // The allocator knows an address in an automatic subnet under another one.
+    const lease = this.#context.leases.findByAddress(cidr.address);
+    if (lease?.allocatedAs && !lease.isReleased)
+      throw inUse(cidr, lease.container?.name ?? cidr.address);
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic: false };
     const options = { signal, isUnused: true };
     await this.#explainTimeout(signal, cidr, () =>

@@ -111,7 +111,10 @@ export class HostRouteManager {
    */
   setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): void {
     if (this.#isStopped || this.#hasTooManyRoutes) return;
-    const foreign = this.#nonOverlayRoutes();
+    // A VPN's two /1 routes are a default route.
+    const foreign = this.#nonOverlayRoutes().filter(
+      ({ destination }) => destination.prefixLength > 1,
+    );
     const destinations = addresses
       .filter((address) => !this.#neighbours.includes(address))
       .map((address) => ({ address, prefixLength: 32 }))

@@ -123,6 +123,10 @@ export function buildIsolationTable(
   const sets = {
     'from-ports': { declaration, elements: verdicts.from },
     'to-ports': { declaration, elements: verdicts.to },
+    owners: {
+      declaration: 'type ifname . ipv4_addr;',
+      elements: ports.map(({ name, cidr }) => `"${name}" . ${cidr.address}`),
+    },
   };
   return { ...ISOLATION_TABLE, sets, chains };
 }
@@ -147,7 +151,12 @@ function buildCommonChains(access: HostAccess | null): NftChains {
     ...(access !== null && {
       'from-host': {
         hook: hook('output', -245),
-        rules: [`arp saddr ip ${access.host} oifname ${ownPorts} meta mark set ${HOST_MARK}`],
+        rules: [
+          // A VM or another host could answer the host's ARP request for a container.
+          'oifname . ip daddr @owners accept',
+          `meta mark ${HOST_MARK} ether type ip drop`,
+          `arp saddr ip ${access.host} oifname ${ownPorts} meta mark set ${HOST_MARK}`,
+        ],
       },
     }),
     outside: {

@@ -187,6 +187,14 @@ async function assertOnlyHostReaches(
   send(target, hostAsSeen);
   shellIn(own, `ip route delete ${address}`);
   assert.deepEqual(count(), before, SAFETY_VIOLATION);
+
+  // A VM's forged ARP reply would have this effect.
+  shellIn(own, `ip neighbour replace ${address} lladdr ${other.mac} dev weave`);
+  shellIn(other, `ip address add ${address} dev lo`);
+  shellIn(own, `bash -c 'echo secret >/dev/udp/${address}/9'`);
+  shellIn(other, `ip address delete ${address}/32 dev lo`);
+  shellIn(own, `ip neighbour delete ${address} dev weave`);
+  assert.deepEqual(count(), before, `${SAFETY_VIOLATION}: the host's traffic was diverted`);
 }
 
 pluginTest("no port can use another container's addresses", async ({ host, docker, args }) => {
@@ -417,6 +425,13 @@ pluginTest(
     // An old engine rejects every placeholder that such a VPN route covers.
     lab.ip(host.netns, ['route add 0.0.0.0/1 dev eth0']);
     await docker.ok(...create, 'behind-vpn');
+    await docker.ok('network', 'connect', 'behind-vpn', 'c2');
+    const behindVpn = await docker.addressOf('c2', 'behind-vpn');
+    shellIn(
+      { netns: `/run/netns/${host.netns}` },
+      `ping -c1 -w${secondsUnderLoad(5)} ${behindVpn}`,
+    );
+    await docker.ok('network', 'disconnect', 'behind-vpn', 'c2');
     lab.ip(host.netns, ['route del 0.0.0.0/1 dev eth0']);
     await docker.ok('network', 'rm', 'behind-vpn');
     await docker.ok('network', 'disconnect', 'shop', 'c2');

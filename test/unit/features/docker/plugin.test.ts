@@ -561,6 +561,14 @@ test('a subnet outside the range mixes fixed and dynamic addresses, and leaks no
   assert.deepEqual([...rig.addresses.held.values()], ['vm']);
 });
 
+test("a fixed subnet does not take a running container's address in an automatic one", async () => {
+  const rig = new PluginRig();
+  assert.equal(await rig.start('a', 1, 'weave-automatic-0.1.2.3'), '10.52.0.1/24');
+  const pool = 'weave-10.52.0.0/25-10.52.0.0/25';
+  assert.match(String(await rig.start('b', 2, pool, '10.52.0.1')), /in use on this host by a/);
+  assert.equal(await rig.start('c', 3, pool), '10.52.0.2/25');
+});
+
 test('an address is not used while another owner has its stand-in', async () => {
   const [remote, rig] = [new PluginRig(), new PluginRig()];
   const narrowPool = 'weave-172.22.1.0/24-172.22.1.160/28';
