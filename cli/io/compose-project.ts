@@ -122,22 +122,23 @@ function listContainers() {
     'project.config_files',
     'project.environment_file',
   ]
-    .map((label) => `\t{{.Label "com.docker.compose.${label}"}}`)
+    .map((label) => `,{{json (.Label "com.docker.compose.${label}")}}`)
     .join('');
-  return docker('ps', '-a', `--format={{.Names}}\t{{.State}}\t{{.Networks}}${labels}`).map(
-    (line) => {
-      const [name, state, networks = '', project, service = '', oneOff, ...files] =
-        line.split('\t');
-      return {
-        name,
-        project,
-        service: oneOff === 'False' ? service : '',
-        isRunning: state !== 'exited' && state !== 'created',
-        networks: networks.split(','),
-        files: files.join().split(',').filter(existsSync),
-      };
-    },
-  );
+  // An image can set these labels, and an unescaped newline in one would forge a container.
+  const format = `[{{json .Names}},{{json .State}},{{json .Networks}}${labels}]`;
+  return docker('ps', '-a', `--format=${format}`).map((line) => {
+    const [name, state, networks = '', project, service = '', oneOff, ...files] = JSON.parse(
+      line,
+    ) as string[];
+    return {
+      name,
+      project,
+      service: oneOff === 'False' ? service : '',
+      isRunning: state !== 'exited' && state !== 'created',
+      networks: networks.split(','),
+      files: files.join().split(',').filter(existsSync),
+    };
+  });
 }
 
 /** Returns the lines of an override file that set a network's drivers. */

@@ -191,7 +191,9 @@ e2e('weave compose', [], async (lab, t) => {
     assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);
     await odd('weave compose second');
     assert.deepEqual(await listWritten(), ['second']);
+    await odd("docker create -l 'com.docker.compose.service=\n;evil\trunning\tproxy' busybox");
     const output = await odd('weave compose');
+    assert.doesNotMatch(output, /evil/);
     assert.match(output, /busy stays.*guest.*lan stays.*macvlan.*loopback stays.*host_binding/s);
     assert.match(output, /mac stays.*proxy stays.*external.*six stays.*IPv4 only.*agent.*host/s);
     await odd('weave compose default');
