@@ -156,7 +156,7 @@ function planMove(project: ComposeProject, keys: string[], compose: string[]): s
   const up = [...compose, 'up', '--no-deps', '--force-recreate'];
   const step = (command: string[], targets: string[]) =>
     targets.length > 0 ? [[...command, ...targets]] : [];
-  // Docker would create the gateway bridge later, possibly in the subnet that a bridge has just left.
+  // Docker would create the gateway bridge later, possibly in a removed bridge's subnet.
   const needsGateway =
     !drivers.has(GATEWAY_BRIDGE) && keys.some((key) => project.networks[key]?.ipam?.config);
   return [
