@@ -5,7 +5,7 @@
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
-import { delimiter, dirname, join } from 'node:path';
+import { basename, delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { CompetitorRelease } from './sample.js';
 import type { SourceBuildSpec, SystemUnderTest } from './system.js';
@@ -20,6 +20,8 @@ const CACHE = join(projectRoot, 'node_modules/.cache/bench-peers');
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 /** The maximum number of older releases to try if the newest release fails to build. */
 const MAX_OLDER = 6;
+/** The limit within one minor version, whose releases usually all need the same version of Go. */
+const MAX_OLDER_PER_MINOR = 2;
 
 /**
  * Runs a build command. In the result, `error` is null on success, and is a one-line error message
@@ -81,7 +83,11 @@ function buildWithGo(
   if (error === null) return null;
   const listed = run(['go', 'list', '-m', '-versions', module]).stdout.trim().split(' ').slice(1);
   const older = listed.filter((version) => version !== newest && !version.includes('-'));
-  for (const version of older.reverse().slice(0, MAX_OLDER)) {
+  const minorOf = (version = ''): string => version.replace(/\.\d+$/, '');
+  const candidates = older.filter(
+    (version, index) => minorOf(version) !== minorOf(older[index + MAX_OLDER_PER_MINOR]),
+  );
+  for (const version of candidates.reverse().slice(0, MAX_OLDER)) {
     if (install(version) === null) break;
   }
   const newestName = `the newest release, ${readVersion(newest)},`;
@@ -89,6 +95,21 @@ function buildWithGo(
   if (neededGo === null) return `${newestName} failed to build (${error})`;
   const go = `${neededGo[1]}${neededGo[2] ?? '.0'}`;
   return `${newestName} needs Go ${go}; set GOTOOLCHAIN=go${go} to build it`;
+}
+
+/**
+ * Builds a Go file into `bin`. It is built within a release, given as MODULE@VERSION, and therefore
+ * gets that release's dependencies without a go.mod of its own.
+ * @throws {Error} If the build fails.
+ */
+function buildGoHelper(file: string, release: string, bin: string, run: BuildCommandRunner): void {
+  const go = (...args: string[]): string => {
+    const { stdout, error } = run(['go', ...args]);
+    if (error !== null) throw new Error(`cannot build ${file} with ${release}: ${error}`);
+    return stdout;
+  };
+  const { Dir } = JSON.parse(go('mod', 'download', '-json', release)) as { Dir: string };
+  go('build', '-C', Dir, '-o', join(bin, basename(file, '.go')), file);
 }
 
 /**
@@ -127,6 +148,8 @@ export function buildNewestCompetitorRelease(
       : build(source, path, cache, run);
   if (source !== undefined && existsSync(path)) {
     const builtFrom = source.tool === 'go' ? goModuleVersion(path, run) : null;
+    if (source.helper !== undefined)
+      buildGoHelper(source.helper, `${source.module}@${builtFrom}`, dirname(path), run);
     const version = readVersion(builtFrom ?? run([path, '--version']).stdout);
     return { version, origin: 'source', fallbackReason };
   }

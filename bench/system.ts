@@ -31,6 +31,8 @@ export interface SourceBuildSpec {
   readonly module: string;
   /** The paths of the main packages within the Go module. */
   readonly programs?: readonly string[];
+  /** The path of a Go program of our own that imports the module, and is built with it. */
+  readonly helper?: string;
   /** Renames a built binary to the name that the distribution uses, as [from, to]. */
   readonly rename?: readonly [string, string];
 }
@@ -41,8 +43,8 @@ export interface SystemUnderTest {
   readonly label: string;
   readonly group: SystemUnderTestCategory;
   /**
-   * Whether this overlay is skipped by default. It is then measured only if `--engines` is given or
-   * if `--only` names it.
+   * Whether this overlay is skipped by default. It is then measured only if `--only` names it, or
+   * if it is a variant of Weave Net and `--engines` is given.
    */
   readonly optional?: boolean;
   /** Maps each required binary to the Debian package that provides it. */

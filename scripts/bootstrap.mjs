@@ -169,6 +169,7 @@ const BENCHMARKS = {
   lanes: ['bench/lanes.js', {}],
   limits: ['bench/limits/run.js', {}],
   outages: ['bench/outages.js', { conntrack: 'conntrack', nebula: 'nebula' }],
+  paths: ['bench/paths/run.js', { ...PACKAGE_TOOLS, ethtool: 'ethtool', iptables: 'iptables' }],
   memory: ['bench/micro/memory.js', {}],
   mesh: ['bench/mesh.js', {}],
   scale: ['bench/scale/run.js', {}],
@@ -307,6 +308,7 @@ if (asksHelp) {
   const [program, tools] = BENCHMARKS[name];
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...tools });
   await installAndBuild();
+  if (name === 'paths') buildAegis();
   await runOnShippedNode(program, others);
 } else if (verb === 'bench') {
   installTools({ ...RUN_TOOLS, ...LAB_TOOLS, ...PACKAGE_TOOLS, ...BENCH_PEERS, ...BENCH_TOOLS });

@@ -65,13 +65,10 @@ export const CROSS_TOOLS =
  * need.
  */
 export const BENCH_PEERS = {
-  tincd: 'tinc',
-  openvpn: 'openvpn',
   nebula: 'nebula',
   'nebula-cert': 'nebula',
   'wireguard-go': 'wireguard-go',
   wg: 'wireguard-tools',
-  openssl: 'openssl',
   ethtool: 'ethtool',
 };
 /** Tools for the application tests of `npm run bench`. `redis-check-rdb` contains the server. */

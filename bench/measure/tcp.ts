@@ -19,6 +19,7 @@ export interface TcpThroughputResult {
   readonly megabits: number;
   /** The total amount of data sent. */
   readonly gigabytes: number;
+  readonly retransmits: number;
   /** The percentage of segments that were retransmitted, assuming the default MTU. */
   readonly resentPercent: number;
   readonly machineSecondsPerGb: number;
@@ -77,6 +78,7 @@ export async function measureTcp(
   return {
     megabits,
     gigabytes,
+    retransmits,
     resentPercent:
       (100 * retransmits * SEGMENT_BYTES) / (megabits * 125_000 * (seconds - OMIT_SECONDS)),
     machineSecondsPerGb: (after.machineSeconds - before.machineSeconds) / gigabytes,

@@ -142,6 +142,11 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
       { goal: 1.5, floor: 1.5 },
       ratioToVxlan(samples, 'ours-kernel', 'floodMeanMs'),
     ),
+    atLeast(
+      'NaCl, TCP 1 stream / wireguard-go',
+      { goal: 1, floor: 0.7 },
+      tcpTo('ours-nacl', 'wireguard-go'),
+    ),
     atLeast('NaCl, TCP 1 stream / tinc', { goal: 2.5, floor: 2.5 }, tcpTo('ours-nacl', 'tinc')),
     ...['ours-aes', 'ours-kernel'].map((id) =>
       atLeast(

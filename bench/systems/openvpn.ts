@@ -58,6 +58,7 @@ export const openvpn: SystemUnderTest = {
   id: 'openvpn',
   label: 'OpenVPN, TAP, AES-256-GCM',
   group: 'field',
+  optional: true,
   needs: { openvpn: 'openvpn', openssl: 'openssl' },
   start: async (network) => {
     makeCertificates(network);

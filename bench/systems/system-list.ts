@@ -35,7 +35,7 @@ export function selectSystemsUnderTest(options: BenchOptions): SystemUnderTest[]
   if (microOnly) return [];
   return SYSTEMS_UNDER_TEST.filter((system) => {
     if (only.includes(system.id)) return true;
-    if (system.optional === true && !engines) return false;
+    if (system.optional === true && !(engines && system.group === 'ours')) return false;
     return only.length === 0 || only.includes(system.group);
   });
 }

@@ -42,6 +42,7 @@ export const tinc: SystemUnderTest = {
   id: 'tinc',
   label: 'tinc 1.0, switch mode',
   group: 'field',
+  optional: true,
   needs: { tincd: 'tinc' },
   start: async (network) => {
     createConfigDirs(network);

@@ -92,6 +92,20 @@ for (const [title, host, expected] of CASES) {
   });
 }
 
+test('the fallback reaches an older minor version behind many patch releases', (t) => {
+  const cache = mkdtempSync(join(tmpdir(), 'bench-peers-'));
+  t.after(() => rmSync(cache, { recursive: true }));
+  const patches = Array.from({ length: 9 }, (_, patch) => `v1.12.${patch}`).join(' ');
+  const tried: string[] = [];
+  buildNewestCompetitorRelease(nebula, cache, (argv) => {
+    if (argv.includes('-versions')) return { stdout: `nebula v1.11.1 ${patches}`, error: null };
+    if (argv[1] !== 'install') return { stdout: 'v1.12.8', error: null };
+    tried.push(argv.at(-1)?.split('@')[1] ?? '');
+    return { stdout: '', error: 'requires go >= 1.27.3' };
+  });
+  assert.deepEqual(tried, ['v1.12.8', 'v1.12.7', 'v1.12.6', 'v1.11.1']);
+});
+
 test('the benchmark reports a Nebula offload as enabled only if both hosts have it enabled', () => {
   const log = (uso: boolean): string =>
     `level=INFO msg="TUN offload status" tso=true uso=${uso}\nlevel=INFO msg="udp: GSO enabled"\n`;

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { evaluateImpairedTargets } from '../../../bench/impaired.js';
 import { evaluateMemberTargets } from '../../../bench/members/targets.js';
+import { classifyRoute } from '../../../bench/paths/network.js';
 import { drawChart } from '../../../bench/report/chart.js';
 import { compareBuilds } from '../../../bench/report/comparison.js';
 import { formatApplicationResults, formatTargets } from '../../../bench/report/table.js';
@@ -118,6 +119,7 @@ test('each speed and memory target is compared with its own measurement', () => 
     'missed', // 9000 / 15000
     'reached', // 14000 / 15000
     'regressed', // 0.04 / 0.02
+    'reached', // 2600 / 1200
     'reached', // 2600 / 1000
     'not measured',
     'reached', // 13500 / 14000
@@ -224,4 +226,18 @@ test('a comparison of builds reports only differences that are large and consist
   assert.equal(verdictOf('less', 114, 120, 105), 'REGRESSION');
   assert.equal(verdictOf('more', 86, 80, 105), '');
   assert.equal(verdictOf('more', 93, 92, 95), '');
+});
+
+test('a transfer has a route only if nearly all of its bytes took that route', () => {
+  assert.equal(classifyRoute({ receiverUDP: 1000, receiverTCP: 2, relayTCP: 5 }), 'direct UDP');
+  assert.equal(classifyRoute({ receiverUDP: 1000, relayUDP: 1030 }), 'relayed UDP');
+  assert.equal(classifyRoute({ receiverTCP: 1000, relayTCP: 1030 }), 'relayed TCP');
+  assert.equal(classifyRoute({ receiverTCP: 1000 }), 'direct TCP');
+  for (const bytes of [
+    {},
+    { receiverUDP: 800, receiverTCP: 200 },
+    { receiverUDP: 1000, relayUDP: 200 },
+    { receiverUDP: 1000, relayTCP: 1000 },
+  ])
+    assert.match(classifyRoute(bytes), /^no single route/);
 });
