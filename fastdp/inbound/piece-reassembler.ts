@@ -27,14 +27,14 @@ export const REASSEMBLY_BYTES = SLOT_COUNT * SLOT_BYTES;
 const MAX_AGE_MS = 1000;
 /** A datagram is abandoned after this many later ones, well before its number is used again. */
 const MAX_AGE_DATAGRAMS = DATAGRAM_NUMBERS / 4;
-const FREE = -1;
 
 /** An incomplete datagram. */
 class Slot {
   readonly offset: number;
   /** Whether each piece has arrived, by index. */
   readonly hasPiece = new Uint8Array(MAX_PIECES);
-  connId = FREE;
+  /** The link's ID, which is negative if it is hole-punched, or null while the slot is free. */
+  connId: number | null = null;
   datagramNumber = 0;
   startedAtMs = 0;
   receivedCount = 0;
@@ -113,7 +113,7 @@ export class PieceReassembler {
 
   #complete(slot: Slot, run: ReceivedDatagram): number {
     const { offset, pieceBytes, lastPieceBytes } = slot;
-    slot.connId = FREE;
+    slot.connId = null;
     const lastAt = (slot.totalCount - 1) * pieceBytes;
     if (lastPieceBytes > pieceBytes || lastAt + lastPieceBytes > SLOT_BYTES)
       return this.#drop(DropReason.forged);
@@ -140,7 +140,7 @@ export class PieceReassembler {
         this.#recentSlot = slot;
         return slot;
       }
-      if (slot.connId === FREE || (found.connId !== FREE && slot.startedAtMs < found.startedAtMs))
+      if (slot.connId === null || (found.connId !== null && slot.startedAtMs < found.startedAtMs))
         found = slot;
     }
     this.#abandon(found);
@@ -163,8 +163,8 @@ export class PieceReassembler {
   }
 
   #abandon(slot: Slot): void {
-    if (slot.connId !== FREE) this.#drop(DropReason.piecesMissing);
-    slot.connId = FREE;
+    if (slot.connId !== null) this.#drop(DropReason.piecesMissing);
+    slot.connId = null;
   }
 
   #drop(reason: DropReason): 0 {
