@@ -21,9 +21,9 @@ const PASSWORD = 'a-password-of-the-benchmark';
 const ESTABLISH_LIMIT_MS = 90_000;
 /**
  * How long to wait for path MTU discovery to finish, and for the garbage collector to free the
- * memory used by startup and handshakes.
+ * memory used by startup and handshakes. V8 considers that every 8 s, and skips a busy interval.
  */
-const SETTLE_MS = 10_000;
+const SETTLE_MS = 25_000;
 /** Polling is infrequent, because each status report adds to the memory that is being measured. */
 const POLL_INTERVAL_MS = 1_000;
 

@@ -108,6 +108,9 @@ async function open(): Promise<DataPlaneLoop> {
   if (options.netnsPath !== undefined) enterNetns(options.netnsPath);
   const offloads = new OffloadStateTracker(options.disabledFeatures);
   const endTest = testOffloads(offloads);
+  // V8 shrinks an idle heap from the event loop, to which this thread never returns. Free the
+  // garbage of startup now, while no traffic is waiting.
+  globalThis.gc?.({ type: 'major', flavor: 'last-resort' });
   try {
     if (!new ThreadStartBarrier(start.startBarrier).waitUntilOpen()) {
       throw new WeaveError(

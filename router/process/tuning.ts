@@ -26,6 +26,8 @@ const V8_FLAGS = [
   // Collect the old generation when it has grown by 20%. By default, V8 may let it grow to four
   // times its size between collections.
   '--heap-growing-percent=20',
+  // Give the threads that start from now on the function `gc`; see data-plane.worker.ts.
+  '--expose-gc',
 ];
 
 /** One malloc arena serves the control threads, and the other serves the data plane threads. */
