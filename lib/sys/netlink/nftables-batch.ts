@@ -60,10 +60,20 @@ const LINK_HEADER = 0;
 const NETWORK_HEADER = 1;
 const TRANSPORT_HEADER = 2;
 const BITWISE = { source: 1, target: 2, bytes: 3, mask: 4, xor: 5 } as const;
-const SET = { table: 1, name: 2, flags: 3, keyType: 4, keyBytes: 5, dataType: 6, id: 10 } as const;
+const SET = {
+  table: 1,
+  name: 2,
+  flags: 3,
+  keyType: 4,
+  keyBytes: 5,
+  dataType: 6,
+  description: 9,
+  id: 10,
+} as const;
 const ELEMENTS = { table: 1, set: 2, list: 3 } as const;
 const ELEMENT = { key: 1, data: 2 } as const;
 const LOOKUP = { set: 1, source: 2, target: 3 } as const;
+const NFTA_SET_DESC_SIZE = 1;
 const NFT_SET_MAP = 8;
 const DATA_TYPE = { mark: 19, verdict: 0xffff_ff00 } as const;
 const VERDICT_REGISTER = 0;
@@ -151,6 +161,8 @@ export class NftablesBatch {
       .attribute(SET.keyType, u32(DATA_TYPE.mark))
       .attribute(SET.keyBytes, u32(4))
       .attribute(SET.dataType, u32(DATA_TYPE.verdict))
+      // Given a maximum size, the kernel chooses a fixed hash table, whose lookups are faster.
+      .nest(SET.description, (inner) => inner.attribute(NFTA_SET_DESC_SIZE, u32(2)))
       .attribute(SET.id, u32(this.#messages.length));
     const writeElement = (element: NetlinkWriter): void => {
       element
