@@ -169,13 +169,15 @@ export class DnsServer {
 
   async start(): Promise<void> {
     await this.#listeners.refresh();
-    this.#resolvConf?.start();
-    this.#refreshTimer = new PeriodicTask(REFRESH_INTERVAL_MS, () => void this.refresh());
+    this.#resolvConf?.reloadIfChanged();
+    this.#refreshTimer = new PeriodicTask(REFRESH_INTERVAL_MS, () => {
+      this.#resolvConf?.reloadIfChanged();
+      void this.refresh();
+    });
   }
 
   async close(): Promise<void> {
     this.#refreshTimer?.stop();
-    this.#resolvConf?.stop();
     this.#forwarder.close();
     await this.#listeners.close();
   }

@@ -6,12 +6,9 @@
 import { statSync } from 'node:fs';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { readRegularFileOrNull } from '../../lib/core/io/edit-file.js';
-import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
 import type { Logger } from '../../lib/core/log.js';
 import { parseNameServers } from '../resolv-conf.js';
 
-/** Interval for polling the file for changes. */
-const CHECK_INTERVAL_MS = 2000;
 const MAX_FILE_BYTES = 64 * 1024;
 
 export class ResolvConfWatcher {
@@ -20,26 +17,15 @@ export class ResolvConfWatcher {
   readonly #onServersChanged: (servers: readonly string[]) => void;
   #fileStamp = '';
   #lastError = '';
-  #timer: PeriodicTask | null = null;
 
   /**
-   * Creates the watcher. `onServers` receives the listed name servers on start and after every
-   * change.
+   * Creates the watcher. `onServersChanged` receives the listed name servers whenever
+   * `reloadIfChanged` reads the file.
    */
   constructor(path: string, log: Logger, onServersChanged: (servers: readonly string[]) => void) {
     this.#path = path;
     this.#log = log;
     this.#onServersChanged = onServersChanged;
-  }
-
-  start(): void {
-    this.reloadIfChanged();
-    this.#timer = new PeriodicTask(CHECK_INTERVAL_MS, () => this.reloadIfChanged());
-  }
-
-  stop(): void {
-    this.#timer?.stop();
-    this.#timer = null;
   }
 
   /**

@@ -41,8 +41,8 @@ export function startMembership(
   const expiry = new ExpiryService(context, isLinkUp);
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
   confirmOwnNameWhenSynced(context);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'members that left', () => {
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => {
+    monitor.poll();
     const departures = mesh.listDepartures();
     if (departures.join() !== store.state.departures.join()) store.update({ departures });
   });

@@ -160,13 +160,10 @@ export class NameService {
       const nowMs = clock.nowMs();
       if (names.nextTimeoutMs() <= nowMs) names.handleTimeout(nowMs);
       if (members !== null) names.table.forgetDroppedPeers((peer) => members.isRevoked(peer));
+      this.#hostRegistrar?.check();
     });
-    const stopHostsTimer = scheduler.every(500, 'host name registration', () =>
-      this.#hostRegistrar?.check(),
-    );
     this.hostResolver.start(this.server, this.#hostRegistrar);
     scope.add('DNS table maintenance', stopTableTimer);
-    scope.add('host name registration', stopHostsTimer);
     workloads.subscribe({
       handlePortsChanged: () => this.server.reloadNetworks(),
       handleContainersListed: () => this.#nameWorkloads(true),
