@@ -157,6 +157,6 @@ if (globalThis.gc === undefined || !process.execArgv.includes(SEMI_SPACE_FLAGS[1
 } else {
   const perCipher: Record<string, number> = {};
   for (const cipher of BENCH_CIPHERS) perCipher[cipher] = await measure(cipher);
-  const mbPerMillionFrames = Math.max(...Object.values(perCipher));
-  console.log(JSON.stringify({ mbPerMillionFrames, perCipher }));
+  const { nacl, ...others } = perCipher;
+  console.log(JSON.stringify({ nacl, others: Math.max(...Object.values(others)) }));
 }

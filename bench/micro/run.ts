@@ -70,7 +70,7 @@ export async function runMicrobenchmarks(
   for (const { stage, nanoseconds } of stages) {
     lines.push(`  ${stage.padEnd(34)}${nanoseconds.toFixed(0).padStart(7)} ns per packet`);
   }
-  const heap = await attempt<{ mbPerMillionFrames: number }>('allocation.js', ['--expose-gc']);
+  const heap = await attempt<{ nacl: number; others: number }>('allocation.js', ['--expose-gc']);
   const memory = await attempt<RouterMemoryReport>('memory.js');
   const handshake = await attempt<HandshakeCost>('handshake.js');
   if (handshake !== null) {
@@ -79,7 +79,9 @@ export async function runMicrobenchmarks(
     lines.push(`  CPU time to reject a wrong password: ${rejection} ms`);
   }
   if (heap !== null) {
-    lines.push(`  heap growth per million frames: ${heap.mbPerMillionFrames.toFixed(3)} MB`);
+    lines.push(
+      `  heap growth per million frames: ${heap.others.toFixed(3)} MB, or ${heap.nacl.toFixed(0)} MB with NaCl`,
+    );
   }
   if (memory !== null) {
     lines.push(`  memory when idle: ${formatMemory(memory.idle)}`);
@@ -87,7 +89,8 @@ export async function runMicrobenchmarks(
   }
   return {
     stages,
-    heapMbPerMillionFrames: heap?.mbPerMillionFrames ?? null,
+    heapMbPerMillionFrames: heap?.others ?? null,
+    naclHeapMbPerMillionFrames: heap?.nacl ?? null,
     privateMbIdle: memory?.idle.privateMb ?? null,
     privateMbHundredPeers: memory?.hundredPeers.privateMb ?? null,
     residentMbHundredPeers: memory?.hundredPeers.residentMb ?? null,

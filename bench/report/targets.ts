@@ -13,6 +13,7 @@ const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go']
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
 export interface MicrobenchmarkResults {
   readonly heapMbPerMillionFrames: number | null;
+  readonly naclHeapMbPerMillionFrames: number | null;
   readonly privateMbIdle: number | null;
   readonly privateMbHundredPeers: number | null;
   readonly residentMbHundredPeers: number | null;
@@ -218,6 +219,13 @@ export function evaluateMicrobenchmarkTargets(micro: MicrobenchmarkResults): Per
       'heap growth per million frames, MB',
       { goal: 1, floor: 2 },
       micro.heapMbPerMillionFrames,
+    ),
+    // sodium-native takes no offsets, so sealing and opening a datagram each need two short-lived
+    // views. Calling libsodium directly would need a second copy of it.
+    below(
+      'heap growth per million frames, NaCl, MB',
+      { goal: 1, floor: 160 },
+      micro.naclHeapMbPerMillionFrames,
     ),
     atMost('private memory, idle, MB', { goal: 55, floor: 55 }, micro.privateMbIdle),
     atMost('private memory, 100 peers, MB', { goal: 90, floor: 90 }, micro.privateMbHundredPeers),

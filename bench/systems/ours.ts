@@ -149,8 +149,20 @@ async function startVariant(
       `the connection did not negotiate the expected cipher: ${JSON.stringify(attrs)}`,
     );
   }
-  const from = await Workload.attach(h1, 'w1', '10.77.0.1/24');
-  const to = await Workload.attach(h2, 'w2', '10.77.0.2/24');
+  // Each build needs its own CLI, because the API between the two can change.
+  const attach = async (host: Host, label: string, cidr: string): Promise<Workload> => {
+    const workload = new Workload(host, label, cidr);
+    const cli = [process.execPath, join(program, '../../cli/weave.js')];
+    const { code, stderr } = await network.lab.exec(
+      host.netns,
+      [...cli, 'attach', cidr, workload.netns, '--no-gateway'],
+      { env: { WEAVE_SOCKET: host.socketPath } },
+    );
+    if (code !== 0) throw new Error(`weave attach failed: ${stderr}`);
+    return workload;
+  };
+  const from = await attach(h1, 'w1', '10.77.0.1/24');
+  const to = await attach(h2, 'w2', '10.77.0.2/24');
   return {
     from,
     to,

@@ -34,7 +34,7 @@ export class Workload {
   readonly cidr: string;
   readonly label: string;
 
-  private constructor(host: Host, label: string, cidr: string, netns = host.lab.addNetns(label)) {
+  constructor(host: Host, label: string, cidr: string, netns = host.lab.addNetns(label)) {
     this.host = host;
     this.label = label;
     this.netns = netns;

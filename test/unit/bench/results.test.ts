@@ -130,11 +130,12 @@ test('each speed and memory target is compared with its own measurement', () => 
   ]);
   const micro = evaluateMicrobenchmarkTargets({
     heapMbPerMillionFrames: 1.4,
+    naclHeapMbPerMillionFrames: 142,
     privateMbIdle: 55,
     privateMbHundredPeers: 91,
     residentMbHundredPeers: null,
   });
-  assert.deepEqual(verdictsOf(micro), ['missed', 'reached', 'regressed', 'not measured']);
+  assert.deepEqual(verdictsOf(micro), ['missed', 'missed', 'reached', 'regressed', 'not measured']);
   const unmeasured = [...evaluateSpeedTargets([]), ...evaluateApplicationTargets([])];
   assert.deepEqual(new Set(verdictsOf(unmeasured)), new Set(['not measured']));
 });
