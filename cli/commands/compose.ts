@@ -94,11 +94,17 @@ function findObstacle(
     (each) => !['bridge', 'default', 'weavemesh'].includes(each),
   );
   if (other) return `Weave Net cannot replace its driver, ${other}`;
+  // Other projects may publish ports on an external network.
+  const mayHaveIpv6Clients =
+    network.external ||
+    Object.values(project.services).some(({ ports }) =>
+      ports?.some(({ host_ip = '::' }) => host_ip.includes(':')),
+    );
+  if (network.enable_ipv6 || (project.ipv6Networks.includes(name) && mayHaveIpv6Clients))
+    return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
   if (network.external) return explainExternal(name, project);
   const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
   if (option && driver === 'bridge') return `Weave Net would ignore its option ${option[0]}`;
-  if (network.enable_ipv6)
-    return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
   const hasFixedMac = Object.values(project.services).some(
     ({ mac_address, networks = {} }) =>
       key in networks && (networks[key]?.mac_address ?? mac_address),

@@ -30,6 +30,7 @@ interface ComposeService {
   readonly deploy?: { readonly replicas?: number };
   readonly depends_on?: Record<string, { readonly condition: string }>;
   readonly network_mode?: string;
+  readonly ports?: readonly { readonly host_ip?: string }[];
   readonly mac_address?: string;
   readonly networks?: Record<string, { readonly mac_address?: string } | null>;
 }
@@ -110,6 +111,8 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     enabledServices: query(givenFiles, 'config', '--services').sort(),
     /** The drivers of the existing networks, by name. */
     drivers: new Map(drivers.map((line) => line.split('\t') as [string, string])),
+    /** The existing networks that have IPv6, even if the Compose file does not say so. */
+    ipv6Networks: docker('network', 'ls', '--format={{if eq .IPv6 "true"}}{{.Name}}{{end}}'),
     invocation: { options, files, envFile, isExplicit: !!explicit, isListed: !!listed },
   };
 }

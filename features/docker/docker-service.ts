@@ -183,7 +183,11 @@ export class DockerService implements WorkloadListener {
     const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
     return {
       Plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
-      docker: { containers: [...names].sort(), networks: this.#coordinator.directory.report() },
+      docker: {
+        containers: [...names].sort(),
+        networks: this.#coordinator.directory.report(),
+        routedAddresses: this.#coordinator.routedAddresses,
+      },
       counters,
     };
   }

@@ -108,9 +108,10 @@ export class HostRouteManager {
   /**
    * Routes this host's own connections to these addresses over the bridge. A container on a fixed
    * subnet may have any address, so those of peers and of the host's other networks are left out.
+   * Returns the addresses that have a route.
    */
-  setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): void {
-    if (this.#isStopped || this.#hasTooManyRoutes) return;
+  setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): Ip[] {
+    if (this.#isStopped || this.#hasTooManyRoutes) return [];
     // A VPN's two /1 routes are a default route.
     const foreign = this.#nonOverlayRoutes().filter(
       ({ destination }) => destination.prefixLength > 1,
@@ -120,6 +121,7 @@ export class HostRouteManager {
       .map((address) => ({ address, prefixLength: 32 }))
       .filter((cidr) => describeAddressConflicts(cidr, foreign).length === 0);
     syncContainerRoutes(this.#context.netns.host, this.#bridge, source, destinations);
+    return destinations.map(({ address }) => address);
   }
 
   /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */

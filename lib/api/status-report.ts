@@ -248,6 +248,8 @@ interface DockerStatusReport {
   readonly containers: readonly string[];
   /** The networks of all hosts. A name that has two subnets is listed twice. */
   readonly networks: readonly DockerNetworkReport[];
+  /** The addresses on closed networks that this host can connect to. */
+  readonly routedAddresses: readonly string[];
 }
 
 export interface DockerNetworkReport {

@@ -130,10 +130,14 @@ function explainClosed(
     isClosed ? subnet : [],
   );
   if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
-  // A host reaches its own containers.
+  // A host reaches its own containers. Only the local host's routes are known.
   const owner = report.DNS?.Entries?.find(({ Address }) => Address === destination.address)?.Origin;
   const own = hostAddressesOf(owner ?? null);
+  const isRouted =
+    owner !== report.Router.Name ||
+    report.WeaveNet?.docker?.routedAddresses.some((each) => each === destination.address);
   if (
+    isRouted &&
     own.some((address) =>
       source.address === null ? source.peer === owner : source.address === address,
     )

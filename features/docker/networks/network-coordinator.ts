@@ -6,6 +6,7 @@
  *                                   └─> subnets, isolation rules, conflicts, DNS
  */
 
+import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
@@ -39,8 +40,12 @@ import {
 } from './isolation-rules.js';
 
 const SYNC_POLL_MS = 50;
+/** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */
+const HAS_ZERO_BROADCAST = /^5\.([0-9]|1[0-3])\./.test(release());
 
 export class NetworkCoordinator {
+  /** The addresses on closed networks that this host can connect to. */
+  routedAddresses: readonly string[] = [];
   readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
   /** It is started by the first closed network, so other hosts pay nothing for it. */
@@ -108,7 +113,10 @@ export class NetworkCoordinator {
   updateHostAccess(): void {
     if (!this.#table.isRunning) return;
     const access = this.#findHostAccess();
-    this.#context.host.routes.setContainerRoutes(access?.host, access?.containers ?? []);
+    this.routedAddresses = this.#context.host.routes.setContainerRoutes(
+      access?.host,
+      access?.containers ?? [],
+    );
     this.#table.handleChange();
   }
 
@@ -237,6 +245,7 @@ export class NetworkCoordinator {
 
   /** Returns null if the host has no overlay address, or is already in every container's subnet. */
   #findHostAccess(): HostAccess | null {
+    if (HAS_ZERO_BROADCAST) return null;
     const { hostDeps, config, leases } = this.#context;
     const addresses = hostDeps.ip.link(hostDeps.netns.host, config.bridge)?.addresses ?? [];
     // The kernel chooses the first address as the source.

@@ -184,6 +184,24 @@ e2e('weave compose', [], async (lab, t) => {
     assert.deepEqual(await listMoved(wiki, 'live'), ['live_default']);
   });
 
+  await t.test('does not drop IPv6 from a running network that may have IPv6 clients', async () => {
+    const mail = createProject(host1, 'mail', {
+      'compose.yaml': `
+services: { smtp: { ${IDLE}, ports: ['2525:25'], networks: [default, dual] } }
+networks:
+  dual: { external: true }
+  default: { enable_ipv6: true, ipam: { config: [{ subnet: 'fd00:1::/64' }] } }`,
+    });
+    await mail('docker network create --ipv6 --subnet fd00:2::/64 dual; docker compose create');
+    await mail('sed -i /enable_ipv6/d compose.yaml');
+    assert.match(
+      await mail('! weave compose 2>&1'),
+      /default stays.*IPv4 only.*\n.*dual stays.*IPv4 only/,
+    );
+    await mail('sed -i s/2525/0.0.0.0:2525/ compose.yaml');
+    assert.match(await mail('weave compose'), /default will.*dual stays/s);
+  });
+
   await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
     const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
     const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+/g);

@@ -408,6 +408,12 @@ pluginTest(
       await docker.addressOf('c3', 'own'),
     );
     const subnet = inShop.replace(/\d+$/, '0/24');
+    await host.weaveOk('trace', 'host1', 'in-shop');
+    lab.ip(host.netns, [`route add ${subnet} dev eth0`]);
+    await waitFor('the trace to notice that the host has another route', SOON_MS, async () =>
+      /networks are closed/.test((await host.weave('trace', 'host1', 'in-shop')).stdout),
+    );
+    lab.ip(host.netns, [`route del ${subnet}`]);
     assert.ok(
       (await host.weaveOk('status')).includes(`shop ${subnet} (containers: 2; hosts: host1)`),
     );

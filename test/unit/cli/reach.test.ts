@@ -503,7 +503,7 @@ test('weave trace fails between a host and a container that is only on closed ne
     isClosed: true,
     containers: [],
   }));
-  const docker = preserveEmptyJsonArrays({ containers: [], networks });
+  const docker = preserveEmptyJsonArrays({ containers: [], networks, routedAddresses: [] });
   control.reporter.base = { ...report, WeaveNet: { ...report.WeaveNet, docker } } as typeof report;
   for (const { Address, Origin } of containers.flatMap(({ entries }) => entries))
     control.peers.pings.set(Address, answer(0.5, Origin));

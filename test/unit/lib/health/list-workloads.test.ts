@@ -59,7 +59,10 @@ test("a container's networks are in the order of its addresses, even if their su
   }).map(([name, subnet]) => ({ name, subnet, isClosed: false, containers: [web.container] }));
   const report = withWorkloads(BASE, [web]);
   assert.ok(report.WeaveNet);
-  const WeaveNet = { ...report.WeaveNet, docker: { containers: [], networks } };
+  const WeaveNet = {
+    ...report.WeaveNet,
+    docker: { containers: [], routedAddresses: [], networks },
+  };
   const [workload] = listWorkloads({ ...report, WeaveNet }, []);
   assert.deepEqual(workload?.addresses, ['10.36.8.2', '10.40.0.1', '10.48.7.2']);
   assert.deepEqual(workload.networks, ['own', 'weave', 'back']);
