@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { computePathMedian } from '../../../bench/paths/report.js';
 import { computeRatioBetweenSystems } from '../../../bench/report/targets.js';
 import { type BenchSample, computeMedians, type MachineInfo } from '../../../bench/sample.js';
 import { projectRoot } from '../../support/vectors.js';
@@ -15,6 +16,8 @@ const { machine, samples } = JSON.parse(read('bench/results/latest.json')) as {
 const paragraph = /^## Speed\n+((?:.+\n)+)/m.exec(read('README.md'))?.[1] ?? '';
 const claim = paragraph.replaceAll(/\s+/g, ' ');
 
+const describeCpu = ({ processors, cpu }: MachineInfo): string =>
+  `${processors}-core ${cpu.replaceAll(/\(R\)| Processor.*/g, '')}`;
 const gbits = (system: string): string =>
   ((computeMedians(samples, system).tcp1Mbps ?? Number.NaN) / 1000).toFixed(1);
 const ratio = (system: string, competitor: string): string | undefined =>
@@ -23,7 +26,7 @@ const ratio = (system: string, competitor: string): string | undefined =>
 test('the benchmark figures and test setup in the README match the recorded benchmark run', () => {
   const version = /^wireguard-go, user space, (\S+)/m.exec(read('bench/results/latest.txt'))?.[1];
   const phrases = [
-    `${machine.processors}-core ${machine.cpu.replaceAll(/\(R\)| Processor.*/g, '')}`,
+    describeCpu(machine),
     `${gbits('ours-aes')} Gbit/s with AES-256-GCM`,
     `${gbits('ours-aegis')} Gbit/s with AEGIS-256`,
     `${ratio('ours-aes', 'wireguard-go')} and ${ratio('ours-aegis', 'wireguard-go')} times as fast as wireguard-go (${version},`,
@@ -32,6 +35,26 @@ test('the benchmark figures and test setup in the README match the recorded benc
     phrases.filter((phrase) => !claim.includes(phrase)),
     [],
   );
+});
+
+test('the comparison with Tailscale in the README matches three recorded rounds', () => {
+  const paths = JSON.parse(read('bench/results/paths.json'));
+  const ours = (path: string) =>
+    computePathMedian(paths.samples, path, 'Weave Net', 'megabits')?.toFixed(0);
+  const theirs = (path: string) =>
+    computePathMedian(paths.samples, path, 'Tailscale', 'megabits')?.toFixed(0);
+  const phrases = [
+    `${ours('direct')} Mbit/s against ${theirs('direct')} for Tailscale ${paths.release.version}`,
+    `Relayed, it is ${ours('relayed')} against ${theirs('relayed')}`,
+    `UDP blocked, ${ours('no-udp')} against ${theirs('no-udp')}`,
+    `${describeCpu(paths.machine)}, with the packages' ${paths.cipher.toUpperCase()}`,
+  ];
+  assert.deepEqual(
+    phrases.filter((phrase) => !claim.includes(phrase)),
+    [],
+  );
+  assert.equal(claim.includes('not its newest release'), paths.release.fallbackReason !== null);
+  assert.ok(paths.samples.at(-1).round >= 3);
 });
 
 test('the recorded benchmark run has enough rounds for its medians to exclude an outlier', () => {
