@@ -9,7 +9,7 @@ import type { ProcessMemory } from '../measure/parse.js';
 import type { MicrobenchmarkResults } from '../report/targets.js';
 
 const scriptDir = dirname(fileURLToPath(import.meta.url));
-const LIMIT_MS = 120_000;
+const LIMIT_MS = 150_000;
 
 /** The per-packet cost of one data path stage. */
 export interface DataPathStageCost {
