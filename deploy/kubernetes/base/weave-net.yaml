@@ -207,7 +207,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       containers:
         - name: weave
-          image: weave-net:3.0.0-rc.2
+          image: weave-net:3.0.0-rc.3
           env:
             - name: HOSTNAME
               valueFrom:
