@@ -45,7 +45,7 @@ export const LIMITS = {
     'docs/concepts/security.md',
     'is refused by every host that knows of the removal',
   ],
-  removalUnproven: ['docs/concepts/security.md', 'gets no signed proof of its removal'],
+  removalUnproven: ['docs/known-limits.md', 'gets no signed proof of its removal'],
   mayBeCutOff: ['docs/guides/membership.md', 'has lost all of several ephemeral hosts says so'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;

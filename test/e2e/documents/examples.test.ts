@@ -21,7 +21,7 @@
  * Commands that cannot run on these hosts are in `sh` blocks, and are covered by the tests listed
  * in TESTED_ELSEWHERE.
  *
- * @tools busybox dig docker iperf3 iptables qrencode resolvconf socat tcpdump wireguard
+ * @tools busybox curl dig docker iperf3 iptables qrencode resolvconf socat tcpdump wireguard
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
