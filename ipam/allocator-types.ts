@@ -316,8 +316,8 @@ export interface IpamSnapshot {
     /** Allocations as [address, prefix length] tuples. */
     readonly cidrs: readonly (readonly [number, number])[];
     /**
-     * The addresses in `cidrs` that are in a range owned by another peer. This peer must ask that
-     * peer to transfer them.
+     * The addresses in `cidrs` that are in a range owned by another peer. They serve only for
+     * diagnosis, because a restore derives them from the ring.
      */
     readonly stranded: readonly number[];
     /** The addresses in `cidrs` that are anycast addresses. */

@@ -15,7 +15,8 @@ const networkEvent = z.object({
 export const dashboardStateSchema = z.object({
   /**
    * The network event log, together with the known hosts and other data needed to detect new events
-   * after a restart. See `StoredEventLog` in network-event-log.ts.
+   * after a restart. See `StoredEventLog` in network-event-log.ts. An unreadable log, such as one
+   * with a later version's events, is dropped so that the rest of `state.json` still loads.
    */
   eventLog: z
     .object({
@@ -24,7 +25,7 @@ export const dashboardStateSchema = z.object({
       routerVersion: z.string(),
       localHost: z.object({ nickname: z.string(), bootId: z.string().nullable() }).optional(),
     })
-    .default({ events: [], hostNicknames: {}, routerVersion: '' }),
+    .catch({ events: [], hostNicknames: {}, routerVersion: '' }),
 });
 
 export type DashboardState = z.infer<typeof dashboardStateSchema>;

@@ -286,7 +286,7 @@ const allocationSchema = z.object({
   ident: z.string(),
   watched: z.boolean(),
   cidrs: z.array(cidr),
-  stranded: z.array(u32),
+  stranded: z.array(u32).default([]),
   anycast: z.array(u32).optional(),
 });
 

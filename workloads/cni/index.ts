@@ -36,6 +36,12 @@ const PERMANENT_ERRORS: readonly number[] = [
   CniErrorCode.invalidConfig,
 ];
 
+/**
+ * A spooled DEL. Fields that a later version's plugin adds are ignored, because discarding the
+ * request would leak its address.
+ */
+export const spooledRequestSchema = z.object(cniRequestSchema.shape).omit({ arguments: true });
+
 /** The section of `workloads.json` that belongs to the CNI service. */
 export const cniStoreSection: WorkloadStoreSectionSpec<{ bootId: string }> = {
   schema: z.object({
@@ -199,7 +205,7 @@ export class CniService {
   /** Executes a request and deletes its file. Returns an error message if it must be retried. */
   async #replay(path: string): Promise<string | null> {
     const { env } = this.#context;
-    const request = cniRequestSchema.safeParse(readSpooledRequest(path));
+    const request = spooledRequestSchema.safeParse(readSpooledRequest(path));
     const reply = request.success
       ? await this.#commands.run(request.data, new AbortController().signal)
       : { error: { code: CniErrorCode.invalidConfig, msg: z.prettifyError(request.error) } };

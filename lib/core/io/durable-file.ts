@@ -15,7 +15,8 @@ const MAX_PEEKED_BYTES = 256 * 1024 * 1024;
 
 /**
  * Format version of all state files. Increment it whenever an older router would misread one of
- * them.
+ * them. An older router drops unknown keys, so a key that restricts access needs a new version. So
+ * does a missing key or a new enum value, for which that router would treat the file as corrupt.
  */
 export const STATE_VERSION = 2;
 
