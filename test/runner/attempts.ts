@@ -7,7 +7,6 @@ const MAX_RETRIES = 3;
 
 /** The reasons for a skip that a fully equipped machine cannot remove. */
 export const EXPECTED_SKIPS: readonly string[] = [
-  'needs a release before this commit: a tag v3.X.Y or v3.X.Y-rc.N (git fetch --tags)',
   'needs --thorough',
   'needs configurable scheduler time slices (Linux 6.12)',
   'this kernel has no scheduler autogroups',

@@ -38,7 +38,7 @@ e2e(
   async (lab, t) => {
     const release = await requirePreviousRelease(t);
     if (release === null) return;
-    t.diagnostic(`testing against ${release.tag}`);
+    t.diagnostic(`testing against ${release.name}`);
     const upgraded = new Set<Host>();
     const old: RouterKind = {
       argv: (host, options) =>
@@ -79,7 +79,7 @@ e2e(
     await before?.ended;
     await waitFullMesh(hosts);
     assert.equal(await keyOf(h1), key);
-    assert.match(await h1.weaveOk('allow'), /^web -> db\nweb -> mail$/m);
+    assert.match(await h1.weaveOk('allow'), /^web -> db .*\nweb -> mail /m);
     await changeRule(h1, 'web db', 'remove');
     await changeRule(h3, 'web mail', 'remove');
     await allReachEachOther({ web, db, mail, later: await attach(h1, 'later') });

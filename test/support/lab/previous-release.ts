@@ -1,4 +1,4 @@
-/** Builds the previous release of this project from its Git tag. */
+/** Builds the previous release of this project from its Git history. */
 import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -9,6 +9,8 @@ import { projectRoot } from '../vectors.js';
 
 const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];
+/** Stands in for a release until one is tagged. The CLI cannot read the reports of older routers. */
+const FIRST_COMPATIBLE_COMMIT = '68e0f02545cfaafc351cdbbd11225eb7bccf0f10';
 
 /** Returns the tag of the highest release or release candidate before HEAD, or null. */
 export async function findPreviousReleaseTag(root: string): Promise<string | null> {
@@ -20,21 +22,22 @@ export async function findPreviousReleaseTag(root: string): Promise<string | nul
 }
 
 /**
- * Returns the previous release's tag and the path of its `weaver`. Skips the test and returns null
- * if there is no such tag. The first build takes about a minute and is cached.
+ * Returns the previous release's name and the path of its `weaver`. Skips the test and returns null
+ * if the clone lacks it. The first build takes about a minute and is cached.
  */
 export async function requirePreviousRelease(
   t: Pick<TestContext, 'skip'>,
-): Promise<{ readonly tag: string; readonly weaver: string } | null> {
-  const tag = await findPreviousReleaseTag(projectRoot);
-  if (tag === null) {
-    t.skip('needs a release before this commit: a tag v3.X.Y or v3.X.Y-rc.N (git fetch --tags)');
+): Promise<{ readonly name: string; readonly weaver: string } | null> {
+  const name = (await findPreviousReleaseTag(projectRoot)) ?? FIRST_COMPATIBLE_COMMIT;
+  const { code, stdout } = await run([...GIT, 'rev-parse', '--short', `${name}^{commit}`]);
+  if (code !== 0) {
+    t.skip('needs the Git history (git fetch --unshallow --tags)');
     return null;
   }
-  const commit = (await runOk([...GIT, 'rev-parse', '--short', `${tag}^{commit}`])).trim();
+  const commit = stdout.trim();
   const folder = join(TOOL_CACHE, `release-${commit}`);
   if (!existsSync(folder)) await build(commit, folder);
-  return { tag, weaver: join(folder, 'dist/router/main.js') };
+  return { name, weaver: join(folder, 'dist/router/main.js') };
 }
 
 /** Builds a commit in a temporary directory, which is renamed to `folder` on success. */
