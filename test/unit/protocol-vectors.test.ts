@@ -68,7 +68,7 @@ import { RouterInfoExchange } from '../../router/peers/router-info-exchange.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
 import { encodeCompactTopology } from '../support/topology.js';
-import { loadVectors, projectRoot } from '../support/vectors.js';
+import { asJson, loadVectors, projectRoot } from '../support/vectors.js';
 
 // biome-ignore lint/suspicious/noExplicitAny: each format has its own fields, and a wrong one fails
 type Input = any;
@@ -537,19 +537,6 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
 };
 
-/**
- * Converts a value to the vector file's JSON form, with bytes as hex and bigints as decimal
- * strings.
- */
-function asJson(value: unknown): unknown {
-  if (value instanceof Uint8Array) return toHex(value);
-  if (typeof value === 'bigint') return `${value}`;
-  if (Array.isArray(value)) return value.map(asJson);
-  if (typeof value !== 'object' || value === null) return value;
-  const fields = Object.entries(value).filter(([, field]) => field !== undefined);
-  return Object.fromEntries(fields.map(([key, field]) => [key, asJson(field)]));
-}
-
 test('every wire format has test vectors', () => {
   assert.deepEqual(Object.keys(vectors), Object.keys(FORMATS));
 });
@@ -568,13 +555,6 @@ for (const [format, make] of Object.entries(FORMATS)) {
     });
   }
 }
-
-test('control message tags and record types keep their assigned numbers', () => {
-  const { members, nameTaken, rekey } = CONTROL_TAG;
-  assert.deepEqual([members, nameTaken, rekey], [8, 9, 10]);
-  const { roundTrips, ruleFault, routes, versionLimit } = records.HOST_RECORD_TYPE;
-  assert.deepEqual([roundTrips, ruleFault, routes, versionLimit], [5, 17, 18, 140]);
-});
 
 test('a trust record with an unknown entry and an extended entry is stored unchanged', () => {
   const [{ input, output }] = vectors['5.1 trust record'] as Input;

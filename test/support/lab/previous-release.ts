@@ -9,7 +9,7 @@ import { projectRoot } from '../vectors.js';
 
 const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];
-/** Stands in for a release until one is tagged. The CLI cannot read the reports of older routers. */
+/** Stands in for a release until one is tagged. The CLI cannot read older status reports. */
 const FIRST_COMPATIBLE_COMMIT = '68e0f02545cfaafc351cdbbd11225eb7bccf0f10';
 
 /** Returns the tag of the highest release or release candidate before HEAD, or null. */

@@ -1,0 +1,183 @@
+/**
+ * Checks that the state files of a release still load with their meaning, and what happens to a
+ * later version's files after a downgrade. See test/vectors/README.md.
+ */
+import assert from 'node:assert/strict';
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { basename, dirname, join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import * as z from 'zod';
+import { dockerStateSection } from '../../features/docker/state.js';
+import { NodeFileManager } from '../../features/kubernetes/node/node-file-manager.js';
+import { PodRange } from '../../features/kubernetes/node/pod-range.js';
+import { issuedTokenSchema } from '../../features/membership/join-token-registry.js';
+import { MembershipStore } from '../../features/membership/membership-store.js';
+import { formatCniAttachmentId } from '../../lib/api/cni-endpoint.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import {
+  hasSpooledRequest,
+  listSpooledRequests,
+  readSpooledRequest,
+} from '../../lib/api/io/cni-spool.js';
+import { readJoinHistory, readPendingJoin } from '../../lib/api/join/io/join-files.js';
+import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import { parsePeerName } from '../../lib/core/peer-name.js';
+import { checkStateFiles } from '../../router/state/check-state-files.js';
+import { StateStore } from '../../router/state/state-store.js';
+import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
+import { cniStoreSection, spooledRequestSchema } from '../../workloads/cni/index.js';
+import { WorkloadStore } from '../../workloads/registry/workload-store.js';
+import { fake } from '../support/context.js';
+import { testEnv } from '../support/env.js';
+import { assertIncludes, projectRoot } from '../support/vectors.js';
+
+const FIXTURES = join(projectRoot, 'test/vectors/data/3.0.0');
+const FILES = readdirSync(FIXTURES, { recursive: true, encoding: 'utf8' }).filter(
+  (file) => basename(file) !== file,
+);
+const env = testEnv();
+const hostNumber = (index: number) => parsePeerName(`7a:00:00:00:00:0${index}`);
+const readState = (path: string) => JSON.parse(readFileSync(path, 'utf8')).state;
+
+/** Copies a host's files, because loading may rename them. Returns their `--db-prefix`. */
+function copyHost(t: TestContext, host: string): string {
+  const directory = mkdtempSync(join(tmpdir(), 'released-'));
+  t.after(() => rmSync(directory, { recursive: true }));
+  cpSync(join(FIXTURES, host), directory, { recursive: true });
+  return `${directory}/`;
+}
+
+function openNodeFiles(dbPrefix: string): NodeFileManager {
+  const cniDirectories = { pluginDirectory: dbPrefix, configDirectory: dbPrefix };
+  return new NodeFileManager(fake({ dbPrefix, hostRoot: dbPrefix, cniDirectories, log: env.log }));
+}
+
+function loadMembers(dbPrefix: string, name: string) {
+  const store = new MembershipStore({ dbPrefix, password: null, passwordFile: null }, env);
+  return store.peekMembers(parsePeerName(name)) ?? assert.fail('the membership did not load');
+}
+
+/** Loads each kind of file. A file without a loader has its own test, or the reason given here. */
+const LOADERS: Record<keyof typeof StateFileName, ((dbPrefix: string) => unknown) | null> = {
+  router: (dbPrefix) => new StateStore({ dbPrefix }, env).load(),
+  workloads: (dbPrefix) => {
+    const { peerName } = readState(dbPrefix + StateFileName.workloads);
+    const sections = [cniStoreSection, dockerStateSection];
+    return {
+      peerName,
+      ...new WorkloadStore({ dbPrefix, localPeer: peerName, sections }, env).loaded,
+    };
+  },
+  joinTokens: (dbPrefix) =>
+    new DurableFile(dbPrefix + StateFileName.joinTokens, z.array(issuedTokenSchema), env).load(),
+  pendingJoin: readPendingJoin,
+  joinHistory: readJoinHistory,
+  cluster: (dbPrefix) => openNodeFiles(dbPrefix).registration.load(),
+  bridge: (dbPrefix) => openNodeFiles(dbPrefix).bridgeAddresses.load(),
+  podRange: (dbPrefix) =>
+    new PodRange(fake({ config: { dbPrefix }, env }), async () => null).find(),
+  addresses: null,
+  addressJournal: null,
+  hostKey: null,
+  members: null,
+  // A router depends only on the names of these files.
+  lock: null,
+  routerMarker: null,
+  exitNodeMarker: null,
+  // Every start replaces this file.
+  exitReason: null,
+};
+
+for (const [kind, load] of Object.entries(LOADERS)) {
+  const name = StateFileName[kind as keyof typeof LOADERS];
+  const files = FILES.filter((file) => basename(file) === name);
+  test(`the state file ${name} has a fixture`, () => assert.notDeepEqual(files, []));
+  if (load === null) continue;
+  for (const file of files) {
+    test(`every value in the released ${file} is loaded`, async (t) => {
+      assertIncludes(await load(copyHost(t, dirname(file))), readState(join(FIXTURES, file)));
+    });
+  }
+}
+
+test('the released IPAM snapshot and journal restore the ranges and addresses', (t) => {
+  const { ring, owned } =
+    new IpamFileStore({ dbPrefix: copyHost(t, 'admin') }, env).load() ?? assert.fail('no state');
+  assert.deepEqual(
+    ring.entries.map(([start, owner, version]) => [formatIpv4(start as Ipv4), owner, version]),
+    [
+      ['10.36.0.0', hostNumber(1), 2],
+      ['10.36.0.128', hostNumber(2), 0],
+      ['10.36.0.144', hostNumber(1), 4097],
+      ['10.36.0.160', hostNumber(1), 0],
+    ],
+  );
+  assert.deepEqual(
+    owned.flatMap(({ ident, cidrs }) =>
+      cidrs.map(([address, bits]) => `${ident} ${formatIpv4(address as Ipv4)}/${bits}`),
+    ),
+    ['weave:expose 10.36.0.1/24', 'wt28444-1-web 10.36.0.2/24'],
+  );
+});
+
+test('a released admin keeps its role, its rules and the removal of a host', (t) => {
+  const members = loadMembers(copyHost(t, 'admin'), '7a:00:00:00:00:01');
+  assert.deepEqual([members.status, members.isAdmin], ['member', true]);
+  assert.equal(members.hostNames.nameOf(hostNumber(2)), 'host2');
+  assert.equal(members.revocationReasonOf(hostNumber(3)), 'removed');
+  assert.deepEqual(
+    members
+      .policies('rule')
+      .map(({ text }) => text)
+      .sort(),
+    ['db [printer]:631/TCP', 'db [web]:80/TCP', 'web [db]:5432/TCP'],
+  );
+  const { psk, password, keyId, tokenEpoch, denylist, retiredCaKeys } = readState(
+    join(FIXTURES, 'admin/members.json'),
+  );
+  assertIncludes(members.state(), { psk, password, keyId, tokenEpoch, denylist, retiredCaKeys });
+});
+
+test('a released worker is still a member, even if its join has not been applied', (t) => {
+  for (const [host, name] of Object.entries({
+    worker: 'b2:e8:09:9c:63:3d',
+    joining: '0e:1d:12:1a:1a:88',
+  })) {
+    const { status, isAdmin } = loadMembers(copyHost(t, host), name);
+    assert.deepEqual([status, isAdmin], ['member', false]);
+  }
+});
+
+test("a spooled CNI request is read, even with a later version's fields", () => {
+  const spool = join(FIXTURES, 'node/cni');
+  assert.ok(hasSpooledRequest(spool, formatCniAttachmentId('weave', 'c0ffee', 'eth0')));
+  const [request] = listSpooledRequests(spool).map(readSpooledRequest) as object[];
+  for (const added of [{}, { later: 1, arguments: { later: 1 } }])
+    assertIncludes(spooledRequestSchema.parse({ ...request, ...added }), request);
+});
+
+test("a later version's keys and events do not make state.json corrupt", (t) => {
+  const store = new StateStore({ dbPrefix: copyHost(t, 'admin') }, env);
+  const { eventLog, ...others } = readState(store.path);
+  eventLog.events[0].kind = 'later';
+  new DurableFile(store.path, z.unknown(), env).replaceSync({ ...others, eventLog, later: 1 });
+  assertIncludes(store.load(), others);
+});
+
+test('a newer format of any state file stops the start, and is left unchanged', (t) => {
+  const { exitReason, ...names } = StateFileName;
+  for (const name of Object.values(names).filter((each) => /\.(json|journal)$/.test(each))) {
+    const dbPrefix = copyHost(t, dirname(FILES.find((file) => basename(file) === name) ?? ''));
+    checkStateFiles(dbPrefix, env.log);
+    const path = dbPrefix + name;
+    const newer = readFileSync(path, 'utf8').replace(
+      /"schema":\d+/,
+      `"schema":${STATE_VERSION + 1}`,
+    );
+    writeFileSync(path, newer);
+    assert.throws(() => checkStateFiles(dbPrefix, env.log), { code: 'state-newer' }, name);
+    assert.equal(readFileSync(path, 'utf8'), newer);
+  }
+});
