@@ -110,7 +110,8 @@ export class RuleEnforcement implements WorkloadRules {
 
   /** Retries what failed, and polls for changes to the host. Call this twice a second. */
   async check(): Promise<void> {
-    if (this.#enforcer === null) await this.#syncEnforcer();
+    const isUsed = this.#rules.length > 0 || this.#hasTables;
+    if (this.#enforcer === null && isUsed) await this.#syncEnforcer();
     if (this.#network?.isSynced()) this.#enforcer?.enforce();
     this.#enforcer?.check();
     this.lostVmPorts = updateLostVmNames(this.#context, this.#network?.vms ?? null);

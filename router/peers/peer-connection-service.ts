@@ -124,6 +124,7 @@ export class PeerConnectionService {
    */
   isInitialSyncDone(): boolean {
     const nowMs = this.#context.env.clock.nowMs();
+    if (nowMs >= this.#syncDoneAtMs) return true;
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
     const isExpecting =

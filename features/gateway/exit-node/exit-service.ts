@@ -77,7 +77,10 @@ export class ExitNodeService {
     };
     env.health.watch(() => this.#findProblem());
     env.health.watch(() => findStrictUplinks(this.#installer.uplinks, hostDeps));
-    const stopChecks = env.scheduler.every(500, 'exit node check', () => this.check());
+    const stopChecks = env.scheduler.every(500, 'exit node check', () => {
+      const isClient = this.#decision !== null || context.store.state.exitNode !== null;
+      return isClient ? this.check() : this.#publishOffer();
+    });
     // The routes and nftables rules stay installed, so that Internet traffic cannot bypass the exit
     // node while the router is stopped.
     scope.add('exit node', () => {

@@ -73,6 +73,13 @@ export class RouteDirectory {
     this.#startedAtMs = env.clock.nowMs();
   }
 
+  /** Returns whether no route is published, saved or approved. It applies new approvals first. */
+  pollIsEmpty(): boolean {
+    this.approvals?.update();
+    const saved = Object.keys(this.#context.store.state.knownGateways);
+    return this.#records.size + saved.length === 0 && !this.approvals?.networks().length;
+  }
+
   /** Processes the latest records and approvals, and saves the gateways that they select. */
   update(): void {
     this.approvals?.update();

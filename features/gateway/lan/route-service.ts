@@ -53,6 +53,8 @@ export class LanRouteService {
   /** The inputs of the latest plan, or null unless it has been applied completely. */
   #appliedInputs: string | null = null;
   #skippedChecks = 0;
+  /** Whether the latest check succeeded and found that the network has no routes. */
+  #wasIdle = false;
 
   /**
    * Restores the saved routes, and starts the periodic checks. This must precede the first firewall
@@ -72,10 +74,14 @@ export class LanRouteService {
     const workloads = new WorkloadLanRoutes(context, this.plan.statuses.length > 0);
     const syncWorkloads = () => workloads.sync(this.plan.workloadNetworks);
     const stopChecks = [
-      env.scheduler.every(500, 'LAN route check', () => this.check()),
-      env.scheduler.every(500, 'workload LAN routes', async () => {
-        if (isSynced()) await this.#queue.run('workloads', syncWorkloads);
-      }),
+      env.scheduler.every(500, 'LAN route check', () =>
+        this.#wasIdle && this.#isIdle() ? undefined : this.check(),
+      ),
+      env.scheduler.every(500, 'workload LAN routes', () =>
+        workloads.needsSync(this.plan.workloadNetworks) && isSynced()
+          ? this.#queue.run('workloads', syncWorkloads)
+          : undefined,
+      ),
       env.scheduler.every(1000, 'LAN survey', async () => {
         if (isSynced()) await this.#offerProber.poll();
       }),
@@ -183,6 +189,7 @@ export class LanRouteService {
       this.directory.update();
       const inputs = this.#serialiseInputs();
       const isApplied = inputs === this.#appliedInputs;
+      this.#wasIdle = isApplied && this.#isIdle();
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
       this.#appliedInputs = null;
@@ -214,6 +221,10 @@ export class LanRouteService {
     const { routes, isExitNode, exitNode } = this.#context.store.state;
     const hasLans = this.plan.statuses.length + routes.length > 0;
     return !hasLans && !isExitNode && exitNode === null;
+  }
+
+  #isIdle(): boolean {
+    return this.#context.isSynced() && this.#isUnused() && this.directory.pollIsEmpty();
   }
 
   #updatePlan(isSynced: boolean): RoutePlan {

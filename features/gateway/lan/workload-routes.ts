@@ -50,13 +50,17 @@ export class WorkloadLanRoutes {
     );
   }
 
+  needsSync(networks: readonly Cidr[]): boolean {
+    return networks.length > 0 || this.#mayHaveRoutes;
+  }
+
   /**
    * Installs routes to `networks` in each workload, and removes LAN routes that are no longer
    * needed. Call this twice a second. Two consecutive failures for a workload raise a health
    * warning.
    */
   async sync(networks: readonly Cidr[]): Promise<void> {
-    if (networks.length === 0 && !this.#mayHaveRoutes) return;
+    if (!this.needsSync(networks)) return;
     const { config, host, hostDeps } = this.#context;
     const exposed = listExposedCidrs(this.#context);
     const { ip, netns } = hostDeps;

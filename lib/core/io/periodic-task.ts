@@ -7,6 +7,7 @@ export const TICK_MS = 500;
 
 const tasks = new Set<PeriodicTask>();
 let timer: NodeJS.Timeout | null = null;
+let isOddTick = false;
 
 /** A periodic task, like `setInterval`, that does not keep the process alive. */
 export class PeriodicTask {
@@ -16,11 +17,13 @@ export class PeriodicTask {
 
   /**
    * Starts the task. The interval is rounded up to a multiple of 500 ms, and the first run may be
-   * up to 500 ms early.
+   * up to a second early.
    */
   constructor(intervalMs: number, work: () => void) {
     this.#intervalTicks = Math.ceil(intervalMs / TICK_MS);
-    this.#ticksLeft = this.#intervalTicks;
+    // Tasks with intervals of whole seconds share the even ticks, so that they find the CPU's
+    // caches warm.
+    this.#ticksLeft = this.#intervalTicks - (isOddTick ? 1 : 0);
     this.#work = work;
     tasks.add(this);
     timer ??= setInterval(tick, TICK_MS).unref();
@@ -36,6 +39,7 @@ export class PeriodicTask {
     if (tasks.size > 0 || timer === null) return;
     clearInterval(timer);
     timer = null;
+    isOddTick = false;
   }
 
   tick(): void {
@@ -47,6 +51,7 @@ export class PeriodicTask {
 }
 
 function tick(): void {
+  isOddTick = !isOddTick;
   // Iterate over a copy, because a task may start or stop other tasks. New tasks wait for the next
   // tick.
   for (const task of [...tasks]) {

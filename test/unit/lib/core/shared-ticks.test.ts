@@ -35,3 +35,16 @@ test('the shared timer restarts when a periodic task is added after all others h
   assert.equal(runs, 2);
   repetition.stop();
 });
+
+test('tasks with intervals of whole seconds share a tick, whenever they start', (t) => {
+  useFakeTimers(t);
+  t.after(() => PeriodicTask.stopAll());
+  const runs: string[] = [];
+  new PeriodicTask(1000, () => runs.push('first'));
+  t.mock.timers.tick(500);
+  new PeriodicTask(1000, () => runs.push('second'));
+  t.mock.timers.tick(500);
+  assert.deepEqual(runs.splice(0), ['first', 'second']);
+  t.mock.timers.tick(500);
+  assert.deepEqual(runs, []);
+});
