@@ -214,13 +214,25 @@ export class IpamDriver {
     if (isIpv6(address)) return;
     const { defaultSubnet, universe } = this.#requireAllocator;
     const token = findTokenInPoolId(PoolID);
-    if (address === (token ?? parsePoolId(PoolID, defaultSubnet).subnet.address)) return;
+    const pool = token === null ? addStandIns(parsePoolId(PoolID, defaultSubnet), universe) : null;
+    if (address === (token ?? pool?.subnet.address)) return;
     // The request names no container. An engine deletes an endpoint before it releases the address,
     // so a request for the address of a live endpoint is a late one from the previous owner.
     const { leases } = this.#context;
     if (leases.findByAddress(address)?.endpoint != null && (await this.#isAddressPresent(address)))
       return;
+    const standIn = pool && (await this.#findLostStandIn(pool, address));
     await this.release(address, token === null ? address : toAllocatedAddress(address, universe));
+    if (standIn !== null) await this.#free(standIn);
+  }
+
+  /** Returns the stand-in of an unused address that is still allocated, but has lost its lease. */
+  async #findLostStandIn(pool: AddressPool, address: Ip): Promise<Ip | null> {
+    const standIn = findStandIn(pool, address);
+    if (standIn === undefined || this.#context.leases.findByAddress(address) !== null) return null;
+    // Weave Net 2 took no stand-ins, so this one may be the address of another of its containers.
+    for (const each of [address, standIn]) if (await this.#isAddressPresent(each)) return null;
+    return this.#requireAllocator.client.findOwner(address) === address ? standIn : null;
   }
 
   /** @param allocated The address under which the allocator knows it, in case it has no lease. */
@@ -314,11 +326,7 @@ export class IpamDriver {
     throw createIpamOffError();
   }
 
-  async #leaseExactAddress(
-    { range, standIns }: AddressPool,
-    cidr: Cidr,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async #leaseExactAddress(pool: AddressPool, cidr: Cidr, signal: AbortSignal): Promise<void> {
     const { leases } = this.#context;
     const { address } = cidr;
     const owner = this.#requireAllocator.client.findOwner(address);
@@ -334,14 +342,13 @@ export class IpamDriver {
     // Check the owner again, because the address may have been released during the await above.
     const isFree = this.#requireAllocator.client.findOwner(address) === null;
     if (isFree) await this.#claim(cidr, signal);
-    const standIn =
-      standIns && cidrContains(range, address) ? translate(address, range, standIns) : undefined;
+    const standIn = findStandIn(pool, address);
     try {
       if (standIn !== undefined && !this.#holdsStandIn(address, standIn))
         await this.#claim({ ...this.#requireAllocator.universe, address: standIn }, signal);
     } catch (error) {
       await this.dropLease(address);
-      const text = `cannot reserve ${address}, because any host may allocate from ${formatCidr(range)}: ${errorText(error)}; give the network an ip_range (--ip-range) without fixed addresses`;
+      const text = `cannot reserve ${address}, because any host may allocate from ${formatCidr(pool.range)}: ${errorText(error)}; give the network an ip_range (--ip-range) without fixed addresses`;
       throw new RequestError('address-in-use', text);
     }
     leases.use(cidr, { isFixed: true, standIn });
@@ -490,6 +497,9 @@ export class IpamDriver {
 /** Returns the address that has the same offset in another range. */
 const translate = (address: Ip, from: Cidr, to: Cidr): Ip =>
   formatIpv4((toIpv4(address) - toIpv4(from.address) + toIpv4(to.address)) as Ipv4);
+
+const findStandIn = ({ range, standIns }: AddressPool, address: Ip): Ip | undefined =>
+  standIns && cidrContains(range, address) ? translate(address, range, standIns) : undefined;
 
 const createIpamOffError = (): RequestError =>
   new RequestError(

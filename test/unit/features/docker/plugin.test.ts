@@ -561,6 +561,20 @@ test('a subnet outside the range mixes fixed and dynamic addresses, and leaks no
   assert.deepEqual([...rig.addresses.held.values()], ['vm']);
 });
 
+test('releasing an address whose lease was lost frees its stand-in, but only once', async () => {
+  const rig = new PluginRig();
+  const request = { PoolID: OUTSIDE_POOL, Address: '172.22.1.129', Options: {} };
+  await rig.ipam.requestAddress(request);
+  const { cidr, standIn } = rig.leases.list()[0] ?? assert.fail();
+  assert.ok(standIn);
+  rig.leases.drop(cidr.address);
+  await rig.ipam.releaseAddress(request);
+  assert.deepEqual([...rig.addresses.held.keys()], []);
+  rig.addresses.held.set(standIn, standIn);
+  await rig.ipam.releaseAddress(request);
+  assert.deepEqual([...rig.addresses.held.keys()], [standIn]);
+});
+
 test("a fixed subnet does not take a running container's address in an automatic one", async () => {
   const rig = new PluginRig();
   assert.equal(await rig.start('a', 1, 'weave-automatic-0.1.2.3'), '10.52.0.1/24');
