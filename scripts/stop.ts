@@ -30,6 +30,7 @@ const args = process.argv.slice(2);
 const context = createSourceCheckoutContext(null);
 const unitState = readServiceUnit()?.state ?? 'missing';
 const hasService = unitState === 'enabled' || unitState === 'disabled';
+const engines = new DockerEngineClient(DEFAULT_CONTAINER_ENGINE_SOCKETS);
 
 function disableService(): void {
   const argv = ['disable', '--now', '--quiet', SERVICE_UNIT];
@@ -42,7 +43,6 @@ function disableService(): void {
  * would wait for our plugin at each boot, and answer no command meanwhile.
  */
 async function retireService(isRunning: boolean): Promise<void> {
-  const engines = new DockerEngineClient(DEFAULT_CONTAINER_ENGINE_SOCKETS);
   const unused = [];
   for (const socket of await engines.runningSockets()) {
     for (const { Name, Driver } of await engines.networks(socket)) {
@@ -66,6 +66,15 @@ async function retireService(isRunning: boolean): Promise<void> {
     DOCKER_PLUGIN_SOCKET_PATHS.mesh,
   );
   if (problem !== undefined) throw new CliCommandError(problem);
+}
+
+/** Warns instead of refusing, so that a broken Docker does not make the router impossible to remove. */
+async function warnIfDockerIsStopped(): Promise<void> {
+  const isInstalled = spawnSync('systemctl', ['cat', 'docker.service']).status === 0;
+  if (!isInstalled || (await engines.runningSockets()).length > 0) return;
+  context.printNote(
+    "Warning: Docker is stopped, so it keeps any Weave networks, and may hang for minutes when it starts. To remove them, run 'npm start' and 'systemctl start docker', and repeat this command.",
+  );
 }
 
 /** Removes an empty directory, unless it is a mount point or a symbolic link to another disk. */
@@ -161,6 +170,7 @@ async function main(): Promise<number> {
     const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
     throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
+  if (hasService) await warnIfDockerIsStopped();
   if (isPurge) return await purge(isRunning);
   if (hasService) await retireService(isRunning);
   if (await context.router.isRunning()) await dispatchCommand([stop], ['stop'], () => context);

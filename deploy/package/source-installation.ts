@@ -7,6 +7,7 @@ import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { CliCommandError } from '../../cli/command-interface.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
+import { errorCode } from '../../lib/core/errors.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { assemblePrograms, fetchNode } from './build-node-programs.js';
@@ -41,16 +42,25 @@ export function installFromSource(version: string): void {
   // The tree remains after an interrupted installation.
   if (installed === version && !existsSync(tree)) return;
   rmSync(tree, { recursive: true, force: true });
-  // Keep other users away from the copies until they belong to root.
-  mkdirSync(tree, { recursive: true, mode: 0o700 });
-  writePackageFile('/', LINK_FILES_PATH, readFileSync(`${root}deploy/package/link-files.sh`));
   const [programs, cache] = [tree + PACKAGE_HOME, `${tree}/downloads`];
-  assemblePrograms(root, programs, provideNode(cache), architecture);
-  rmSync(cache, { recursive: true, force: true });
-  writeCodeCaches(`${programs}/lib/node`, `${programs}/lib/dist`);
-  writeSystemFiles(root, tree, 'usr/share/zsh/vendor-completions');
-  writePackageFile(tree, 'postinst', renderPostInstallScript(''));
-  normalizeFileModes(tree);
+  try {
+    // Keep other users away from the copies until they belong to root.
+    mkdirSync(tree, { recursive: true, mode: 0o700 });
+    writePackageFile('/', LINK_FILES_PATH, readFileSync(`${root}deploy/package/link-files.sh`));
+    assemblePrograms(root, programs, provideNode(cache), architecture);
+    rmSync(cache, { recursive: true, force: true });
+    writeCodeCaches(`${programs}/lib/node`, `${programs}/lib/dist`);
+    writeSystemFiles(root, tree, 'usr/share/zsh/vendor-completions');
+    writePackageFile(tree, 'postinst', renderPostInstallScript(''));
+    normalizeFileModes(tree);
+  } catch (error) {
+    // A partial copy would keep the disk full, and the running router could not save its state.
+    for (const path of [programs, cache]) rmSync(path, { recursive: true, force: true });
+    if (errorCode(error) !== 'ENOSPC') throw error;
+    throw new CliCommandError(
+      'Nothing was installed, because the disk is full. Free some space for /usr/lib, and repeat this command.',
+    );
+  }
   linkFiles('install');
   console.log(
     `Installed Weave Net ${version} in ${PACKAGE_HOME}, with the 'weave' command and weave.service, which starts the router at boot.`,

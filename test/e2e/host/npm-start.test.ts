@@ -139,6 +139,17 @@ e2e('npm stop --purge keeps the password that a systemd unit needs', ['unshare']
     mkdir /run/bin; ln -s /bin/true /run/bin/systemctl; PATH=/run/bin:$PATH
     npm stop --purge; ls /etc/weave`);
   assert.match(`${output}`, /another copy of Weave Net[\s\S]*^password$/m);
+  assert.match(`${output}`, /^Warning: Docker is stopped.*systemctl start docker/m);
+});
+
+e2e('npm start explains a full disk, and gives the space back', ['unshare'], async () => {
+  const [output, usedKb] = await onNewHost(`mkdir -p /run/systemd/system /run/disk /run/bin
+    ln -s /bin/true /run/bin/systemctl; PATH=/run/bin:$PATH
+    mount -t tmpfs -o size=4m disk /run/disk && mkdir /run/disk/upper /run/disk/work || exit
+    mount -t overlay -o lowerdir=/usr/lib,upperdir=/run/disk/upper,workdir=/run/disk/work lib /usr/lib || exit
+    npm start; echo "exit $?"; echo ==; du -sk /run/disk | cut -f1`);
+  assert.match(`${output}`, /^Nothing was installed, because the disk is full.*\nexit 1$/m);
+  assert.ok(Number(usedKb) < 100, usedKb);
 });
 
 e2e('npm start with an unknown option leaves no password file behind', ['unshare'], async () => {
