@@ -25,6 +25,7 @@ import { errorText } from '../../lib/core/errors.js';
 import type { NftTableName } from '../../lib/core/nftables-types.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../../lib/core/problems.js';
+import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
 import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
 import {
   acceptVerdict,
@@ -177,9 +178,10 @@ export class FlushGuard {
     } catch (cause) {
       const error = errorText(cause);
       if (!/not supported|Invalid argument|unknown table option/.test(error)) return true;
-      const text =
-        'flushing nftables will briefly leave workloads unprotected; preventing that requires Linux 5.12 and nft 0.9.9';
+      const text = 'a firewall reload that flushes nftables briefly leaves workloads unprotected';
+      const fix = 'upgrade to at least Linux 5.12 and nft 0.9.9, and restart the router';
       env.log.warn(text, { error });
+      env.health.watch(() => RULES_NOT_ENFORCED.create('firewall/flush', text, fix));
       return false;
     }
   }

@@ -79,6 +79,7 @@ export class HostFirewall {
   readonly #thirdPartyChains: ThirdPartyChainManager;
   /** The tables that restrict which traffic other hosts may route through this host. */
   readonly #transitTables: ManagedNftTables<readonly NftTableSpec[]>;
+  #hasConntrackLabels = true;
   /** The input from which the host's tables were last compiled. */
   #rulesetInput: HostRulesetInput | null = null;
   /** The bridge's addresses at that time, including those that another program has added. */
@@ -124,7 +125,11 @@ export class HostFirewall {
     this.#transitTables = nftTables.manage({
       tables: TRANSIT_TABLES,
       debounceMs: 0,
-      rules: { compile: () => this.#compileTransitTables(), ...NFT_TABLE_RENDERER },
+      rules: {
+        compile: () => this.#compileTransitTables(),
+        ...NFT_TABLE_RENDERER,
+        adaptToError: (error) => this.#disableLabels(error),
+      },
     });
     this.#transitTables.handleSynced();
     const what = 'the bridge rules that stop other hosts from routing through this host';
@@ -223,6 +228,16 @@ export class HostFirewall {
     return hadRedirect;
   }
 
+  /**
+   * Falls back to the conntrack mark if the kernel lacks CONFIG_NF_CONNTRACK_LABELS. If that fails
+   * too, labels may not have been the cause, so the next attempt uses them again.
+   */
+  #disableLabels(error: unknown): boolean {
+    const shouldFallBack = this.#hasConntrackLabels && /not supported/i.test(errorText(error));
+    this.#hasConntrackLabels = !shouldFallBack;
+    return shouldFallBack;
+  }
+
   /** A failure is reported as a fault, and is retried. */
   async #applyTransitRules(): Promise<void> {
     // A router that is stopping must not start the tables again.
@@ -244,6 +259,7 @@ export class HostFirewall {
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
       lans: this.#lans,
       usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),
+      hasConntrackLabels: this.#hasConntrackLabels,
     });
   }
 

@@ -34,6 +34,7 @@ export interface TransitRulesInput {
   readonly lans: RoutedLanSubnets;
   /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
   readonly usesConntrack: boolean;
+  readonly hasConntrackLabels: boolean;
   /** Whether all of this host's addresses are open to the overlay, as Kubernetes requires. */
   readonly isKubernetesNode: boolean;
 }
@@ -50,14 +51,21 @@ export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] 
 export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
 const TRANSIT_MARK = '0x574e5452';
+
 /**
- * The conntrack mark bit of a connection that began on the bridge with a source address from
- * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies".
+ * Returns the expressions that flag a connection that began on the bridge with a source address from
+ * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies". The
+ * flag is a conntrack label if possible, because `CONNMARK --save-mark` overwrites the whole mark.
  */
-const FOREIGN_SOURCE_MARK = 0x80;
-const IS_GENUINE_REPLY = `ct direction reply ct mark & ${FOREIGN_SOURCE_MARK} == 0`;
-/** If a forged request is masqueraded, its "replies" go to an overlay address and are not recorded. */
-const IS_SUSPECT_REPLY = `ct mark & ${FOREIGN_SOURCE_MARK} != 0 ct direction reply ct status snat`;
+function renderForeignSource({ hasConntrackLabels }: TransitRulesInput) {
+  const [key, bit] = hasConntrackLabels ? ['ct label', 117] : ['ct mark', 0x80];
+  return {
+    setFlag: hasConntrackLabels ? `ct label set ${bit}` : `ct mark set ct mark | ${bit}`,
+    isGenuineReply: `ct direction reply ${key} & ${bit} != ${bit}`,
+    // If a forged request is masqueraded, its "replies" go to an overlay address and are not recorded.
+    isSuspectReply: `ct status snat ct direction reply ${key} & ${bit} == ${bit}`,
+  };
+}
 
 /** The destinations that belong to the bridge itself, whichever subnets it has. */
 const ON_LINK_NETWORKS = {
@@ -117,6 +125,7 @@ function bridgeChains(input: TransitRulesInput): NftChains {
 
 function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { bridge, lans, usesConntrack } = input;
+  const { isGenuineReply, isSuspectReply } = renderForeignSource(input);
   const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
   const internet = family === 4 ? `!= ${nonPublic}` : '2000::/3';
   const exit = lans.isExitNode === true ? [internet] : [];
@@ -149,7 +158,7 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
       rules: [
         'tcp flags & syn == syn jump clamp-mss',
         ...(usesConntrack
-          ? [`${IS_SUSPECT_REPLY} iifname "${bridge}" oifname != "${bridge}" counter drop`]
+          ? [`${isSuspectReply} iifname "${bridge}" oifname != "${bridge}" counter drop`]
           : []),
         `ether saddr @remote-senders iifname "${bridge}" goto transit`,
       ],
@@ -162,7 +171,7 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
         // Accept connections that DNAT has translated, because they go to a service that the
         // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
         // Services, and the service import rules of Weave Net 2.
-        ...(usesConntrack ? [`${IS_GENUINE_REPLY} accept`, 'ct status dnat accept'] : []),
+        ...(usesConntrack ? [`${isGenuineReply} accept`, 'ct status dnat accept'] : []),
         ...formatUniqueSubnets(attached).map((network) => `${ip} daddr ${network} counter drop`),
         ...exit.map((range) => `${ip} daddr ${range} accept`),
         'counter drop',
@@ -185,8 +194,10 @@ function hostAddressChains(
   ip: 'ip' | 'ip6',
   networks: readonly string[],
   exit: readonly string[],
-  { bridge, bridgeMac, usesConntrack }: TransitRulesInput,
+  input: TransitRulesInput,
 ): NftChains {
+  const { bridge, bridgeMac, usesConntrack } = input;
+  const { setFlag, isGenuineReply, isSuspectReply } = renderForeignSource(input);
   const filterBy = (destination: string): string[] => [
     ...[...networks, ...exit, ...ON_LINK_NETWORKS[ip]].map((to) => `${destination} ${to} accept`),
     // Frames to other MAC addresses can reach the host too, but their senders are not recorded.
@@ -196,8 +207,8 @@ function hostAddressChains(
   const onlyFromBridge = `iifname != "${bridge}" accept`;
   const tracked = [
     'ct status dnat ct direction original accept',
-    `${IS_GENUINE_REPLY} accept`,
-    `${IS_SUSPECT_REPLY} counter drop`,
+    `${isGenuineReply} accept`,
+    `${isSuspectReply} counter drop`,
   ];
   return {
     input: {
@@ -215,10 +226,7 @@ function hostAddressChains(
         ],
       },
       'check-source': {
-        rules: [
-          ...networks.map((network) => `${ip} saddr ${network} return`),
-          `ct mark set ct mark | ${FOREIGN_SOURCE_MARK}`,
-        ],
+        rules: [...networks.map((network) => `${ip} saddr ${network} return`), setFlag],
       },
       published: { rules: filterBy(`ct original ${ip} daddr`) },
     }),

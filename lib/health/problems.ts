@@ -82,7 +82,7 @@ export const MULTICAST_DROPPED = defineWarning('multicast-dropped', {
 });
 
 export const RULES_NOT_ENFORCED = defineWarning('rules-not-enforced', {
-  meaning: 'A host does not fully enforce the access rules.',
+  meaning: 'A host does not fully enforce the access rules or its other filters.',
   advice: 'keep protected workloads on other hosts until the stated cause is removed',
 });
 

@@ -152,6 +152,11 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
       attacker.sendFrame(ethernet({ from: attacker.mac, to: mac }, EtherType.ipv4, packet));
     };
     lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', '1');
+    // This is what `iptables -t mangle -A POSTROUTING -j CONNMARK --save-mark` does.
+    lab.nft(
+      h1.netns,
+      'table ip marks { chain save { type filter hook postrouting priority mangle; ct mark set meta mark; }; }',
+    );
     for (const [index, mac] of [host.mac, near.mac, 'ff:ff:ff:ff:ff:ff'].entries()) {
       for (const victim of [outsider.ipv4, lanAddress]) {
         const accomplice = index === 0 ? attacker.ipv4 : `10.36.0.24${index}`;
@@ -170,6 +175,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
       [],
     );
     assert.equal(outsider.heard.has('masqueraded reply'), false);
+    lab.nft(h1.netns, 'delete table ip marks');
 
     await h1.weaveOk('route', 'add', '172.21.1.0/24');
     for (const port of [IPP, PUBLISHED]) await expectOpen(attacker, lanAddress, port);

@@ -161,3 +161,18 @@ test('a peer on port 65535 does not prevent the underlay routing rules', async (
   assert.match(netns.ip('rule'), /dport 443 /);
   assert.doesNotMatch(problemLines(health).join(), /failed to install routing rules/);
 });
+
+test('the transit rules use the conntrack mark on a kernel without labels', async (t) => {
+  if (!requireNetns(t)) return;
+  const { real, deps, health, network } = createHost(t);
+  let applied = '';
+  deps.nft.apply = async (netns, script) => {
+    if (script.includes('ct label')) throw new Error('Operation not supported');
+    await real.nft.apply(netns, script);
+    applied += script;
+  };
+  await network.setUp();
+  await network.expose(EXPOSED, { masquerade: true });
+  assert.match(applied, /ct mark set ct mark \| 128/);
+  assert.deepEqual(problemLines(health), []);
+});
