@@ -68,7 +68,7 @@ async function retireService(isRunning: boolean): Promise<void> {
   if (problem !== undefined) throw new CliCommandError(problem);
 }
 
-/** Warns instead of refusing, so that a broken Docker does not make the router impossible to remove. */
+/** Warns instead of refusing, so that a broken Docker cannot block the removal of the router. */
 async function warnIfDockerIsStopped(): Promise<void> {
   const isInstalled = spawnSync('systemctl', ['cat', 'docker.service']).status === 0;
   if (!isInstalled || (await engines.runningSockets()).length > 0) return;

@@ -53,7 +53,7 @@ export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 const TRANSIT_MARK = '0x574e5452';
 
 /**
- * Returns the expressions that flag a connection that began on the bridge with a source address from
+ * Returns expressions that flag a connection that began on the bridge with a source address from
  * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies". The
  * flag is a conntrack label if possible, because `CONNMARK --save-mark` overwrites the whole mark.
  */
@@ -62,7 +62,7 @@ function renderForeignSource({ hasConntrackLabels }: TransitRulesInput) {
   return {
     setFlag: hasConntrackLabels ? `ct label set ${bit}` : `ct mark set ct mark | ${bit}`,
     isGenuineReply: `ct direction reply ${key} & ${bit} != ${bit}`,
-    // If a forged request is masqueraded, its "replies" go to an overlay address and are not recorded.
+    // If a forged request is masqueraded, its "replies" go to an overlay address, unrecorded.
     isSuspectReply: `ct status snat ct direction reply ${key} & ${bit} == ${bit}`,
   };
 }

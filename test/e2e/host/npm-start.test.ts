@@ -146,7 +146,8 @@ e2e('npm start explains a full disk, and gives the space back', ['unshare'], asy
   const [output, usedKb] = await onNewHost(`mkdir -p /run/systemd/system /run/disk /run/bin
     ln -s /bin/true /run/bin/systemctl; PATH=/run/bin:$PATH
     mount -t tmpfs -o size=4m disk /run/disk && mkdir /run/disk/upper /run/disk/work || exit
-    mount -t overlay -o lowerdir=/usr/lib,upperdir=/run/disk/upper,workdir=/run/disk/work lib /usr/lib || exit
+    layers=lowerdir=/usr/lib,upperdir=/run/disk/upper,workdir=/run/disk/work
+    mount -t overlay -o $layers lib /usr/lib || exit
     npm start; echo "exit $?"; echo ==; du -sk /run/disk | cut -f1`);
   assert.match(`${output}`, /^Nothing was installed, because the disk is full.*\nexit 1$/m);
   assert.ok(Number(usedKb) < 100, usedKb);
