@@ -77,7 +77,11 @@ export interface MacTableObserver {
 export type MacLookup = Pick<MacTable, 'changeCount' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveToLocalPeer' | 'takeSeen'>>;
 
-interface MacEntry {
+/**
+ * An entry of the table. It is a class because its fields then start as undefined, so V8 keeps
+ * `mac` and `peer` boxed. Reading them from an object literal can allocate a heap number.
+ */
+class MacEntry {
   readonly mac: number;
   peer: PeerName;
   /**
@@ -89,10 +93,17 @@ interface MacEntry {
    * The time at which the last frame from this address arrived from a remote peer. For
    * MAC_MOVE_HOLD_DOWN_MS after this time, the address is not relearnt as local.
    */
-  lastRemoteFrameMs: number;
+  lastRemoteFrameMs = Number.NEGATIVE_INFINITY;
   /** Number of moves since `movesSinceMs`. The count restarts after CONTEST_MS. */
-  moves: number;
+  moves = 0;
   movesSinceMs: number;
+
+  constructor(mac: number, peer: PeerName, nowMs: number) {
+    this.mac = mac;
+    this.peer = peer;
+    this.seenMs = nowMs;
+    this.movesSinceMs = nowMs;
+  }
 }
 
 export class MacTable {
@@ -261,8 +272,7 @@ export class MacTable {
       }
       this.#makeRoom(peer);
       this.#changeCount += 1;
-      const lastRemoteFrameMs = Number.NEGATIVE_INFINITY;
-      entry = { mac, peer, seenMs: nowMs, lastRemoteFrameMs, moves: 0, movesSinceMs: nowMs };
+      entry = new MacEntry(mac, peer, nowMs);
       this.#macs.set(mac, entry);
       this.#entriesOf(peer).set(mac, entry);
       for (const observer of this.#observers) observer.onMacLearnt(mac, peer);

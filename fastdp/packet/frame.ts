@@ -1,7 +1,7 @@
 /**
  * Parses the parts of an Ethernet frame that the data plane needs: the MAC addresses, the VLAN tags
- * and the position of the IP header. The caller reuses the result object, so parsing does not
- * allocate.
+ * and the position of the IP header. The caller reuses the result object, so parsing allocates only
+ * when a MAC address differs from the previous frame's.
  * Source: docs/weave-net-2/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
@@ -34,8 +34,8 @@ export class Frame {
   offset = 0;
   bytes = 0;
   kind: FrameKind = FrameKind.tooShort;
-  destinationMac = 0;
-  sourceMac = 0;
+  destinationMac: number;
+  sourceMac: number;
   /**
    * Whether this is a control frame between routers, identified by all-zero MAC addresses and
    * EtherType.
@@ -58,6 +58,13 @@ export class Frame {
    * from.
    */
   mayHavePartialChecksum = false;
+
+  constructor() {
+    // These fields start as undefined, so V8 keeps their numbers boxed. With an initialiser, it
+    // would box them again for every call that is not inlined.
+    this.destinationMac = 0;
+    this.sourceMac = 0;
+  }
 }
 
 /** The location of a frame in a buffer. */
@@ -82,8 +89,9 @@ export function parseFrame(
   into.vlanTagBytes = 0;
   if (frameBytes < ETHERNET_HEADER_BYTES) return into;
   into.kind = FrameKind.other;
-  into.destinationMac = readU48(buffer, offset);
-  into.sourceMac = readU48(buffer, offset + 6);
+  // Storing an address allocates a heap number, so keep the previous frame's if it is the same.
+  if (!isMacAt(buffer, offset, into.destinationMac)) into.destinationMac = readU48(buffer, offset);
+  if (!isMacAt(buffer, offset + 6, into.sourceMac)) into.sourceMac = readU48(buffer, offset + 6);
   let type = readU16(buffer, offset + 12);
   into.isControlFrame = type === 0 && into.destinationMac === 0 && into.sourceMac === 0;
   let ipOffset = ETHERNET_HEADER_BYTES;
@@ -100,6 +108,12 @@ export function parseFrame(
     parseIpv6(into, buffer, offset + ipOffset, frameBytes - ipOffset);
   }
   return into;
+}
+
+/** Compares a MAC address without calling `readU48`, which allocates unless it is inlined. */
+function isMacAt(buffer: Uint8Array, at: number, mac: number): boolean {
+  const low = readU16(buffer, at + 2) * 2 ** 16 + readU16(buffer, at + 4);
+  return readU16(buffer, at) * 2 ** 32 + low === mac;
 }
 
 /**
