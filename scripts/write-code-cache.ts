@@ -7,13 +7,19 @@
  */
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import { encodeCodeCache, getCodeCachePath, runBundle } from '../lib/core/io/code-cache.js';
+import {
+  encodeCodeCache,
+  getCodeCachePath,
+  runBundle,
+  withoutCompilationCache,
+} from '../lib/core/io/code-cache.js';
 
 const [path = ''] = process.argv.splice(2, 1);
 for (const name of readdirSync(dirname(path)))
   if (name.startsWith(`${basename(path)}.`)) rmSync(join(dirname(path), name));
 const script = runBundle(path, true);
 process.on('exit', () => {
-  const cache = encodeCodeCache(readFileSync(path), script.createCachedData());
+  const cachedData = withoutCompilationCache(() => script.createCachedData());
+  const cache = encodeCodeCache(readFileSync(path), cachedData);
   writeFileSync(getCodeCachePath(path), cache, { mode: 0o644 });
 });

@@ -22,8 +22,9 @@ const ESTABLISH_LIMIT_MS = 90_000;
 /**
  * How long to wait for path MTU discovery to finish, and for the garbage collector to free the
  * memory used by startup and handshakes. V8 considers that every 8 s, and skips a busy interval.
+ * The reading must not coincide with a collection.
  */
-const SETTLE_MS = 25_000;
+const SETTLE_MS = 30_000;
 /** Polling is infrequent, because each status report adds to the memory that is being measured. */
 const POLL_INTERVAL_MS = 1_000;
 

@@ -9,6 +9,7 @@
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { pathToFileURL } from 'node:url';
+import { setFlagsFromString } from 'node:v8';
 import { Script } from 'node:vm';
 import { crc32 } from 'node:zlib';
 
@@ -36,6 +37,20 @@ function readCodeCache(bundlePath: string, source: Buffer): Buffer | undefined {
 }
 
 /**
+ * Runs `action` with V8's in-memory compilation cache disabled. That cache would keep a bundle's
+ * startup code alive, which costs the router 1 MB. A code cache must be written and read with the
+ * same flags, so the flag is restored for Node's own modules.
+ */
+export function withoutCompilationCache<T>(action: () => T): T {
+  setFlagsFromString('--no-compilation-cache');
+  try {
+    return action();
+  } finally {
+    setFlagsFromString('--compilation-cache');
+  }
+}
+
+/**
  * Starts a bundle from `scripts/bundle.ts`, which is an ASCII function expression. Within it,
  * `import.meta.url` is the bundle's URL.
  * @param isWarmUp Whether to load the modules that are usually loaded on demand, to cache them too.
@@ -43,7 +58,9 @@ function readCodeCache(bundlePath: string, source: Buffer): Buffer | undefined {
 export function runBundle(path: string, isWarmUp = false): Script {
   const source = readFileSync(path);
   const cachedData = readCodeCache(path, source);
-  const script = new Script(source.toString('latin1'), { filename: path, cachedData });
+  const script = withoutCompilationCache(
+    () => new Script(source.toString('latin1'), { filename: path, cachedData }),
+  );
   script.runInThisContext()(createRequire(path), pathToFileURL(path).href, isWarmUp);
   return script;
 }

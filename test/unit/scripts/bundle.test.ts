@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { Script } from 'node:vm';
 import { CACHED_BUNDLES } from '../../../deploy/package/executables.js';
-import { getCodeCachePath } from '../../../lib/core/io/code-cache.js';
+import { getCodeCachePath, withoutCompilationCache } from '../../../lib/core/io/code-cache.js';
 import { projectRoot } from '../../support/vectors.js';
 
 for (const name of ['weaver.bundle.js', 'data-plane.worker.js']) {
@@ -32,7 +32,8 @@ for (const bundle of CACHED_BUNDLES) {
     const source = readFileSync(path, 'latin1');
     assert.equal(/\P{ASCII}.{0,80}/u.exec(source)?.[0], undefined);
     const cachedData = readFileSync(getCodeCachePath(path)).subarray(4);
-    assert.equal(new Script(source, { cachedData }).cachedDataRejected, false);
+    const script = withoutCompilationCache(() => new Script(source, { cachedData }));
+    assert.equal(script.cachedDataRejected, false);
   });
 }
 
