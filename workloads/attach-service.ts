@@ -296,7 +296,7 @@ export class AttachService {
   async hide(addresses: readonly string[]): Promise<AddressesReply> {
     const { cidrs: hidden, changed } = await this.#addressAssigner.hide(addresses);
     // An address that is still exposed with another prefix length keeps its DNS names.
-    const kept = new Set(this.#context.host.exposures().map(({ cidr }) => parseCidr(cidr).address));
+    const kept = new Set(this.#context.host.exposedCidrs().map(({ address }) => address));
     await this.#context.names?.handleExposureChanged(
       hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );

@@ -14,7 +14,7 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import {
   parseNamespace,
   parsePod,
@@ -327,8 +327,8 @@ export class PolicyChurnTest {
     );
     const snapshots = this.#history.slice(first).filter(({ fromMs }) => fromMs <= endedMs);
     const allows = ({ ruleset }: RulesetSnapshot): boolean =>
-      isConnectionAllowed(ruleset, 'egress', attempt) &&
-      isConnectionAllowed(ruleset, 'ingress', attempt);
+      evaluateConnection(ruleset, 'egress', attempt).isAllowed &&
+      evaluateConnection(ruleset, 'ingress', attempt).isAllowed;
     if (ok) this.#succeeded += 1;
     if (ok && !snapshots.some(allows)) {
       const { from, to, port } = attempt;

@@ -35,8 +35,7 @@ import {
 } from '../../lib/health/connection-problems.js';
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
-import type { Connection } from '../../lib/health/list-connections.js';
-import { listConnections } from '../../lib/health/list-connections.js';
+import { type Connection, listConnections } from '../../lib/health/list-connections.js';
 import type { HostInspector } from '../host-actions.js';
 import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from './problems.js';
 

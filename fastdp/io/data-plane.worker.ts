@@ -129,14 +129,13 @@ async function open(): Promise<DataPlaneLoop> {
  * @throws {WeaveError} `udp-port-in-use`, or a SysError.
  */
 function openSockets(options: DataPlaneThreadOptions, gro: boolean): UdpSocketPair[] {
-  const { bindAddresses = Object.values(ANY_ADDRESS), socketBufferBytes: bufferBytes } = options;
-  const buffers = bufferBytes === undefined ? {} : { bufferBytes };
+  const { bindAddresses = Object.values(ANY_ADDRESS) } = options;
   const pairs: UdpSocketPair[] = [];
   try {
     for (const address of bindAddresses) {
       const port = pairs[0]?.port ?? options.udpPort;
       try {
-        pairs.push(UdpSocketPair.open({ port, address, gro, ...buffers }));
+        pairs.push(UdpSocketPair.open({ port, address, gro }));
       } catch (error) {
         // Tolerate a kernel without this address family, such as one booted with ipv6.disable=1.
         if (errorCode(error) !== 'EAFNOSUPPORT' || bindAddresses.length === 1) throw error;

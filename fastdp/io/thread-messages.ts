@@ -41,8 +41,6 @@ export interface DataPlaneThreadOptions {
   readonly netnsPath?: string;
   /** Whether to check the source address of unencrypted frames. See DataPlaneOptions. */
   readonly strictSource?: boolean;
-  /** Size of each socket's send and receive buffers. */
-  readonly socketBufferBytes?: number;
   /** Offloads and other optimisations that the user turned off with `--disable`. */
   readonly disabledFeatures?: readonly DataPathFeature[];
   /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */

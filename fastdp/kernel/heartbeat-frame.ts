@@ -12,6 +12,8 @@
  * Weave Net 2 sends zeros in place of MARK and ignores the field.
  * Source: docs/weave-net-2/wire-protocol.md 11.2.
  */
+
+import { viewOf } from '../../lib/core/bytes.js';
 import { type Ip, isIpv6 } from '../../lib/core/ip.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
 
@@ -104,6 +106,6 @@ export function parseHeartbeatFields(fieldBytes: Uint8Array): {
   frameBytes: number;
   isV3: boolean;
 } {
-  const view = new DataView(fieldBytes.buffer, fieldBytes.byteOffset, fieldBytes.byteLength);
+  const view = viewOf(fieldBytes);
   return { frameBytes: view.getUint16(0), isV3: view.getUint32(24 - REST_AT) === MARK };
 }

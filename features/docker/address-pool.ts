@@ -12,7 +12,7 @@
 import { randomBytes } from 'node:crypto';
 import { parseSubnet } from '../../ipam/space/address-range.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, formatCidr } from '../../lib/core/ip.js';
+import { type Cidr, cidrCovers, formatCidr } from '../../lib/core/ip.js';
 import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 
 export interface AddressPool {
@@ -51,7 +51,7 @@ const V1_POOL_ID = 'weavepool';
 export function createAddressPool(subnet: string, range: string): AddressPool {
   const whole = parse('subnet', subnet);
   const part = range === '' ? whole : parse('IP range', range);
-  if (part.prefixLength < whole.prefixLength || !cidrContains(whole, part.address)) {
+  if (!cidrCovers(whole, part)) {
     const text = `the IP range ${formatCidr(part)} is not within the subnet ${formatCidr(whole)}`;
     throw new RequestError('pool-invalid', text);
   }

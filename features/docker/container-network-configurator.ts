@@ -16,6 +16,7 @@ import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/promises.js';
+import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import { type DockerContext, isOpen } from './context.js';
 import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';
@@ -135,12 +136,12 @@ export class ContainerNetworkConfigurator {
     // Docker adds the container's short ID to the aliases.
     const shortId = container.id.slice(0, SHORT_CONTAINER_ID_LENGTH);
     const chosen = config?.aliases.filter((alias) => alias !== shortId) ?? [];
-    const valid = [container.name, ...chosen].flatMap(validName);
+    const valid = validNames([container.name, ...chosen]);
     // If the container was renamed, remove its old name from DNS, because another container may now
     // use that name.
     const isRenamed = isKnown && before.name !== container.name;
     const former = isRenamed
-      ? { container: before.name, givenNames: validName(before.name) }
+      ? { container: before.name, givenNames: validNames([before.name]) }
       : null;
     const cidrs = this.#configuredCidrs(present, [formatCidr(cidr)]);
     try {
@@ -224,13 +225,8 @@ function toDnsSettings(
   };
 }
 
-function validName(text: string): string[] {
-  try {
-    return [parseHostName(text)];
-  } catch {
-    return [];
-  }
-}
+const validNames = (texts: readonly string[]): string[] =>
+  texts.flatMap((text) => parseOrNull(parseHostName, text) ?? []);
 
 /**
  * Watches the interfaces of running containers on the plugin's networks. It restores the multicast

@@ -9,7 +9,7 @@
 import { basename } from 'node:path/posix';
 import type { ReportSection } from '../../lib/api/router-feature.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorFields } from '../../lib/core/errors.js';
 import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
 import { formatCidr, type Ip, stripPrefixLength } from '../../lib/core/ip.js';
@@ -194,10 +194,10 @@ export class DockerService implements WorkloadListener {
 
   handleContainer({ kind, id, formerName }: ContainerEvent): void {
     const logFailure = (error: unknown): void =>
-      this.#context.env.log.warn('failed to finish setting up a container on a Docker network', {
-        code: errorCode(error),
-        error: errorText(error),
-      });
+      this.#context.env.log.warn(
+        'failed to finish setting up a container on a Docker network',
+        errorFields(error),
+      );
     if (kind === 'started' || kind === 'destroyed') this.#deferredStarts.clearFailure(id);
     if (kind === 'started') {
       void this.#binder.poll();
@@ -258,20 +258,14 @@ export class DockerService implements WorkloadListener {
   }
 
   async #serveAllSockets(): Promise<void> {
-    const { meshSocket, globalSocket } = this.#context.config.docker;
+    const { config, env } = this.#context;
+    const { meshSocket, globalSocket } = config.docker;
     if (this.#hasTriedToServe) return;
     this.#hasTriedToServe = true;
-    const serve = (path: string, scope: DriverScope) => () => this.#serve(path, scope);
-    if (meshSocket !== null) {
-      await openOptionalListener(
-        'plugin-mesh-socket',
-        serve(meshSocket, 'local'),
-        this.#context.env,
-      );
-    }
-    if (globalSocket !== null) {
-      await openOptionalListener('plugin-socket', serve(globalSocket, 'global'), this.#context.env);
-    }
+    if (meshSocket !== null)
+      await openOptionalListener('plugin-mesh-socket', () => this.#serve(meshSocket, 'local'), env);
+    if (globalSocket !== null)
+      await openOptionalListener('plugin-socket', () => this.#serve(globalSocket, 'global'), env);
   }
 
   async #serve(path: string, scope: DriverScope): Promise<void> {

@@ -146,19 +146,17 @@ export class DockerLeases {
     cidr: Cidr,
     origin: Partial<Pick<DockerLease, 'isExternal' | 'isFixed' | 'allocatedAs' | 'standIn'>> = {},
   ): void {
-    const { isExternal = false, isFixed = false, allocatedAs, standIn } = origin;
     const container = this.findByAddress(cidr.address)?.container ?? null;
     const leasedAtMs = this.#clock.nowMs();
     this.#set({
       cidr,
-      allocatedAs,
-      standIn,
       isReleased: false,
       endpoint: null,
       container,
-      isExternal,
-      isFixed,
+      isExternal: false,
+      isFixed: false,
       leasedAtMs,
+      ...origin,
     });
   }
 

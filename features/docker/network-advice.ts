@@ -39,8 +39,14 @@ const REMOVE_SUBNET =
 
 /** @param what A setting of a container that an automatic subnet does not allow. */
 export function createNeedsSubnetError(what: string, universe: Cidr): RequestError {
-  const text = `${what} needs a network with its own subnet. ${RECREATE}`;
-  return new RequestError('subnet-missing', [text, ...describeSubnetSetting(universe)].join('\n'));
+  const subnet = suggestSubnet(universe);
+  const lines = [
+    `${what} needs a network with its own subnet. ${RECREATE}`,
+    'In a Compose file, give the network this line, with a subnet that no other network has:',
+    `    ipam: { driver: weavemesh, config: [{ subnet: ${subnet} }] }`,
+    `With 'docker network create', pass --subnet=${subnet}`,
+  ];
+  return new RequestError('subnet-missing', lines.join('\n'));
 }
 
 export const createOverlapError = (first: Cidr, second: Cidr): RequestError =>
@@ -73,12 +79,6 @@ export const createNoSubnetError = (network: string | null): RequestError =>
       ? "cannot choose a subnet, because Docker did not answer a request for the network's name; start the container again"
       : `no subnet is available for the network ${network}, because all are in use or belong to unreachable hosts; remove unused networks with 'docker network prune', or check the hosts with 'weave status ipam'`,
   );
-
-const describeSubnetSetting = (universe: Cidr, subnet = suggestSubnet(universe)): string[] => [
-  'In a Compose file, give the network this line, with a subnet that no other network has:',
-  `    ipam: { driver: weavemesh, config: [{ subnet: ${subnet} }] }`,
-  `With 'docker network create', pass --subnet=${subnet}`,
-];
 
 /** Divides the allocation range into up to 16 subnets, and returns the last. */
 function suggestSubnet(universe: Cidr): string {

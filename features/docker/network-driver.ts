@@ -131,9 +131,14 @@ export class NetworkDriver {
         mtu,
       );
       if (cidr !== null) {
-        const endpoint = { id: EndpointID, network: NetworkID, mac };
         leases.update(cidr.address, {
-          endpoint: { ...endpoint, sandbox: '', hasMulticastRoute: false },
+          endpoint: {
+            id: EndpointID,
+            network: NetworkID,
+            mac,
+            sandbox: '',
+            hasMulticastRoute: false,
+          },
         });
       }
       const bound = this.#binder.waitUntilBound().catch((error: unknown) => {

@@ -7,7 +7,7 @@
 import { basename } from 'node:path';
 import * as z from 'zod';
 import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import {
   createRequestListener,
   type HttpRoute,
@@ -200,7 +200,7 @@ export function createPluginListener(
     onError: (error, request, response) => {
       counters['docker-request-failures'] += 1;
       const isExpected = error instanceof WeaveError;
-      const fields = { request, code: errorCode(error), error: errorText(error) };
+      const fields = { request, ...errorFields(error) };
       if (isExpected) env.log.warn('rejected a Docker plugin request', fields);
       else env.log.error('Docker plugin request failed', fields);
       const answer = JSON.stringify({ Err: errorText(error) });

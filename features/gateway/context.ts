@@ -1,15 +1,14 @@
 /** The context of LAN routes and exit nodes, and the helpers that both use. */
 import type { MeshContext } from '../../host/context.js';
 import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
 import type { GatewayState } from './state.js';
 
 export type GatewayContext = MeshContext<unknown, GatewayState>;
 
 /** Returns this host's IPv4 overlay addresses. */
 export function listExposedCidrs({ host }: GatewayContext): Cidr[] {
-  const all = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  return all.filter(({ address }) => !isIpv6(address));
+  return host.exposedCidrs().filter(({ address }) => !isIpv6(address));
 }
 
 export const refusal = (problem: string): RequestError =>

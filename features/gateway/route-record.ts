@@ -15,7 +15,6 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-  parseIpOrNull,
 } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {
@@ -43,10 +42,7 @@ const MIN_PREFIX_BITS = 8;
  */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
 
-const addressSchema = z
-  .string()
-  .refine((text) => parseIpOrNull(text) !== null && !isIpv6(parseIp(text)))
-  .transform(parseIp);
+const addressSchema = z.ipv4().transform(parseIp);
 export const networkSchema = z
   .string()
   .refine(createValidatorFromParser(parseRoutedNetwork))

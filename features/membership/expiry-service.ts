@@ -19,6 +19,9 @@ const MAX_NAMED = 3;
 
 type Member = ObservedMember & AuthenticatedHost;
 
+const isAlone = ({ members, mesh }: MemberContext): boolean =>
+  !members.list().some(({ name }) => name !== members.name && mesh.canReach(name));
+
 export class ExpiryService {
   readonly #context: MemberContext;
   readonly #isLinkUp: () => boolean;
@@ -39,7 +42,7 @@ export class ExpiryService {
     if (!members.isAdmin || members.status !== 'member') return;
     members.removeReturnedHosts();
     const observed = this.#observeMembers();
-    const isOffline = observed.length > 0 && this.#isAlone() && !this.#isLinkUp();
+    const isOffline = observed.length > 0 && isAlone(this.#context) && !this.#isLinkUp();
     const decision = this.#tracker.handleView({ members: observed, isOffline }, env.clock.nowMs());
     if (decision.missing.length === observed.length) this.#lostFleet = observed;
     mesh.callRoll(decision.suspected.map(({ name }) => name));
@@ -76,11 +79,6 @@ export class ExpiryService {
     });
   }
 
-  #isAlone(): boolean {
-    const { members, mesh } = this.#context;
-    return !members.list().some(({ name }) => name !== members.name && mesh.canReach(name));
-  }
-
   /** One absent ephemeral host is routine, but the loss of all of them suggests an outage. */
   #explainLostFleet(): Problem | null {
     if (this.#lostFleet.length < 2) return null;
@@ -89,7 +87,7 @@ export class ExpiryService {
       ({ name }) => hostNames.nameOf(name) ?? formatPeerName(name),
     );
     const text = `all ephemeral hosts are absent (${joinLabels(labels, MAX_NAMED)})`;
-    return this.#isAlone()
+    return isAlone(this.#context)
       ? HOST_ISOLATED.create(
           'membership',
           `this host has lost all other hosts, and ${text}`,
@@ -121,12 +119,10 @@ export function isUnderlayLinkUp(bridges: readonly string[]): boolean {
  * Returns a fault if this host's underlay link is down and it reaches no other member. Hosts that
  * are ephemeral or stopped are not faults themselves, so nothing else would report this.
  */
-export function findLinkFault(
-  { members, mesh }: MemberContext,
-  isLinkUp: () => boolean,
-): Problem | null {
+export function findLinkFault(context: MemberContext, isLinkUp: () => boolean): Problem | null {
+  if (!isAlone(context)) return null;
+  const { members, mesh } = context;
   const others = members.list().filter(({ name }) => name !== members.name);
-  if (others.some(({ name }) => mesh.canReach(name))) return null;
   if (others.every(({ name }) => mesh.hasLeftPermanently(name)) || isLinkUp()) return null;
   return HOST_ISOLATED.create(
     'underlay',

@@ -88,7 +88,10 @@ interface QueuedJoinConnection {
   readonly start: (early: Uint8Array) => void;
 }
 
+const invalidToken = (text: string): RequestError => new RequestError('join-token-invalid', text);
+
 export class JoinService {
+  readonly counters = { 'hosts-joined-by-token': 0, 'join-attempts-refused': 0 };
   readonly #context: MembershipContext;
   readonly #identity: JoinIdentity;
   /** The router options that joining hosts copy. */
@@ -112,8 +115,6 @@ export class JoinService {
   readonly #queuedConnections = new Map<number, QueuedJoinConnection>();
   #nextConnId = 0;
   #acceptTimer: NodeJS.Timeout | undefined;
-  #joinedCount = 0;
-  #refusedCount = 0;
 
   constructor(context: MembershipContext, networkOptions: NetworkWideOptions) {
     const { config, env, localPeer, members, mesh } = context;
@@ -149,13 +150,6 @@ export class JoinService {
     this.#context.env.log.warn('the password change has revoked the join tokens of this host');
   }
 
-  get counters(): Readonly<Record<string, number>> {
-    return {
-      'hosts-joined-by-token': this.#joinedCount,
-      'join-attempts-refused': this.#refusedCount,
-    };
-  }
-
   /**
    * The handler for join requests. They arrive on the same TCP port as peer connections and are
    * recognised by their first bytes, `JOIN_GREETING`.
@@ -173,30 +167,23 @@ export class JoinService {
   issueToken(limits: JoinTokenLimits): JoinTokenReply {
     const { members, membershipStore } = this.#context;
     if (limits.isAdmin && limits.uses !== 1) {
-      throw new RequestError('join-token-invalid', 'an admin token can be used by only one host');
+      throw invalidToken('an admin token can be used by only one host');
     }
     const { replaces } = limits;
     if (limits.removeAfterSeconds !== undefined && (limits.isAdmin || members === null)) {
       const text = limits.isAdmin
         ? 'only workers can be ephemeral; omit --admin or --ephemeral'
         : 'a network without a password has no members that could expire; omit --ephemeral';
-      throw new RequestError('join-token-invalid', text);
+      throw invalidToken(text);
     }
     if (replaces !== undefined && limits.uses !== 1) {
-      throw new RequestError(
-        'join-token-invalid',
-        'a token that replaces a member can be used by only one host',
-      );
+      throw invalidToken('a token that replaces a member can be used by only one host');
     }
     if (replaces !== undefined && members === null) {
-      throw new RequestError(
-        'join-token-invalid',
-        'a network without a password has no members to replace; omit --replace',
-      );
+      throw invalidToken('a network without a password has no members to replace; omit --replace');
     }
     if (replaces === this.#identity.name) {
-      throw new RequestError(
-        'join-token-invalid',
+      throw invalidToken(
         'a host cannot issue the token that replaces it; run this command on another admin',
       );
     }
@@ -344,7 +331,7 @@ export class JoinService {
     this.#queuedConnections.set(connId, { connection, start });
     const rejected = limiter.add({ connId, remoteAddr, localAddr: '' });
     if (rejected !== null) {
-      this.#refusedCount++;
+      this.counters['join-attempts-refused']++;
       this.#queuedConnections.get(rejected.connId)?.connection.close();
       this.#queuedConnections.delete(rejected.connId);
     }
@@ -439,11 +426,11 @@ export class JoinService {
       if (exchange.result === null) return;
       connection.close();
       if (exchange.result === 'joined') {
-        this.#joinedCount++;
+        this.counters['hosts-joined-by-token']++;
         limiter.refundToken(connection.remoteAddr, clock.nowMs());
         return;
       }
-      this.#refusedCount++;
+      this.counters['join-attempts-refused']++;
       const text = 'rejected a request to join the network with a token';
       this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
     };

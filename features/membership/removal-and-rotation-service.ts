@@ -51,14 +51,21 @@ interface OwnCertificateChange {
   readonly hostName: string | null;
 }
 
+/** What the preview of a rotation showed. Both fields are null if it showed no rotation. */
+interface Preview {
+  readonly kept: KeptTrustEntries | null;
+  /** This host's name, because `kept` lists only the other hosts. */
+  readonly hostName: string | null;
+}
+
+const NO_PREVIEW: Preview = { kept: null, hostName: null };
+
 export class RemovalAndRotationService {
   readonly #context: MemberChangeContext;
-  /** The entries that each pending preview listed. `kept` is null if it showed no rotation. */
-  readonly #previews = new LRUCache<string, { readonly kept: KeptTrustEntries | null }>({
+  /** The pending previews, by ID. */
+  readonly #previews = new LRUCache<string, Preview>({
     max: MAX_PREVIEWS,
   });
-  /** This host's name at the time of each preview, whose entries list only the other hosts. */
-  readonly #previewedOwnNames = new WeakMap<KeptTrustEntries, string | null>();
 
   constructor(context: MemberChangeContext) {
     this.#context = context;
@@ -77,7 +84,8 @@ export class RemovalAndRotationService {
     if (!force) this.#context.authority.assertAdmin();
     // Another admin can influence these checks, so they must not block a confirmed change.
     if (previewId === undefined) this.#validate(peersToRemove, force);
-    const approvedEntries = previewId === undefined ? null : this.#takePreview(previewId);
+    const { kept: approvedEntries, hostName } =
+      previewId === undefined ? NO_PREVIEW : this.#takePreview(previewId);
     const mustRotate =
       peersToRemove.size === 0 ||
       since !== undefined ||
@@ -93,13 +101,9 @@ export class RemovalAndRotationService {
     }
     const isRotationUnconfirmed =
       previewId !== undefined && approvedEntries === null && plan.summary.rotation !== null;
-    const own = {
-      force,
-      hostName: (approvedEntries && this.#previewedOwnNames.get(approvedEntries)) ?? null,
-    };
     return dryRun || isRotationUnconfirmed
       ? this.#preview(plan)
-      : await this.#apply(plan, peersToRemove, own);
+      : await this.#apply(plan, peersToRemove, { force, hostName });
   }
 
   /**
@@ -163,16 +167,20 @@ export class RemovalAndRotationService {
 
   #preview({ summary, keptEntries }: MemberChangePlan): MembersChangePreview {
     const previewId = toHex(this.#context.env.random.bytes(8));
-    this.#previews.set(previewId, { kept: summary.rotation === null ? null : keptEntries });
     const { hostNames, name } = this.#context.members;
-    this.#previewedOwnNames.set(keptEntries, hostNames.nameOf(name));
+    this.#previews.set(
+      previewId,
+      summary.rotation === null
+        ? NO_PREVIEW
+        : { kept: keptEntries, hostName: hostNames.nameOf(name) },
+    );
     return { ...summary, isApplied: false, previewId };
   }
 
-  #takePreview(previewId: string): KeptTrustEntries | null {
+  #takePreview(previewId: string): Preview {
     const preview = this.#previews.get(previewId);
     this.#previews.delete(previewId);
-    if (preview !== undefined) return preview.kept;
+    if (preview !== undefined) return preview;
     const text =
       'nothing was changed, because the router no longer has the preview of this change; run the command again';
     throw new RequestError('preview-expired', text, 409);

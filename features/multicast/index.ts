@@ -13,7 +13,7 @@ import { cacheResult } from '../../lib/core/promises.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { MulticastFloodReason } from './local-listeners.js';
-import { type MulticastAction, MulticastTable } from './multicast-table.js';
+import { MulticastTable } from './multicast-table.js';
 import { buildMulticastReport, registerMulticastMetrics } from './status.js';
 
 /** How long the status report caches workload names. Listing the workloads is slow. */
@@ -72,7 +72,7 @@ class MulticastService {
         records: mesh.records,
         hosts: () => peers.keys(),
         uidOf: (host) => peers.get(host)?.uid ?? null,
-        onAction: (action) => perform(action, sleeve),
+        dataPlane: sleeve,
       },
       env.clock.nowMs(),
     );
@@ -104,18 +104,5 @@ class MulticastService {
     // Defer with setImmediate so that, after a process stall, queued reports are handled before the
     // timeout.
     this.#timer = setTimeout(() => setImmediate(handleTimeout), Math.ceil(sleepMs));
-  }
-}
-
-function perform(action: MulticastAction, sleeve: SleeveTransport): void {
-  switch (action.type) {
-    case 'ask':
-      sleeve.sendMulticastQuery(action.question);
-      return;
-    case 'needs':
-      sleeve.setGroups(action.host, action.macs);
-      return;
-    case 'hear-reports':
-      sleeve.setReportDelivery(action.isWanted);
   }
 }

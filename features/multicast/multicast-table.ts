@@ -1,12 +1,12 @@
 /**
  * Tracks which hosts need which multicast groups. It combines the listeners on the local bridge
- * with the records that other hosts publish. The caller supplies messages and time, and performs
- * the resulting actions.
+ * with the records that other hosts publish. The caller supplies messages and time.
  *
  *   workloads ── IGMP, MLD ──> local listeners ── groups ──> per-host groups <──> record store
  *       <─────── queries ──────────┘                               │
  *   data plane <─────── groups needed by other hosts ──────────────┘
  */
+
 import type { Mac } from '../../lib/core/mac.js';
 import {
   formatMulticastGroup,
@@ -44,16 +44,6 @@ const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
  */
 const BACKOFF_MS = 60_000;
 
-export type MulticastAction =
-  | { readonly type: 'ask'; readonly question: MulticastMembershipQuery }
-  /**
-   * Tells the data plane which multicast groups a remote host subscribes to, identified by their
-   * MAC addresses. If `macs` is null, the host receives all groups.
-   */
-  | { readonly type: 'needs'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
-  /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
-  | { readonly type: 'hear-reports'; readonly isWanted: boolean };
-
 export interface MulticastStatus {
   /** The groups that have listeners, sorted by address. */
   readonly groups: readonly MulticastGroupStatus[];
@@ -74,8 +64,14 @@ interface MulticastGroupStatus {
 export interface MulticastTableDeps extends GroupSubscriptionTableDeps {
   /** Returns all hosts in the topology, including this host. */
   readonly hosts: () => Iterable<PeerName>;
-  /** Receives actions synchronously. */
-  readonly onAction: (action: MulticastAction) => void;
+  /** Is called synchronously. */
+  readonly dataPlane: {
+    sendMulticastQuery(question: MulticastMembershipQuery): void;
+    /** If `macs` is null, the host receives all groups. */
+    setGroups(host: PeerName, macs: readonly Mac[] | null): void;
+    /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
+    setReportDelivery(isWanted: boolean): void;
+  };
 }
 
 export class MulticastTable {
@@ -106,7 +102,7 @@ export class MulticastTable {
     this.#subscriptions = new GroupSubscriptionTable(deps, (host, needs) => {
       const macs =
         needs === null || typeof needs === 'string' ? null : [...needs].map(multicastGroupToMac);
-      this.#deps.onAction({ type: 'needs', host, macs });
+      deps.dataPlane.setGroups(host, macs);
     });
   }
 
@@ -194,12 +190,12 @@ export class MulticastTable {
     this.#schedulePublish(nowMs);
     let question = this.#localListeners.pollQuery();
     for (; question !== null; question = this.#localListeners.pollQuery()) {
-      this.#deps.onAction({ type: 'ask', question });
+      this.#deps.dataPlane.sendMulticastQuery(question);
     }
     const isWanted = this.#localListeners.hasRouter;
     if (isWanted === this.#deliversReports) return;
     this.#deliversReports = isWanted;
-    this.#deps.onAction({ type: 'hear-reports', isWanted });
+    this.#deps.dataPlane.setReportDelivery(isWanted);
   }
 
   #publish(nowMs: number): void {

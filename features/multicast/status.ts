@@ -43,7 +43,7 @@ export function buildMulticastReport(
       reason === 'multicast-limit' ? [[port, frames]] : [],
     ),
   );
-  const groups = new Map<string, { -readonly [K in keyof GroupReport]: GroupReport[K] }>(
+  const groups = new Map<string, GroupReport>(
     status.groups.map(({ group, listeners }) => [
       group,
       {
@@ -106,7 +106,7 @@ export function registerMulticastMetrics(metrics: ReportMetrics<RouterStatusRepo
   });
 }
 
-type GroupSenderReport = MulticastStatusReport['groups'][number]['senders'][number];
+type GroupSenderReport = GroupReport['senders'][number];
 
 function groupsOf(report: RouterStatusReport): MulticastStatusReport['groups'] {
   return report.WeaveNet?.multicast?.groups ?? [];

@@ -140,9 +140,7 @@ export class BridgePortTracker {
       port: this.#nicPorts.get(mac),
       labels: this.#localNames.vmLabelsOf(vmIdForMac(parseMac(mac))),
       isVm: true,
-      addresses: cidrs
-        .map((cidr) => parseCidr(cidr).address)
-        .filter((address) => !taken.has(address)),
+      addresses: toAddresses(cidrs).filter((address) => !taken.has(address)),
     }));
   }
 }

@@ -23,7 +23,14 @@ import {
   renderRule,
 } from '../../host/filter/filter-rule.js';
 import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
-import { IIF, type NftTableSpec, OIF, toIndexKey } from '../../host/firewall/nft-table-spec.js';
+import {
+  IIF,
+  type NftChains,
+  type NftSets,
+  type NftTableSpec,
+  OIF,
+  toIndexKey,
+} from '../../host/firewall/nft-table-spec.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import {
   ALLOW_RULES_NFT_TABLE,
@@ -158,10 +165,7 @@ const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
   FAMILIES.map((family) => rule(ipKeyword(family), family));
 const shortHash = (end: string): string => hashForNftName(end).slice(0, 12);
 
-type Sets = NftTableSpec['sets'];
-type Chains = NftTableSpec['chains'];
-
-function addressSets(name: string, all: Iterable<Ip>): Sets {
+function addressSets(name: string, all: Iterable<Ip>): NftSets {
   const addresses = [...all];
   return Object.fromEntries(
     FAMILIES.map((family) => [
@@ -178,15 +182,14 @@ export function compileAllowTables(
   evaluator: RuleEvaluator,
   state: AllowRuleCompilerInput,
 ): readonly NftTableSpec[] {
-  const sources = [...new Set(evaluator.rules.map(({ from }) => from))].filter(isNamedEndpoint);
+  const { namedSources: sources, namedTargets } = evaluator;
   const sourceAddresses = sources.flatMap((name) => [...evaluator.trustedAddresses(name)]);
   const protectedPorts = state.ports.filter((port) => evaluator.targetsOf(port).length > 0);
   const protectedHost =
     state.hostIdentity !== null && evaluator.targetsOf(state.hostIdentity).length > 0
       ? [state.hostIdentity]
       : [];
-  const namedTargets = evaluator.targets.filter(isNamedEndpoint);
-  const sets: Sets = Object.assign(
+  const sets: NftSets = Object.assign(
     addressSets('protected', [
       ...sourceAddresses,
       ...[...protectedPorts, ...protectedHost].flatMap((target) => target.addresses),
@@ -195,7 +198,7 @@ export function compileAllowTables(
       addressSets(`from-${shortHash(name)}-`, evaluator.trustedAddresses(name)),
     ),
   );
-  const targetSets = (addressesOf: (to: string) => Ip[]): Sets =>
+  const targetSets = (addressesOf: (to: string) => Ip[]): NftSets =>
     Object.assign(
       addressSets('targets', namedTargets.flatMap(addressesOf)),
       ...namedTargets.map((to) => addressSets(`to-${shortHash(to)}-`, addressesOf(to))),
@@ -266,7 +269,7 @@ const matchNetwork = (network: Cidr): string =>
  * is one `allow-…` chain for each rule target. The `by-address` chain selects the `allow-…` chain
  * by destination address, for targets that don't have their own bridge port.
  */
-function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): Chains {
+function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): NftChains {
   const allowChains = evaluator.targets.map((to) => {
     const rules = evaluator.rules
       .filter((rule) => rule.to === to && !evaluator.deniesAll)
@@ -340,7 +343,7 @@ const filterRules = (targets: readonly string[]): string[] => [
  * LANs, which never crosses the bridge. The LAN is matched by interface, so that a machine cannot
  * evade the rules by using an address from elsewhere.
  */
-function betweenLansChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): Chains {
+function betweenLansChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): NftChains {
   const served = routes.filter(({ isServedLocally }) => isServedLocally);
   const lans = served.map(({ network }) => formatCidr(network));
   const devices = new Set(served.flatMap(({ unmasqueradedDevice }) => unmasqueradedDevice ?? []));
@@ -369,8 +372,8 @@ function betweenLansChains(evaluator: RuleEvaluator, routes: readonly RoutedNetw
 function hostTable(
   evaluator: RuleEvaluator,
   state: AllowRuleCompilerInput,
-  sets: Sets,
-  chains: Chains,
+  sets: NftSets,
+  chains: NftChains,
   routed: LanAntiSpoofingRules,
 ) {
   const { bridge, hostIdentity, dnsPort, hasConntrackLabels } = state;
@@ -512,8 +515,8 @@ function hostTable(
 function portTable(
   evaluator: RuleEvaluator,
   state: AllowRuleCompilerInput,
-  sets: Sets,
-  chains: Chains,
+  sets: NftSets,
+  chains: NftChains,
   routed: LanAntiSpoofingRules,
 ) {
   const { ports, hostIdentity, hasBridgeConntrack } = state;

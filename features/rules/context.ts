@@ -4,7 +4,7 @@ import type { HostContext } from '../../host/context.js';
 import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { type Ip, parseCidr } from '../../lib/core/ip.js';
+import type { Ip } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { NameService } from '../../workloads/names/name-service.js';
@@ -46,8 +46,7 @@ export const getHostIdentity = (context: RulesContext): AllowRuleIdentity => ({
 });
 
 export function listHostAddresses({ host, hostDeps }: EnforcementContext): Ip[] {
-  const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  return hostDeps.ipv6Mapping.withDerived(exposed).map(({ address }) => address);
+  return hostDeps.ipv6Mapping.withDerived(host.exposedCidrs()).map(({ address }) => address);
 }
 
 /** Returns the DNS entries that hold the IPv4 addresses of hosts. */

@@ -6,7 +6,7 @@
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { isContainerId } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { type Cidr, getAddressBitLength, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
+import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import { getHostIdentity, type RulesContext, type WithDns } from './context.js';
@@ -125,12 +125,9 @@ function listKnownNetworks({ config, names, lans, host, hostDeps }: WithDns<Rule
   const named = [...names.table.all()]
     .filter(isLiveNameEntry)
     .flatMap(({ data }) => parseIpOrNull(data) ?? [])
-    .map((address) => ({ address, prefixLength: getAddressBitLength(address) }));
-  const subnets = [
-    ...host.exposures().map(({ cidr }) => cidr),
-    ...[...lans.directory.listOffers().values()].flat(),
-  ];
-  const networks = [config.ipam?.universe ?? [], subnets.map(parseCidr)].flat();
+    .map(toHostCidr);
+  const offered = [...lans.directory.listOffers().values()].flat().map(parseCidr);
+  const networks = [config.ipam?.universe ?? [], host.exposedCidrs(), offered].flat();
   return [...networks.flatMap((network) => hostDeps.ipv6Mapping.withDerived([network])), ...named];
 }
 

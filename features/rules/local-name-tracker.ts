@@ -21,7 +21,7 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { longSuffixOf } from '../../workloads/names/vm-name-registrar.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
-import { isNamedEndpoint, stripDnsDomain } from './rule.js';
+import { stripDnsDomain } from './rule.js';
 import { isAddressRecord, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './rule-name-notices.js';
 import type { FormerName, RuleNamesState } from './state.js';
@@ -348,8 +348,7 @@ const namesOf = (id: string, { table, domain }: LocalNamesContext): string[] => 
 /** Returns the VMs on other hosts whose DNS name is the target of a rule, keyed by VM ID. */
 function findRemoteVms({ evaluator, domain, publishers }: LocalNamesContext) {
   const rankOf = (origin: PeerName): number => Number(publishers.hasRole(origin, null));
-  const entries = evaluator.targets
-    .filter(isNamedEndpoint)
+  const entries = evaluator.namedTargets
     .flatMap((target) => evaluator.entriesOf(target))
     .filter((entry) => isDnsNameChosenByVm(entry) && entry.origin !== publishers.self)
     // The last entry for a VM wins, and a worker's must not displace an admin's.

@@ -73,8 +73,7 @@ export class RuleDiagnostics {
           running.has(port.index) ? { ...port, portIndex: port.index } : [],
         ),
       ];
-      const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-      const sources = chooseProbeSources(exposed, hostDeps.ipv6Mapping);
+      const sources = chooseProbeSources(host.exposedCidrs(), hostDeps.ipv6Mapping);
       const probes = planTargetProbes(targets, evaluator, sources, config.dns?.listen.clientPort);
       return await runTargetProbes(probes, this.#context);
     });

@@ -19,7 +19,7 @@ import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-t
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { errorText } from '../../lib/core/errors.js';
-import { cidrContains, type Ip, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { cidrContains, type Ip } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { listBridgePortNames } from '../../workloads/registry/registry-runner.js';
@@ -39,7 +39,7 @@ import {
   type WithDns,
 } from './context.js';
 import type { DenialCounter } from './metrics.js';
-import { type AllowRule, isNamedEndpoint } from './rule.js';
+import type { AllowRule } from './rule.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
 import type { RuleNameTracker } from './rule-name-tracker.js';
@@ -282,7 +282,7 @@ export class AllowRuleEnforcer {
 
   /** Records the sources' addresses, and returns those that a peer may wrongly still allow. */
   #trackSources(evaluator: RuleEvaluator): Ip[] {
-    for (const name of new Set(this.#rules.map(({ from }) => from).filter(isNamedEndpoint))) {
+    for (const name of evaluator.namedSources) {
       for (const address of evaluator.trustedAddresses(name))
         this.#seenSources.set(`${name} ${address}`, { name, address });
     }
@@ -309,7 +309,7 @@ export class AllowRuleEnforcer {
     );
     if (removedAddresses.length > 0) this.#conntrackFlusher.flush(new Set(removedAddresses));
     this.#lastPorts = found.ports;
-    const overlay = host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
+    const overlay = host.exposedCidrs();
     const hostAddresses = listHostAddresses(this.#context);
     return compileAllowTables(evaluator, {
       bridge: config.bridge,

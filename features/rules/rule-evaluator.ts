@@ -12,6 +12,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
@@ -98,6 +99,9 @@ const MAX_ALIASES = 4;
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
   readonly targets: readonly string[];
+  /** The distinct sources and targets that are DNS names. */
+  readonly namedSources: readonly string[];
+  readonly namedTargets: readonly string[];
   /** Whether an unreadable rule could restrict anything, so that no connection is allowed. */
   readonly deniesAll: boolean;
   readonly #names: DnsNameLookup;
@@ -122,6 +126,8 @@ export class RuleEvaluator {
     this.#policy = policy;
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
+    this.namedSources = [...new Set(rules.map(({ from }) => from))].filter(isNamedEndpoint);
+    this.namedTargets = this.targets.filter(isNamedEndpoint);
     this.deniesAll = this.targets.includes(EVERY_TARGET);
     this.#names = names;
     this.#derivedIpv6 = ipv6Mapping;
@@ -194,13 +200,11 @@ export class RuleEvaluator {
   #matchesNamed(name: string): readonly TargetMatch[] {
     const rankOf = (alias: DnsNameEntry) => this.#policy.rankOf(alias, null);
     this.#matchesByName ??= groupPairs(
-      this.targets
-        .filter(isNamedEndpoint)
-        .flatMap((target) =>
-          [...this.#followAliases(target, rankOf, true)].map(
-            ([name, rank]) => [name, { target, rank }] as const,
-          ),
+      this.namedTargets.flatMap((target) =>
+        [...this.#followAliases(target, rankOf, true)].map(
+          ([name, rank]) => [name, { target, rank }] as const,
         ),
+      ),
     );
     return this.#matchesByName.get(name) ?? [];
   }
@@ -208,7 +212,7 @@ export class RuleEvaluator {
   /** The named targets that match each address, ignoring names that VMs chose for themselves. */
   get namedAddresses(): ReadonlyMap<Ip, readonly TargetMatch[]> {
     this.#matchesByAddress ??= groupPairs(
-      this.targets.filter(isNamedEndpoint).flatMap((target) =>
+      this.namedTargets.flatMap((target) =>
         this.targetEntriesOf(target)
           .filter(({ entry }) => !isDnsNameChosenByVm(entry))
           .flatMap(({ entry, rank }) =>
@@ -293,15 +297,16 @@ export class RuleEvaluator {
    * chose for themselves are ignored.
    */
   trustedAddresses(name: string): ReadonlySet<Ip> {
-    const addresses =
-      this.#trustedAddresses.get(name) ??
-      new Set(
-        this.addressesOf(
-          this.sourceNamesOf(name).flatMap((alias) => this.#policy.sourceRecordsOf(alias)),
+    return getOrInsert(
+      this.#trustedAddresses,
+      name,
+      () =>
+        new Set(
+          this.addressesOf(
+            this.sourceNamesOf(name).flatMap((alias) => this.#policy.sourceRecordsOf(alias)),
+          ),
         ),
-      );
-    this.#trustedAddresses.set(name, addresses);
-    return addresses;
+    );
   }
 
   /**
@@ -416,11 +421,7 @@ export class RuleEvaluator {
 
 function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
   const groups = new Map<K, V[]>();
-  for (const [key, value] of pairs) {
-    const group = groups.get(key) ?? [];
-    group.push(value);
-    groups.set(key, group);
-  }
+  for (const [key, value] of pairs) getOrInsert(groups, key, () => []).push(value);
   return groups;
 }
 

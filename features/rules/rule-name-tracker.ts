@@ -488,7 +488,7 @@ export class RuleNameTracker {
         return policy.rankOf(entry, address);
       },
     });
-    const targets = evaluator.targets.filter(isNamedEndpoint);
+    const targets = evaluator.namedTargets;
     for (const target of targets) {
       evaluator.targetEntriesOf(target);
       evaluator.targetsNamed(target);

@@ -9,14 +9,14 @@ import { RequestError } from '../../lib/core/errors.js';
 import {
   type Cidr,
   formatCidr,
-  getAddressBitLength,
   networkOf,
   parseCidr,
   parseIpOrNull,
+  toHostCidr,
 } from '../../lib/core/ip.js';
 import {
-  createValidatorFromParser,
   escapeUnprintable,
+  parseOrNull,
   truncateForErrorMessage,
 } from '../../lib/core/untrusted-text.js';
 import type { PolicyEntry } from '../../mesh/members/trust-record.js';
@@ -85,9 +85,9 @@ export function parseRule(source: string, target: string, domain = ROOT_DOMAIN):
 
 function parseRuleEndpoint(text: string, domain: string): string {
   const ip = parseIpOrNull(text);
-  const cidr = ip === null ? text : `${ip}/${getAddressBitLength(ip)}`;
-  if (cidr.includes('/') && createValidatorFromParser(parseCidr)(cidr)) {
-    const network = networkOf(parseCidr(cidr));
+  const cidr = ip === null ? parseOrNull(parseEndpointCidr, text) : toHostCidr(ip);
+  if (cidr !== null) {
+    const network = networkOf(cidr);
     if (!isUnicastNetwork(network))
       throw invalid(`${text} is not a valid unicast address or network`);
     if (network.prefixLength > 0) return formatCidr(network);
@@ -101,7 +101,7 @@ function parseRuleEndpoint(text: string, domain: string): string {
       `a name in a rule is limited to ${MAX_NAME_CHARS} characters without the domain; give "${truncateForErrorMessage(text)}" a shorter alias`,
     );
   }
-  if (!/^(?![\d.]+$)\w[\w.-]*$/.test(name) || !createValidatorFromParser(parseHostName)(text)) {
+  if (!/^(?![\d.]+$)\w[\w.-]*$/.test(name) || parseOrNull(parseHostName, text) === null) {
     throw invalid(
       `expected a name, an address or a network, got "${truncateForErrorMessage(text)}"`,
     );
@@ -146,9 +146,7 @@ export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
  */
 export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
-  const rule = createValidatorFromParser(() => parseRule(source, target))(text)
-    ? parseRule(source, target)
-    : null;
+  const rule = parseOrNull((from) => parseRule(from, target), source);
   return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
 }
 
@@ -175,15 +173,6 @@ export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
     .sort((a, b) =>
       `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
     );
-
-/** Formats a rule as the arguments of `weave allow`, such as `web db:53/udp`. */
-export function formatRuleArguments({ from, to, ports }: AllowRule): string {
-  if (ports === null) return `${from} ${to}`;
-  const protocol = ports.protocol === 'TCP' ? '' : `/${ports.protocol.toLowerCase()}`;
-  const service = `:${formatPortRange(ports)}${protocol}`;
-  // The quotes keep the shell from expanding the brackets around an IPv6 network.
-  return to.includes(':') ? `${from} '[${to}]${service}'` : `${from} ${to}${service}`;
-}
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */
 export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>
@@ -247,11 +236,13 @@ function splitFields(content: string): [from: string, to: string] {
  * external hostnames while nothing has them.
  * @param domain The network's DNS domain, which ends with a dot.
  */
-export function formatRuleFileLine(rule: AllowRule, domain: string): string {
+export function formatRuleFileLine({ from, to, ports }: AllowRule, domain: string): string {
   const qualify = (name: string): string =>
     isDottedName(name) ? `${name}.${domain}`.replace(/\.+$/, '') : name;
-  const qualified = { ...rule, from: qualify(rule.from), to: qualify(rule.to) };
-  return formatRuleArguments(qualified).replaceAll("'", '');
+  if (ports === null) return `${qualify(from)} ${qualify(to)}`;
+  const host = to.includes(':') ? `[${to}]` : qualify(to);
+  const protocol = ports.protocol === 'TCP' ? '' : `/${ports.protocol.toLowerCase()}`;
+  return `${qualify(from)} ${host}:${formatPortRange(ports)}${protocol}`;
 }
 
 export const formatRuleFile = (rules: readonly AllowRule[], domain: string): string =>

@@ -16,7 +16,6 @@ import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { RULE_NAME_IGNORED } from './problems.js';
-import { isNamedEndpoint } from './rule.js';
 import {
   type DnsNameLookup,
   isAddressRecord,
@@ -63,9 +62,10 @@ export class SourceNameOwners {
   }
 
   update(evaluator: RuleEvaluator, names: DnsNameLookup): void {
-    const sources = [...new Set(evaluator.rules.map(({ from }) => from))].filter(isNamedEndpoint);
     const owners = new Map<string, PeerName | null>();
-    for (const name of sources.flatMap((source) => evaluator.sourceNamesOf(source))) {
+    for (const name of evaluator.namedSources.flatMap((source) =>
+      evaluator.sourceNamesOf(source),
+    )) {
       const holders = holdersOf(name, names);
       const saved = names.table.guard?.ownerOf(`${name}.${names.domain}`) ?? this.#owners.get(name);
       const [first] = holders;

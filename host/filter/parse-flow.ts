@@ -3,6 +3,8 @@
  * TCP, UDP or SCTP ports.
  * Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
+
+import { viewOf } from '../../lib/core/bytes.js';
 import { IPV6_OPTION_HEADERS, type Ip, ipFromBytes } from '../../lib/core/ip.js';
 
 /**
@@ -101,6 +103,3 @@ function flow(number: number, source: Ip, destination: Ip, transport: Uint8Array
     opensConnection: protocol !== 'TCP' || (flags & 0x12) === 0x02,
   };
 }
-
-const viewOf = (bytes: Uint8Array): DataView =>
-  new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);

@@ -8,6 +8,7 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { closeSync } from 'node:fs';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { type Cidr, parseCidr } from '../../lib/core/ip.js';
@@ -287,11 +288,7 @@ export const nftTool = {
    * function that stops watching.
    */
   watch: (netns: NetnsHandle, tables: readonly NftTableName[], onChanged: () => void) => {
-    let changes = watched.get(netns.inode);
-    if (changes === undefined) {
-      changes = new ExternalChangeWatcher();
-      watched.set(netns.inode, changes);
-    }
+    const changes = getOrInsert(watched, netns.inode, () => new ExternalChangeWatcher());
     return changes.listen(netns, { tables, onChanged });
   },
 

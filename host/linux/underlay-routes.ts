@@ -14,13 +14,14 @@ import {
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   type Endpoint,
   FAMILIES,
   type Family,
   formatCidr,
-  getAddressBitLength,
   ipFamily,
   isLinkLocal,
+  toHostCidr,
 } from '../../lib/core/ip.js';
 import { MAX_LANES } from '../../lib/core/limits.js';
 import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
@@ -190,11 +191,7 @@ const rulesOver = (
 
 const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean =>
   isLinkLocal(destination) ||
-  plan.overlayNetworks.some(
-    (network) =>
-      network.prefixLength <= destination.prefixLength &&
-      cidrContains(network, destination.address),
-  );
+  plan.overlayNetworks.some((network) => cidrCovers(network, destination));
 
 /**
  * The next hop of an `unreachable` route, which has no device or gateway. The underlay table ends
@@ -216,7 +213,7 @@ const listUnderlayAddresses = (
         cidr.interfaceIndex !== LOOPBACK && underlay.has(cidr.interfaceIndex) && !isLinkLocal(cidr),
     )
     .slice(0, MAX_OWN_ADDRESSES)
-    .map(({ address }) => ({ address, prefixLength: getAddressBitLength(address) }));
+    .map(({ address }) => toHostCidr(address));
 
 /** Returns the ranges of local ports on which the router listens and from which it sends UDP. */
 export function listMeshSourcePorts(meshPort: number): readonly [PortRange, ...PortRange[]] {
@@ -245,7 +242,7 @@ function dialledDestinations(
     const peers = peerEndpoints
       .filter(({ ip }) => ipFamily(ip) === family)
       .map(({ ip, port }) => ({
-        destination: { address: ip, prefixLength: getAddressBitLength(ip) },
+        destination: toHostCidr(ip),
         ...toPort(port),
       }));
     return [toPort(DEFAULT_MESH_PORT), ...peers];

@@ -3,6 +3,7 @@
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   cidrsOverlap,
   formatCidr,
   getAddressBitLength,
@@ -147,11 +148,7 @@ export function describeRoutesShadowingOverlay(
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
   return networks.flatMap(([shown, cidr]) =>
     otherRoutes
-      .filter(
-        ({ destination }) =>
-          destination.prefixLength >= cidr.prefixLength &&
-          cidrContains(networkOf(cidr), destination.address),
-      )
+      .filter(({ destination }) => cidrCovers(cidr, destination))
       .slice(0, MAX_SHOWN)
       .map(({ destination, device }) => {
         const range = formatRouteDestination(destination);

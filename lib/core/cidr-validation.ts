@@ -3,14 +3,15 @@ import { RequestError } from './errors.js';
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   cidrsOverlap,
   formatCidr,
-  getAddressBitLength,
   type Ip,
   isIpv6,
   networkOf,
   parseCidr,
   parseIpOrNull,
+  toHostCidr,
 } from './ip.js';
 import { toIpv4 } from './numeric-ipv4.js';
 
@@ -29,10 +30,8 @@ const RESERVED: readonly (readonly [Cidr, string])[] = [
 const NON_UNICAST_RANGES = [MULTICAST_NETWORK, '240.0.0.0/4', 'ff00::/8'].map(parseCidr);
 
 /** Returns whether a network can contain unicast source addresses. */
-export const isUnicastNetwork = ({ address, prefixLength }: Cidr): boolean =>
-  !NON_UNICAST_RANGES.some(
-    (network) => prefixLength >= network.prefixLength && cidrContains(network, address),
-  );
+export const isUnicastNetwork = (network: Cidr): boolean =>
+  !NON_UNICAST_RANGES.some((range) => cidrCovers(range, network));
 
 /**
  * Parses a unicast IP address. Returns null if the string is invalid, or is a multicast or reserved
@@ -40,9 +39,7 @@ export const isUnicastNetwork = ({ address, prefixLength }: Cidr): boolean =>
  */
 export function parseUnicastIpOrNull(text: string): Ip | null {
   const ip = parseIpOrNull(text);
-  return ip !== null && isUnicastNetwork({ address: ip, prefixLength: getAddressBitLength(ip) })
-    ? ip
-    : null;
+  return ip !== null && isUnicastNetwork(toHostCidr(ip)) ? ip : null;
 }
 
 /**

@@ -103,6 +103,12 @@ export function formatCidr(cidr: Cidr): string {
 /** Returns the address part of text such as `10.32.0.1/12`, without validating it. */
 export const stripPrefixLength = (cidr: string): string => cidr.replace(/\/.*/, '');
 
+/** Returns the /32 or /128 network that contains only this address. */
+export const toHostCidr = (address: Ip): Cidr => ({
+  address,
+  prefixLength: getAddressBitLength(address),
+});
+
 /** Returns the network of a CIDR by clearing its host bits. */
 export function networkOf({ address, prefixLength }: Cidr): Cidr {
   const bytes = ipBytes(address);
@@ -122,6 +128,10 @@ export function cidrContains(network: Cidr, address: Ip): boolean {
     return ((byte ^ (b[index] ?? 0)) & mask(network.prefixLength, index)) === 0;
   });
 }
+
+/** Returns whether every address of `inner` is in `outer`. */
+export const cidrCovers = (outer: Cidr, inner: Cidr): boolean =>
+  outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
 
 /** Returns whether two networks have any address in common. */
 export function cidrsOverlap(a: Cidr, b: Cidr): boolean {

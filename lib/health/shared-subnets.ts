@@ -9,11 +9,10 @@ import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
+import { formatUniqueSubnets } from '../core/cidr-validation.js';
 import {
   type Cidr,
   cidrContains,
-  formatCidr,
-  networkOf,
   parseCidr,
   parseIpOrNull,
   stripPrefixLength,
@@ -27,12 +26,8 @@ const MAX_REPORTED_RULES = 5;
 /** Maximum number of replicas at each end of a rule that is checked. All pairs are compared. */
 const MAX_COMPARED_REPLICAS = 32;
 
-const listSubnets = (cidrs: readonly Cidr[]): string[] => [
-  ...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr)))),
-];
-
 const explainNoSharedSubnet = (from: readonly Cidr[], to: readonly Cidr[]): string =>
-  `they are in different subnets (${listSubnets(from).join(', ')} and ${listSubnets(to).join(', ')}), and hosts do not route between overlay subnets`;
+  `they are in different subnets (${formatUniqueSubnets(from).join(', ')} and ${formatUniqueSubnets(to).join(', ')}), and hosts do not route between overlay subnets`;
 
 const areInSharedSubnet = (a: Cidr, b: Cidr): boolean =>
   cidrContains(a, b.address) && cidrContains(b, a.address);
@@ -129,7 +124,8 @@ function explainClosed(
   const closed = (report.WeaveNet?.docker?.networks ?? []).flatMap(({ isClosed, subnet }) =>
     isClosed ? subnet : [],
   );
-  if (cidrs.length === 0 || listSubnets(cidrs).some((each) => !closed.includes(each))) return null;
+  if (cidrs.length === 0 || formatUniqueSubnets(cidrs).some((each) => !closed.includes(each)))
+    return null;
   // A host reaches its own containers. Only the local host's routes are known.
   const owner = report.DNS?.Entries?.find(({ Address }) => Address === destination.address)?.Origin;
   const own = hostAddressesOf(owner ?? null);
@@ -164,7 +160,7 @@ export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
   const { rules: section, containers = [] } = report.WeaveNet ?? {};
   if (section === undefined) return [];
   // Most networks have one subnet, and need no list of workloads.
-  if (listSubnets(containers.flatMap(({ cidrs }) => cidrs ?? []).map(parseCidr)).length < 2)
+  if (formatUniqueSubnets(containers.flatMap(({ cidrs }) => cidrs ?? []).map(parseCidr)).length < 2)
     return [];
   const byName = new Map<string, Set<Workload>>();
   for (const workload of listWorkloads(report, [])) {

@@ -1,4 +1,5 @@
 /** Derives from the options which peers this router dials, and what it offers and requires. */
+import { isDeepStrictEqual } from 'node:util';
 import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
 import { isGuessablePsk } from '../../lib/core/crypto/network-password.js';
 import { formatCidr } from '../../lib/core/ip.js';
@@ -45,9 +46,7 @@ export function shouldReuseStoredPeers({
   shouldResume,
   stored,
 }: InitialPeerSelectionInput): boolean {
-  const same =
-    given.length === stored.given.length && given.every((text, i) => text === stored.given[i]);
-  return shouldResume || same;
+  return shouldResume || isDeepStrictEqual(given, stored.given);
 }
 
 /**

@@ -15,6 +15,7 @@ import type {
   PeerStatusReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { formatMac } from '../../lib/core/mac.js';
 import {
   formatPeerName,
@@ -197,14 +198,7 @@ function unicastRoutes(mesh: MeshStatus): MeshRouterReport['UnicastRoutes'] {
  */
 function broadcastRoutes(mesh: MeshStatus): MeshRouterReport['BroadcastRoutes'] {
   const texts = new Map<PeerName, string>();
-  const textOf = (name: PeerName): string => {
-    let text = texts.get(name);
-    if (text === undefined) {
-      text = formatPeerName(name);
-      texts.set(name, text);
-    }
-    return text;
-  };
+  const textOf = (name: PeerName): string => getOrInsert(texts, name, () => formatPeerName(name));
   return mesh.routes.broadcast.map((route) => ({
     Source: textOf(route.source),
     Via: route.via.map(textOf),

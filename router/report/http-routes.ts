@@ -7,6 +7,7 @@
 import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
+import { memoise } from '../../lib/core/caches.js';
 import { RequestError } from '../../lib/core/errors.js';
 import {
   type HttpRequest,
@@ -107,28 +108,12 @@ function statusRoutes(reporter: ReportProvider): Route[] {
   ];
 }
 
-/**
- * Wraps a function that renders the status report as text, and caches its result for each report
- * object. Concurrent requests share one report object, so the text is rendered only once.
- */
-function memoisePerReport<Text>(
-  render: (report: RouterStatusReport) => Text,
-): (report: RouterStatusReport) => Text {
-  const texts = new WeakMap<RouterStatusReport, { readonly text: Text }>();
-  return (report) => {
-    const made = texts.get(report) ?? { text: render(report) };
-    texts.set(report, made);
-    return made.text;
-  };
-}
-
-const jsonOf = memoisePerReport(async (report) =>
+// Concurrent requests share one report object, so each view of it is rendered only once.
+const jsonOf = memoise(async (report: RouterStatusReport) =>
   Buffer.concat(await mapInTimeSlices(splitReportJson(report, 4), (text) => Buffer.from(text))),
 );
-const mainView = memoisePerReport(renderStatus);
-const views = [...statusViewRenderers].map(
-  ([name, render]) => [name, memoisePerReport(render)] as const,
-);
+const mainView = memoise(renderStatus);
+const views = [...statusViewRenderers].map(([name, render]) => [name, memoise(render)] as const);
 
 /** Many requests can wait for one report, so their templates take turns. */
 const templateQueue = new FairQueue();

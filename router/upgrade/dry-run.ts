@@ -16,7 +16,7 @@ import { listStateFiles } from '../../lib/api/io/state-files.js';
 import { RouterClient } from '../../lib/api/router-client.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
-import { getAddressBitLength, type Ip, isLinkLocal } from '../../lib/core/ip.js';
+import { type Ip, isLinkLocal, toHostCidr } from '../../lib/core/ip.js';
 import { listLocalAddresses, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { withNewNetns } from '../../lib/sys/netns.js';
 import { PASSWORD_ENV_VAR_NAME } from '../options/load-password.js';
@@ -137,7 +137,7 @@ function addLoopbackAddresses(addresses: readonly Ip[]): void {
     netlink.setUp(index);
     for (const address of new Set(addresses)) {
       if (isLinkLocal({ address }) || /^(127\.|::1$)/.test(address)) continue;
-      netlink.addAddress(index, { address, prefixLength: getAddressBitLength(address) });
+      netlink.addAddress(index, toHostCidr(address));
     }
   });
 }

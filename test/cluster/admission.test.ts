@@ -30,7 +30,7 @@ import {
   type ServiceEndpointSlice,
 } from '../../features/kubernetes/second-network/endpoint-slices.js';
 import { LocalPodCache } from '../../features/kubernetes/second-network/local-pod-cache.js';
-import { PodApi } from '../../features/kubernetes/second-network/pod-api.js';
+import { setPodCondition } from '../../features/kubernetes/second-network/pod-api.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';
@@ -445,7 +445,6 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const service = { namespace: 'default', name: 'db', uid: 'u', selectorLabels: [] };
     const services = [{ ...service, publishesNotReadyAddresses: true }];
 
-    const conditions = new PodApi(own.client, 'node-1');
     const writer = new EndpointSliceWriter(own.client, 'node-1');
     const readNode = async (name: string) => {
       const text = await cluster.kubectlOk('get', 'node', name, '-o', 'json');
@@ -483,7 +482,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };
     // The first manifest's policies reject this write until the API server has replaced them.
     await waitFor('the policies of the second manifest', LIMIT_MS, async () => {
-      await conditions.setCondition(find('mine'), buildPodConnectedCondition([]));
+      await setPodCondition(own.client, find('mine'), buildPodConnectedCondition([]));
       return true;
     });
     await foreignWriter.write(foreign);
@@ -508,7 +507,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
         createWith({ ownerReferences: [...slice.metadata.ownerReferences, OWNER] }),
         ...(await commonAttacks(own, unbound)),
         ...podAttacks(own, '/api/v1/namespaces/default/pods/mine'),
-        () => conditions.setCondition(find('foreign'), buildPodConnectedCondition([])),
+        () => setPodCondition(own.client, find('foreign'), buildPodConnectedCondition([])),
         // A slice with ports would attract the service's traffic to the pod.
         () => write({ ...slice, ports: [{ port: 80, protocol: 'TCP' }] }),
         () => write({ ...slice, metadata: { ...slice.metadata, labels } }),
@@ -519,9 +518,23 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       ],
       writes: [
         ...rollout.writes,
-        () => conditions.setCondition(find('mine'), buildPodNotConnectedCondition('no address')),
-        () => conditions.setCondition(find('mine'), buildPodConnectedCondition([])),
-        () => conditions.addEvent(find('mine'), 'Normal', 'NetworkLate', 'a test'),
+        () =>
+          setPodCondition(own.client, find('mine'), buildPodNotConnectedCondition('no address')),
+        () => setPodCondition(own.client, find('mine'), buildPodConnectedCondition([])),
+        () =>
+          createEvent(own.client, {
+            object: {
+              apiVersion: 'v1',
+              kind: 'Pod',
+              namespace: 'default',
+              name: 'mine',
+              uid: find('mine').uid,
+            },
+            type: 'Normal',
+            reason: 'NetworkLate',
+            message: 'a test',
+            nodeName: 'node-1',
+          }),
         ...[connected('mine', '10.32.0.5'), connected('mine', '10.32.0.6', 'fd00::1')].map(
           (member) => () => writer.write(slices(member)),
         ),

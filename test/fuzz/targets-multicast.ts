@@ -11,7 +11,6 @@ import {
   type MulticastSubscription,
 } from '../../features/multicast/group-subscriptions.js';
 import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.js';
-import type { MulticastAction } from '../../features/multicast/multicast-table.js';
 import { MulticastTable } from '../../features/multicast/multicast-table.js';
 import { fromHex } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
@@ -84,13 +83,17 @@ const pages: FuzzTarget = {
       wallMs: () => 0,
       countEvent: () => {},
     });
-    const onAction = (action: MulticastAction): void => {
-      if (action.type === 'needs' && action.host === SELF)
-        throw new Error('a remote record changed the local groups');
+    const setGroups = (host: PeerName): void => {
+      if (host === SELF) throw new Error('a remote record changed the local groups');
     };
     const table = new MulticastTable(
       SELF,
-      { records, hosts: () => [SELF, OTHER], uidOf: () => 5n, onAction },
+      {
+        records,
+        hosts: () => [SELF, OTHER],
+        uidOf: () => 5n,
+        dataPlane: { setGroups, sendMulticastQuery() {}, setReportDelivery() {} },
+      },
       0,
     );
     try {

@@ -5,8 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { MulticastAction } from '../../features/multicast/multicast-table.js';
-import { MulticastTable } from '../../features/multicast/multicast-table.js';
+import {
+  MulticastTable,
+  type MulticastTableDeps,
+} from '../../features/multicast/multicast-table.js';
 import type { Mac } from '../../lib/core/mac.js';
 import {
   type MulticastGroup,
@@ -69,14 +71,16 @@ class Host {
     const { peers } = mesh.topology;
     const uidOf = (host: PeerName): bigint | null => peers.get(host)?.uid ?? null;
     const deps = { records: mesh.records, hosts: () => peers.keys(), uidOf };
-    const onAction = (action: MulticastAction): void => {
-      if (action.type === 'ask') this.#answer(action.question.group);
-      if (action.type !== 'needs') return;
-      this.#path?.plane.setMulticastSubscriptions(action.host, action.macs);
-      if (action.macs === null) this.needs.delete(action.host);
-      else this.needs.set(action.host, new Set(action.macs));
+    const dataPlane: MulticastTableDeps['dataPlane'] = {
+      sendMulticastQuery: ({ group }) => this.#answer(group),
+      setGroups: (host, macs) => {
+        this.#path?.plane.setMulticastSubscriptions(host, macs);
+        if (macs === null) this.needs.delete(host);
+        else this.needs.set(host, new Set(macs));
+      },
+      setReportDelivery() {},
     };
-    this.table = new MulticastTable(name, { ...deps, onAction }, network.nowMs);
+    this.table = new MulticastTable(name, { ...deps, dataPlane }, network.nowMs);
     mesh.onPeersChanged(() => this.table.handlePeersChanged());
     this.node.poll(this.table, 20);
   }

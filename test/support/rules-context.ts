@@ -12,7 +12,7 @@ export const rulesContext = (given: Fake<Context> = {}): Context => ({
     ...testContext(),
     authority: {},
     names: { table: new DnsNameTable(), domain: 'weave.local.' },
-    host: { exposures: () => [], attachments: async () => [] },
+    host: { exposedCidrs: () => [], attachments: async () => [] },
     hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
     workloads: { registry: { isAttached: () => false } },
     lans: { directory: { listOffers: () => new Map(), isGatewayFor: () => false } },

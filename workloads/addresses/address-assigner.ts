@@ -186,8 +186,8 @@ export class AddressAssigner {
     const owner = {
       ident: EXPOSED_HOST_OWNER_ID,
       isWatched: false,
-      addresses: this.#exposedAddresses(),
-      readAddresses: async () => this.#exposedAddresses(),
+      addresses: host.exposedCidrs(),
+      readAddresses: async () => host.exposedCidrs(),
     };
     return await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       let changed = false;
@@ -205,7 +205,7 @@ export class AddressAssigner {
     const { host, ipam } = this.#context;
     const wanted = this.#parse(args);
     return await this.#queue.run(EXPOSED_HOST_OWNER_ID, async () => {
-      const present = this.#exposedAddresses();
+      const present = host.exposedCidrs();
       const chosen = this.#chooseAddresses(wanted, present);
       for (const cidr of chosen) {
         if (!present.includes(cidr)) this.#assertNoOtherOwner(EXPOSED_HOST_OWNER_ID, cidr);
@@ -232,10 +232,6 @@ export class AddressAssigner {
     if (current.id === id || current.portName === portName) return current;
     const text = `the name "${target}" now belongs to another workload; try again`;
     throw new RequestError('name-in-use', text, 409);
-  }
-
-  #exposedAddresses(): Cidr[] {
-    return this.#context.host.exposures().map(({ cidr }) => parseCidr(cidr));
   }
 
   #parse(args: readonly string[]): readonly AddressArgument[] {

@@ -31,12 +31,7 @@ import {
   parseIp,
 } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import {
-  formatIpv4,
-  fromNumericIpv4Cidr,
-  type Ipv4,
-  toIpv4Cidr,
-} from '../../lib/core/numeric-ipv4.js';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import type { Mesh } from '../../mesh/mesh.js';
@@ -284,9 +279,11 @@ export class AddressService {
     if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#context;
     const { log } = this.#context.env;
-    const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: fromNumericIpv4Cidr(cidr) }));
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
-    for (const { ident, address } of findAddressesNoLongerConfigured(held, used)) {
+    for (const { ident, cidr } of duplicates) {
+      const address = formatIpv4(cidr.address);
+      // An owner without an interface may be about to start, or may use the address elsewhere.
+      if (used.get(ident)?.includes(address) !== false) continue;
       if (this.client.findOwner(address) !== ident) continue;
       log.info('released an address that moved to another host', {
         address,
@@ -462,17 +459,4 @@ export async function findConfiguredAddresses(
   note(EXPOSED_HOST_OWNER_ID, (await host.bridgeState()).cidrs);
   for (const { ident, cidrs } of await host.attachments()) note(ident, cidrs);
   return used;
-}
-
-/**
- * Returns the allocated addresses that are no longer on their owner's interface. Owners without an
- * interface are skipped, because they may be about to start or may use the address elsewhere.
- */
-function findAddressesNoLongerConfigured(
-  held: readonly { readonly ident: string; readonly cidr: Cidr }[],
-  used: ReadonlyMap<string, readonly Ip[]>,
-): { readonly ident: string; readonly address: Ip }[] {
-  return held.flatMap(({ ident, cidr: { address } }) =>
-    used.get(ident)?.includes(address) === false ? [{ ident, address }] : [],
-  );
 }

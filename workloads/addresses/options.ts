@@ -146,7 +146,10 @@ export const ipamOptions = {
 };
 
 const NEED_RANGE = [
-  ...['ipalloc-range6', 'ipalloc-default-subnet', 'ipalloc-init', 'ipalloc-reclaim-after'],
+  'ipalloc-range6',
+  'ipalloc-default-subnet',
+  'ipalloc-init',
+  'ipalloc-reclaim-after',
 ];
 
 export type IpamConfig = NonNullable<ReturnType<typeof buildIpamConfig>>;

@@ -256,7 +256,7 @@ export class CniCommandHandler {
       const hostAddresses = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
         const gateway = await this.#gatewayFor(cidr, config, signal);
-        if (cidrContains(networkOf(cidr), gateway)) hostAddresses.add(gateway);
+        if (cidrContains(cidr, gateway)) hostAddresses.add(gateway);
         return gateway;
       });
       const planned = planPodRoutes(given);
@@ -314,10 +314,7 @@ export class CniCommandHandler {
     const find = (): Cidr | undefined => {
       const all = this.#network.bridgeAddresses().filter(createIpFamilyFilter(address.address));
       const hostAddresses = all.filter((cidr) => !isLinkLocal(cidr));
-      return (
-        hostAddresses.find((cidr) => cidrContains(networkOf(address), cidr.address)) ??
-        hostAddresses[0]
-      );
+      return hostAddresses.find((cidr) => cidrContains(address, cidr.address)) ?? hostAddresses[0];
     };
     let found = find();
     if (found === undefined && (!usesThirdPartyIpam || ipam !== null)) {

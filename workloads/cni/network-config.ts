@@ -332,10 +332,8 @@ export function parseRequestedIpsAndMac(
 function parseWantedAddress(field: string, text: string): RequestedPodAddress {
   const ip = parseIpOrNull(text);
   if (ip !== null) return { ip, prefixLength: null };
-  if (createValidatorFromParser(parseCidr)(text)) {
-    const { address, prefixLength } = parseCidr(text);
-    return { ip: address, prefixLength };
-  }
+  const cidr = parseOrNull(parseCidr, text);
+  if (cidr !== null) return { ip: cidr.address, prefixLength: cidr.prefixLength };
   const expected = 'expected an address like 10.32.0.5 or 10.32.0.5/12';
   throw new CniError(CniErrorCode.invalidConfig, `${field}: ${expected}, got "${text}"`);
 }

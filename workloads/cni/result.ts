@@ -12,13 +12,13 @@ import {
   cidrContains,
   type Family,
   formatCidr,
-  getAddressBitLength,
   type Ip,
   ipFamily,
   networkOf,
   parseCidr,
   parseIp,
   parseIpOrNull,
+  toHostCidr,
 } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
@@ -115,8 +115,7 @@ const foreignResult = z.object({
  * @throws {DecodeError} If an address is invalid.
  */
 function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
-  const parsed = foreignResult.safeParse(value);
-  const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
+  const { ip4, ip6, ips = [], routes = [], dns = {} } = foreignResult.safeParse(value).data ?? {};
   const old = [ip4, ip6].flatMap((part) => part ?? []);
   const all = [...old.map(({ ip, gateway }) => ({ address: ip, gateway })), ...ips];
   if (all.length === 0) {
@@ -275,8 +274,7 @@ export function planPodRoutes({
       }))
       .filter(({ destination }) => isSameFamily(destination));
     if (gateway === null || planned.length === 0) return planned;
-    if (cidrContains(networkOf(address), gateway)) return planned;
-    const itself = { address: gateway, prefixLength: getAddressBitLength(gateway) };
-    return [{ destination: itself, gateway: null }, ...planned];
+    if (cidrContains(address, gateway)) return planned;
+    return [{ destination: toHostCidr(gateway), gateway: null }, ...planned];
   });
 }

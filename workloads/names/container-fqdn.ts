@@ -7,6 +7,7 @@
 
 import type { ComposeReplica, ContainerInfo } from '../../lib/core/containers.js';
 import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
+import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import { replaceAllGoStyle } from './go-regexp.js';
 import type { ContainerNamingRules } from './options.js';
 
@@ -34,12 +35,12 @@ export function deriveContainerFqdn(
   const { name, hostname, domainname, labels } = container;
   const label = naming.label === null ? undefined : labels[naming.label];
   if (usesQualifiedHostname(container, naming)) {
-    return validName(domainname === '' ? hostname : `${hostname}.${domainname}`);
+    return parseOrNull(parseHostName, domainname === '' ? hostname : `${hostname}.${domainname}`);
   }
   const base = label || (isCustom(hostname) ? hostname : name);
   const host = replaceAllGoStyle(base, naming.match, naming.replacement);
   if (host === '' || host.length + domain.length > MAX_CHARS) return null;
-  return validName(`${host}.${domain}`);
+  return parseOrNull(parseHostName, `${host}.${domain}`);
 }
 
 /** Returns whether a container's DNS name is its own fully qualified hostname. */
@@ -53,15 +54,6 @@ export function usesQualifiedHostname(
 
 const isCustom = (hostname: string): boolean => hostname !== '' && !SHORT_ID.test(hostname);
 
-/** Returns a name with a final dot, or null if it is invalid. */
-function validName(text: string): string | null {
-  try {
-    return parseHostName(text);
-  } catch {
-    return null;
-  }
-}
-
 /**
  * Returns the fully qualified form of a name within a project, or null if that is not a valid name.
  * A name in the overlay's domain moves into the project: `db.DOMAIN` becomes `db.PROJECT.DOMAIN`.
@@ -69,9 +61,9 @@ function validName(text: string): string | null {
 export function qualifyInProject(name: string, project: string, domain: string): string | null {
   const full = canonicalizeDomainName(name);
   const zone = `${project}.${domain}`;
-  if (full.endsWith(`.${zone}`)) return validName(full);
+  if (full.endsWith(`.${zone}`)) return parseOrNull(parseHostName, full);
   const relative = full.endsWith(`.${domain}`) ? full.slice(0, -domain.length) : full;
-  return validName(`${relative}${zone}`);
+  return parseOrNull(parseHostName, `${relative}${zone}`);
 }
 
 /**
@@ -94,6 +86,6 @@ export function deriveGlobalFqdns(
   return [
     isChosen ? deriveContainerFqdn(container, naming, domain) : null,
     isGenerated ? deriveContainerFqdn({ ...container, hostname: '' }, naming, domain) : null,
-    isGenerated ? validName(`${name}.${domain}`) : null,
+    isGenerated ? parseOrNull(parseHostName, `${name}.${domain}`) : null,
   ].filter((fqdn) => fqdn !== null);
 }

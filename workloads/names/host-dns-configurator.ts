@@ -13,7 +13,7 @@ import {
 import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.js';
 import { editFile } from '../../lib/core/io/edit-file.js';
 import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.js';
-import { cidrContains, formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.js';
+import { cidrContains, formatCidr, networkOf, parseIp } from '../../lib/core/ip.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { HostDnsNameEntry } from './dns-report.js';
 import type { HostDnsNameRegistrar } from './host-name-registrar.js';
@@ -80,7 +80,7 @@ export class HostDnsConfigurator {
 
   #updateHostsFile(hosts: readonly HostDnsNameEntry[]): void {
     if (this.#hostsFile === null) return;
-    const exposed = this.#context.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
+    const exposed = this.#context.host.exposedCidrs().map(networkOf);
     const isNamed = hosts.some(({ peer }) => peer === this.#context.localPeer);
     // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
     // restart, the list of hosts is still incomplete.

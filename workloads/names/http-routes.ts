@@ -26,7 +26,7 @@ import {
   sendChangeText,
   sendText,
 } from '../../lib/core/http/io/route-helpers.js';
-import { getAddressBitLength, parseIp } from '../../lib/core/ip.js';
+import { parseIp, toHostCidr } from '../../lib/core/ip.js';
 import type { NameService } from './name-service.js';
 
 interface NamePathParams {
@@ -88,10 +88,8 @@ async function addName(names: NameService, request: HttpRequest, reply: HttpResp
       `container: expected at most ${MAX_CONTAINER_ID_CHARS} characters`,
     );
   }
-  if (record.type === 'A' || record.type === 'AAAA') {
-    const address = parseIp(record.data);
-    assertAssignableAddress({ address, prefixLength: getAddressBitLength(address) });
-  }
+  if (record.type === 'A' || record.type === 'AAAA')
+    assertAssignableAddress(toHostCidr(parseIp(record.data)));
   const checkAlive = parseBooleanParameter(request, 'check-alive');
   const changed = await names.add(container, record, nameOf(request) ?? null, { checkAlive });
   return sendChangeText(reply, 204, '', changed);

@@ -7,17 +7,10 @@ import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
+import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import {
-  type Cidr,
-  formatCidr,
-  type Ip,
-  joinHostPort,
-  networkOf,
-  parseCidr,
-} from '../../lib/core/ip.js';
+import { type Cidr, type Ip, joinHostPort, parseCidr } from '../../lib/core/ip.js';
 import {
   type ContainerDirectory,
   preferring,
@@ -241,4 +234,4 @@ const isSpecificAddress = (host: string | null): host is string =>
 
 /** Returns the distinct subnets of the given addresses. */
 const networksOf = (cidrs: readonly string[]): Cidr[] =>
-  [...new Set(cidrs.map((cidr) => formatCidr(networkOf(parseCidr(cidr)))))].map(parseCidr);
+  formatUniqueSubnets(cidrs.map(parseCidr)).map(parseCidr);

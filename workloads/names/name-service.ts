@@ -207,7 +207,7 @@ export class NameService {
     return {
       domain,
       ...this.server.report(),
-      entries: [...table.allVisible()],
+      entries: this.list(),
       tombstones: table.tombstoneCount,
       lastSeen: table.droppedPeerEntries,
       counters,

@@ -204,9 +204,8 @@ export class WorkloadReconciler {
 
   #hostGatewayState(): HostGatewayState {
     const { host, hostDeps, resolverForGateway } = this.#context;
-    const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
-      addresses: exposed.flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
+      addresses: host.exposedCidrs().flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
       forwardsIpv6: host.ipv6Forwarding.isEnabled,
       resolverForGateway,
     };

@@ -11,7 +11,6 @@ import {
 } from '../../host/linux/interface-names.js';
 import type { NetnsHandle, NetnsManager } from '../../host/linux/netns-manager.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import type { ContainerEngines } from '../../lib/core/containers.js';
 import { isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
@@ -162,10 +161,7 @@ export class WorkloadInterfaceManager {
  */
 const aliasOf = (target: string): string => (/^[\w.:@/+-]{1,200}$/.test(target) ? target : '');
 
-export interface WorkloadTargetDeps {
-  readonly netns: NetnsManager;
-  readonly engines: ContainerEngines;
-}
+export type WorkloadTargetDeps = Pick<HostDeps, 'netns' | 'engines'>;
 
 /** The namespace that a target resolves to. */
 interface ResolvedTarget {

@@ -25,7 +25,6 @@ interface OwnedRange {
   readonly token: number;
   readonly size: number;
   readonly free: number;
-  readonly peer: PeerName;
   /** Whether the owner is reachable. */
   readonly known: boolean;
 }

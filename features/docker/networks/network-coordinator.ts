@@ -20,7 +20,7 @@ import {
 } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import { type DockerContext, getNetworkKind } from '../context.js';
+import { type DockerContext, getNetworkKind, isOpen } from '../context.js';
 import type { DockerLease } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
 import {
@@ -102,7 +102,7 @@ export class NetworkCoordinator {
     const { isSynced, leases } = this.#context;
     const isNeeded = (): boolean =>
       this.directory.claims.some(({ kind }) => kind !== 'open') ||
-      leases.list().some((lease) => getNetworkKind(this.#context, lease) !== 'open');
+      leases.list().some((lease) => !isOpen(this.#context, lease));
     if (this.#isStopped) return;
     if (!this.#table.isRunning && isNeeded()) this.#table.start();
     if (isSynced()) this.#table.handleSynced();
@@ -200,12 +200,16 @@ export class NetworkCoordinator {
       if (network == null) return [];
       const names = endpoint?.dns?.names ?? [];
       const containerId = names.length === 0 ? '' : (container?.id ?? '');
-      const place = {
-        network,
-        kind: getNetworkKind(this.#context, lease),
-        subnet: networkOf(cidr),
-      };
-      return [{ ...place, address: cidr.address, containerId, names }];
+      return [
+        {
+          network,
+          kind: getNetworkKind(this.#context, lease),
+          subnet: networkOf(cidr),
+          address: cidr.address,
+          containerId,
+          names,
+        },
+      ];
     });
     // Leases change their order on every update.
     const byAddress = (a: NetworkEntry, b: NetworkEntry): number =>
@@ -252,7 +256,7 @@ export class NetworkCoordinator {
     const host = addresses.find(({ address }) => !isIpv6(address))?.address;
     const containers = leases
       .list()
-      .filter((lease) => lease.endpoint !== null && getNetworkKind(this.#context, lease) !== 'open')
+      .filter((lease) => lease.endpoint !== null && !isOpen(this.#context, lease))
       .filter(({ cidr }) => !addresses.some(({ address }) => cidrContains(cidr, address)))
       .map(({ cidr }) => cidr.address);
     return host === undefined || containers.length === 0 ? null : { host, containers };

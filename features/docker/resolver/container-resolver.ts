@@ -270,16 +270,10 @@ export class DnsDiversion {
 const withoutTable = (table: string): NftablesBatch =>
   new NftablesBatch(NFPROTO_IPV4).addTable(table).deleteTable(table);
 
-function buildDiversion({
-  isOwned,
-  untilWallMs,
-}: {
-  readonly isOwned: boolean;
-  readonly untilWallMs?: number;
-}): NftablesBatch {
+function buildDiversion({ isOwned = false, untilWallMs = Infinity }): NftablesBatch {
   const batch = withoutTable(DIVERSION.table).addTable(DIVERSION.table, { isOwned });
   batch.addChain(DIVERSION).addRule(DIVERSION, acceptForwardedQueries());
-  if (untilWallMs !== undefined)
+  if (untilWallMs !== Infinity)
     batch.addRule(DIVERSION, [...matchAfter(untilWallMs), acceptVerdict]);
   for (const { protocol, checksumOffset } of [UDP, TCP]) {
     const rewrite = (side: Side, from: number, to: number): NftExpression[] => [
@@ -293,8 +287,8 @@ function buildDiversion({
   return batch;
 }
 
-const matchAddress = (side: Side, address: string): NftExpression[] =>
-  matchNetwork(side, { address: parseIp(address), prefixLength: 32 });
+const matchAddress = (side: Side, address: Ip): NftExpression[] =>
+  matchNetwork(side, { address, prefixLength: 32 });
 
 const acceptForwardedQueries = (): NftExpression[] => [
   ...matchAddress('source', FORWARDING_SOURCE.ip),

@@ -169,13 +169,15 @@ export class ResolverManager {
   #add(path: string, joinedAtMs: number, container: LeaseOwnerContainer | null): Sandbox {
     const { names, containers } = this.#context;
     const zone = names && new ContainerZone(names, this.#directory, containers);
-    const unopened = { netns: null, diversion: null, resolver: null, failure: null };
     const sandbox: Sandbox = {
       joinedAtMs,
       zone,
       container,
       otherNetworks: null,
-      ...unopened,
+      netns: null,
+      diversion: null,
+      resolver: null,
+      failure: null,
     };
     this.#sandboxes.set(path, sandbox);
     this.#enter(sandbox, path);

@@ -228,11 +228,9 @@ export class ExitNodeService {
     if (decision.via !== null) return null;
     const { exitNode } = this.#context.store.state;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
-    const usable = [...this.#offers.keys()]
-      .sort((a, b) => a - b)
-      .filter(
-        (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
-      );
+    const usable = [...this.#offers.keys()].filter(
+      (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
+    );
     const chosen = exitNode && nameOf(parsePeerName(exitNode.peer));
     const advice = adviseOnBlock(decision, chosen, usable.map(nameOf));
     return EXIT_NODE_BLOCKED.create(EXIT_SUBJECT, summary, advice);

@@ -1,7 +1,14 @@
 /** Decides which of its configured LANs this host can serve, and what it advertises. */
 
 import type { LinkState, RouteState } from '../../../host/linux/link-state.js';
-import { type Cidr, cidrContains, cidrsOverlap, formatCidr, isIpv6 } from '../../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrCovers,
+  cidrsOverlap,
+  formatCidr,
+  isIpv6,
+} from '../../../lib/core/ip.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
 import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.js';
 import { type Offer, parseRoutedNetwork } from '../route-record.js';
@@ -29,12 +36,9 @@ export const overlapsOverlay = (
  * Returns whether the network is covered by one of the routes. Default routes do not count. Neither
  * do routes with a prefix length of 1, because VPNs use a pair of them as a default route.
  */
-export const covers = (routes: readonly RouteState[], { address, prefixLength }: Cidr): boolean =>
+export const covers = (routes: readonly RouteState[], network: Cidr): boolean =>
   routes.some(
-    ({ destination }) =>
-      destination.prefixLength > 1 &&
-      destination.prefixLength <= prefixLength &&
-      cidrContains(destination, address),
+    ({ destination }) => destination.prefixLength > 1 && cidrCovers(destination, network),
   );
 
 /**

@@ -15,10 +15,7 @@ import { RequestError } from '../../../lib/core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import {
-  createValidatorFromParser,
-  truncateForErrorMessage,
-} from '../../../lib/core/untrusted-text.js';
+import { parseOrNull, truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
@@ -223,10 +220,9 @@ export class RouteApprovals {
 /** Parses the text of an approval. Returns null unless it is exactly in the canonical format. */
 function parseApproval(text: string): Approval | null {
   const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
-  if (!createValidatorFromParser(parseRoutedNetwork)(network)) return null;
-  if (!createValidatorFromParser(parsePeerName)(name)) return null;
-  const cidr = parseRoutedNetwork(network);
-  const gateway = parsePeerName(name);
+  const cidr = parseOrNull(parseRoutedNetwork, network);
+  const gateway = parseOrNull(parsePeerName, name);
+  if (cidr === null || gateway === null) return null;
   const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
   return isCanonical ? { network, cidr, gateway, keyId } : null;
 }

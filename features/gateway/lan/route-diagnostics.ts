@@ -7,13 +7,8 @@ import {
   formatReturnRouteAdvice,
   type ReturnRoute,
 } from '../../../lib/api/allow-and-route-endpoints.js';
-import {
-  type Cidr,
-  cidrContains,
-  getCidrBounds,
-  type Ip,
-  ipFromBytes,
-} from '../../../lib/core/ip.js';
+import { type Cidr, cidrContains, getCidrBounds, type Ip } from '../../../lib/core/ip.js';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
 import { createPassedCheck, type Fix, type Problem } from '../../../lib/core/problem.js';
 import {
   LAN_SILENT,
@@ -169,6 +164,6 @@ async function probeRoute(
 function sampleAddresses(network: Cidr): Ip[] {
   const [first, last] = getCidrBounds(network);
   return (last - first < 2n ? [first] : [first + 1n, last - 1n]).map((value) =>
-    ipFromBytes(Buffer.from(value.toString(16).padStart(8, '0'), 'hex')),
+    formatIpv4(Number(value) as Ipv4),
   );
 }

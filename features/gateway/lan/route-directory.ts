@@ -18,6 +18,7 @@
  * another site or along the default route.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpoints.js';
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
 import type { Ip } from '../../../lib/core/ip.js';
@@ -184,7 +185,7 @@ export class RouteDirectory {
         knownGateways[key] = { addresses, offers };
       else for (const times of [this.#lastSeenMs, this.#noRecordSinceMs]) times.delete(name);
     }
-    if (!isEqual(knownGateways, saved)) store.update({ knownGateways });
+    if (!isDeepStrictEqual(knownGateways, saved)) store.update({ knownGateways });
 
     // A saved choice is permanent, so it must not depend on which record happens to arrive first.
     if (!isSynced()) return;
@@ -193,7 +194,8 @@ export class RouteDirectory {
       const [first] = [...available, ...unavailable];
       if (first !== undefined) activeGateways[network] = formatPeerName(first.name);
     }
-    if (!isEqual(activeGateways, store.state.activeGateways)) store.update({ activeGateways });
+    if (!isDeepStrictEqual(activeGateways, store.state.activeGateways))
+      store.update({ activeGateways });
   }
 
   /**
@@ -296,5 +298,3 @@ export function isSameSite(a: Gateway, b: Gateway): boolean {
     offer.sameLan.includes(formatPeerName(name));
   return hasFound(a, b) && hasFound(b, a);
 }
-
-const isEqual = (a: unknown, b: unknown): boolean => JSON.stringify(a) === JSON.stringify(b);

@@ -17,6 +17,7 @@ import { RequestError } from '../../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   cidrsOverlap,
   formatCidr,
   type Ip,
@@ -324,9 +325,6 @@ const networksWhere = (statuses: readonly LanRouteStatus[], ...kinds: StatusKind
 
 type Choices = GatewayState['routeChoices'];
 
-const contains = (outer: Cidr, inner: Cidr): boolean =>
-  outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
-
 /**
  * Decides whether this host uses a route to `network`, based on the user's `weave route accept` and
  * `weave route decline` settings. The setting with the longest prefix that covers `network`
@@ -340,10 +338,10 @@ export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined
     .map(([text, choice]) => ({ cidr: parseCidr(text), choice }))
     .filter(({ cidr }) => cidrsOverlap(cidr, network))
     .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength);
-  const covering = overlapping.find(({ cidr }) => contains(cidr, network));
+  const covering = overlapping.find(({ cidr }) => cidrCovers(cidr, network));
   if (covering !== undefined) return covering.choice === 'accept' ? 'used' : 'declined';
   if (overlapping.some(({ choice }) => choice === 'decline')) return 'declined';
-  return PRIVATE_NETWORKS.some((text) => contains(parseCidr(text), network)) ? 'used' : 'public';
+  return PRIVATE_NETWORKS.some((text) => cidrCovers(parseCidr(text), network)) ? 'used' : 'public';
 }
 
 /**
@@ -352,7 +350,7 @@ export function decideRoute(choices: Choices, network: Cidr): 'used' | 'declined
  * @throws {RequestError} If there are too many choices.
  */
 export function chooseRoute(choices: Choices, network: Cidr, choice: Choices[string]): Choices {
-  const kept = Object.entries(choices).filter(([text]) => !contains(network, parseCidr(text)));
+  const kept = Object.entries(choices).filter(([text]) => !cidrCovers(network, parseCidr(text)));
   if (kept.length >= MAX_ROUTES) {
     const message = `a host can accept or decline at most ${MAX_ROUTES} networks; use a shorter prefix`;
     throw new RequestError('route-refused', message, 409);

@@ -19,6 +19,7 @@ import { errorText } from '../../../lib/core/errors.js';
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   cidrsOverlap,
   networkOf,
   parseCidr,
@@ -116,8 +117,9 @@ function planRoutes(
   const specific = ownRoutes.filter(({ destination }) => destination.prefixLength > 1);
   const routes = networks.flatMap((network) => {
     const own = specific.filter(({ destination }) => cidrsOverlap(destination, network));
-    const isCovered = own.some((route) => route.destination.prefixLength <= network.prefixLength);
-    return isCovered ? [] : [{ destination: network, gateway, device }, ...own];
+    return own.some(({ destination }) => cidrCovers(destination, network))
+      ? []
+      : [{ destination: network, gateway, device }, ...own];
   });
   return { routes, sources: [subnet] };
 }

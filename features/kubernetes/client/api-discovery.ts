@@ -8,15 +8,10 @@ import * as z from 'zod';
 import { getObject, type JsonClient } from './client.js';
 
 const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
+/** A resource's `name` is the plural that is used in URLs, such as `pods`. */
 const resourcesSchema = z.object({
   resources: z.array(z.object({ name: z.string(), kind: z.string() })),
 });
-
-export interface ServedResource {
-  /** The plural name that is used in URLs, such as `pods`. */
-  readonly name: string;
-  readonly kind: string;
-}
 
 /**
  * Returns the versions of an API group in the form `GROUP/VERSION`, with the preferred version
@@ -32,7 +27,7 @@ export async function listApiVersions(client: JsonClient, group: string): Promis
  * Returns the resource types under a path such as `/apis/apps/v1`, without their subresources. The
  * list is empty if that API version is not installed.
  */
-export async function listResources(client: JsonClient, path: string): Promise<ServedResource[]> {
+export async function listResources(client: JsonClient, path: string) {
   const found = await getObject(client, resourcesSchema, path, `get ${path}`);
   return found?.resources.filter(({ name }) => !name.includes('/')) ?? [];
 }

@@ -8,9 +8,10 @@ import { existsSync, readFileSync } from 'node:fs';
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import { isIP, type Socket } from 'node:net';
+import { basename } from 'node:path';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
-import { formatEndpoint, parseIpOrNull } from '../../../lib/core/ip.js';
+import { joinHostPort } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import {
   IPPROTO_TCP,
@@ -34,6 +35,7 @@ const CONNECT_TIMEOUT_MS = 3_000;
 const SILENCE_TIMEOUT_MS = 10_000;
 const KEEPALIVE_IDLE_MS = 5_000;
 
+const listSchema = z.object({ items: z.array(z.unknown()).nullable() });
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
 
 /** An error response from the API server, or an ERROR event in a watch. */
@@ -81,6 +83,20 @@ export async function getObject<T>(
     .requestJson({ method: 'GET', path, permission })
     .catch(ignoreStatus(404));
   return found === null ? null : schema.parse(found);
+}
+
+/** Lists and validates the objects of one kind, in a single request. */
+export async function listItems<T>(
+  client: JsonClient,
+  schema: z.ZodType<T>,
+  path: string,
+  parameters: Record<string, string>,
+  timeoutMs = CALL_TIMEOUT_MS,
+): Promise<T[]> {
+  const query = new URLSearchParams(parameters);
+  const permission = `list ${basename(path)}`;
+  const list = await client.requestJson({ method: 'GET', path, query, permission, timeoutMs });
+  return listSchema.parse(list).items?.map((item) => schema.parse(item)) ?? [];
 }
 
 /** A failure to connect. The request has put no load on the API server. */
@@ -180,7 +196,7 @@ export class KubernetesClient {
       const sent = request(new URL(`${base}${call.path}${query}`, server), {
         method: call.method,
         agent: this.#currentAgent(),
-        ...(call.signal === undefined ? {} : { signal: call.signal }),
+        signal: call.signal,
         headers: {
           Accept: 'application/json',
           ...(bearer === null ? {} : { Authorization: `Bearer ${bearer}` }),
@@ -230,7 +246,7 @@ export class KubernetesClient {
     const ca = isTls && caPath && existsSync(caPath) ? readCredential(caPath) : undefined;
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
     const agent = isTls
-      ? new TlsAgent({ keepAlive: true, ...(ca === undefined ? {} : { ca }) })
+      ? new TlsAgent({ keepAlive: true, ca })
       : new PlainAgent({ keepAlive: true });
     this.#agent = { ca, agent };
     return agent;
@@ -298,9 +314,10 @@ function findApiServer(env: Environment) {
     );
   }
   const port = env['KUBERNETES_SERVICE_PORT'] ?? '443';
-  const ip = parseIpOrNull(host);
-  const hostPort = ip === null ? `${host}:${port}` : formatEndpoint({ ip, port: Number(port) });
-  return { url: `https://${hostPort}`, credentials: SERVICE_ACCOUNT_DIRECTORY };
+  return {
+    url: `https://${joinHostPort(host, Number(port))}`,
+    credentials: SERVICE_ACCOUNT_DIRECTORY,
+  };
 }
 
 function readCredential(path: string): string {

@@ -98,12 +98,9 @@ export class Reflector {
   /** Whether the sink has been given the empty list of a resource type that is not installed. */
   #isKindMissing = false;
 
-  constructor(
-    deps: { readonly sink: ReflectorSink; readonly random: () => number },
-    nowMs: number,
-  ) {
-    this.#sink = deps.sink;
-    this.#random = deps.random;
+  constructor(sink: ReflectorSink, random: () => number, nowMs: number) {
+    this.#sink = sink;
+    this.#random = random;
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 

@@ -5,11 +5,12 @@
  */
 
 import type { IncomingMessage } from 'node:http';
+import { basename, dirname } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
 import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
+import { errorCode, errorText } from '../../../lib/core/errors.js';
 import { WATCH_FAILED } from '../problems.js';
 import { listResources } from './api-discovery.js';
 import {
@@ -83,7 +84,7 @@ export class ResourceWatcher {
       const sink = combineSinks(
         kinds.filter((other) => keyOf(other) === key).map((other) => other.sink),
       );
-      const reflector = new Reflector({ sink, random }, env.clock.nowMs());
+      const reflector = new Reflector(sink, random, env.clock.nowMs());
       return { resource, reflector };
     });
   }
@@ -96,7 +97,7 @@ export class ResourceWatcher {
   get failures(): readonly WatchFailure[] {
     return this.#loops.flatMap(({ resource, reflector }) => {
       const reason = reflector.failureAt(this.#env.clock.nowMs());
-      return reason === null ? [] : { kind: resourceName(resource.path), reason };
+      return reason === null ? [] : { kind: basename(resource.path), reason };
     });
   }
 
@@ -167,8 +168,8 @@ export class ResourceWatcher {
     const client = {
       requestJson: (call: KubernetesApiRequest) => this.client.requestJson({ ...call, signal }),
     };
-    return listResources(client, path.slice(0, path.lastIndexOf('/'))).then(
-      (resources) => resources.some(({ name }) => name === resourceName(path)),
+    return listResources(client, dirname(path)).then(
+      (resources) => resources.some(({ name }) => name === basename(path)),
       () => null,
     );
   }
@@ -189,7 +190,7 @@ export class ResourceWatcher {
         method: 'GET',
         path,
         query,
-        permission: `list ${resourceName(path)}`,
+        permission: `list ${basename(path)}`,
         timeoutMs: LIST_TIMEOUT_MS,
         signal: this.#aborter.signal,
       });
@@ -210,7 +211,7 @@ export class ResourceWatcher {
       method: 'GET',
       path,
       query,
-      permission: `watch ${resourceName(path)}`,
+      permission: `watch ${basename(path)}`,
       timeoutMs: (WATCH_TIMEOUT_SECONDS + 30) * 1000,
       signal: this.#aborter.signal,
     });
@@ -269,12 +270,10 @@ function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
   };
 }
 
-const resourceName = (path: string): string => path.split('/').at(-1) ?? '';
-
 function failureReason(error: unknown): string {
-  const code = (error as { code?: unknown } | null)?.code;
+  const code = errorCode(error);
   const text = errorText(error);
-  const isSystem = typeof code === 'string' && /^[A-Z]/.test(code) && !text.includes(code);
+  const isSystem = /^[A-Z]/.test(code) && !text.includes(code);
   const full = isSystem ? `${code} ${text}` : text;
   return full.slice(0, MAX_REASON_CHARS);
 }

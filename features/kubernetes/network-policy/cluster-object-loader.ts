@@ -140,9 +140,8 @@ export class ClusterObjectLoader {
   }
 
   sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
-    const { trim } = this.#sources[kind];
     return {
-      ...(trim === undefined ? {} : { trim }),
+      trim: (object) => this.#sources[kind].trim?.(object) ?? object,
       replaceAll: (objects) => this.#replaceAll(kind, objects),
       set: (object) => this.#set(kind, object),
       remove: (object) => this.#remove(kind, object),
@@ -195,7 +194,7 @@ export class ClusterObjectLoader {
       name,
       uid,
       version,
-      ...(isNamespaced ? { namespace: namespace === '' ? 'default' : namespace } : {}),
+      namespace: isNamespaced ? namespace || 'default' : '',
     });
   }
 

@@ -76,7 +76,7 @@ export class DropLog {
    * The number of blocked connections for each protocol and port. Holds at most MAX_SERIES entries,
    * plus one `other` entry per protocol.
    */
-  readonly #blockedCounts = new Map<string, { protocol: string; port: string; count: number }>();
+  readonly #blockedCounts = new Map<string, BlockedConnectionCount>();
   /** The number of log lines that rate limiting has suppressed. */
   suppressedLineCount = 0;
   /** The number of logged packets whose IP header was truncated or invalid. */
@@ -114,9 +114,8 @@ export class DropLog {
     const port =
       isNew && this.#blockedCounts.size >= MAX_SERIES ? OTHER_PORTS : `${destinationPort}`;
     const key = `${name}/${port}`;
-    const entry = this.#blockedCounts.get(key);
-    if (entry === undefined) this.#blockedCounts.set(key, { protocol: name, port, count: 1 });
-    else entry.count += 1;
+    const count = (this.#blockedCounts.get(key)?.count ?? 0) + 1;
+    this.#blockedCounts.set(key, { protocol: name, port, count });
   }
 
   /**

@@ -11,7 +11,7 @@ import {
 import { errorText } from '../../../lib/core/errors.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
-import type { KubernetesClient } from '../client/client.js';
+import type { JsonClient } from '../client/client.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/object-fields.js';
 import { namespacedName } from './compiler/cluster-objects.js';
 import { type PolicyExplanation, podAt } from './compiler/explain-connection.js';
@@ -37,8 +37,6 @@ export interface ExplainRequest {
   readonly port: string;
 }
 
-type Client = Pick<KubernetesClient, 'requestJson'>;
-
 /**
  * Explains whether a connection is allowed.
  * @param client The API server's client, or undefined while the router is starting.
@@ -46,7 +44,7 @@ type Client = Pick<KubernetesClient, 'requestJson'>;
  */
 export async function explainRequest(
   context: ExplainContext,
-  client: Client | undefined,
+  client: JsonClient | undefined,
   request: ExplainRequest,
 ): Promise<PolicyExplanationReply> {
   const { cluster } = context;
@@ -66,7 +64,7 @@ export async function explainRequest(
 
 async function explainAddresses(
   context: ExplainContext,
-  client: Client | undefined,
+  client: JsonClient | undefined,
   { from, to, port: portText }: ExplainRequest,
   connection: Connection,
 ): Promise<PolicyExplanationReply> {

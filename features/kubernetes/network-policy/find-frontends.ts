@@ -6,7 +6,7 @@
 import * as z from 'zod';
 import type { PortSpec } from '../../../lib/api/network-policy-endpoints.js';
 import { cidrContains, type Ip, ipFamily, parseCidr, parseIpOrNull } from '../../../lib/core/ip.js';
-import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
+import { hasStatus, type JsonClient } from '../client/client.js';
 import { isSubjectToPolicies, type Node, namespacedName } from './compiler/cluster-objects.js';
 import type { ClusterState } from './compiler/cluster-state.js';
 
@@ -114,7 +114,6 @@ const podSchema = z.object({
 const rangeSchema = z.object({ spec: z.object({ cidrs: list(z.string()) }) });
 
 type Service = z.infer<typeof serviceSchema>;
-type Client = Pick<KubernetesClient, 'requestJson'>;
 type Lister = <T>(
   path: string,
   schema: z.ZodType<T>,
@@ -122,7 +121,7 @@ type Lister = <T>(
 ) => AsyncGenerator<T>;
 
 /** Returns a function that lists objects, and keeps only one page of them in memory. */
-function createLister(client: Client): Lister {
+function createLister(client: JsonClient): Lister {
   const signal = AbortSignal.timeout(LOOKUP_TIMEOUT_MS);
   return async function* (path, schema, selectors = {}) {
     const permission = `list ${path.split('/').at(-1)}`;
@@ -141,7 +140,7 @@ function createLister(client: Client): Lister {
  * @throws {Error} If the API server refuses a request or does not answer in time.
  */
 export async function findFrontends(
-  client: Client,
+  client: JsonClient,
   cluster: ClusterState,
   destination: Destination,
 ): Promise<FrontendLookup> {
@@ -275,7 +274,7 @@ async function isInServiceRange(listAll: Lister, address: Ip): Promise<boolean> 
     }
   } catch (error) {
     // ServiceCIDR objects exist since Kubernetes 1.33.
-    if (!(error instanceof KubernetesApiError && error.status === 404)) throw error;
+    if (!hasStatus(error, 404)) throw error;
   }
   return false;
 }

@@ -89,8 +89,8 @@ export class PodAddressExchange {
   /** Updates the pod ranges if the nodes have changed. */
   handleClusterChange(): void {
     const { cluster } = this.#deps;
-    if (cluster.nodesRevision !== this.#nodesRevision) this.#updatePodRanges();
-    this.#nodesRevision = cluster.nodesRevision;
+    if (cluster.revisions.nodes !== this.#nodesRevision) this.#updatePodRanges();
+    this.#nodesRevision = cluster.revisions.nodes;
   }
 
   /** Publishes this node's pod ports. `ports` is null if the router does not track them. */

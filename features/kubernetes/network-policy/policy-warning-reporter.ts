@@ -10,7 +10,7 @@ import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { listApiVersions, listResources } from '../client/api-discovery.js';
-import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
+import { hasStatus, type JsonClient, listItems } from '../client/client.js';
 import { createEvent, type ObjectReference } from '../client/events.js';
 import { POLICY_NOT_ENFORCED } from '../problems.js';
 
@@ -31,8 +31,6 @@ export const CLUSTER_POLICY_API = {
   apiVersion: 'policy.networking.k8s.io/v1beta1',
   resource: 'clusternetworkpolicies',
 } as const;
-
-type Client = Pick<KubernetesClient, 'requestJson'>;
 
 /** Maximum number of objects of one kind that are reported. */
 const MAX_OBJECTS = 100;
@@ -69,7 +67,7 @@ export class PolicyWarningReporter {
   }
 
   /** Sends at most one event. Call this every second. */
-  async report(warnings: readonly PolicyWarning[], client: Client): Promise<void> {
+  async report(warnings: readonly PolicyWarning[], client: JsonClient): Promise<void> {
     const { clock, log } = this.#env;
     const nowMs = clock.nowMs();
     const current = new Set(warnings.map(warningKey));
@@ -94,7 +92,7 @@ export class PolicyWarningReporter {
         nodeName: this.#nodeName,
       });
     } catch (error) {
-      if (error instanceof KubernetesApiError && error.status === CONFLICT) return;
+      if (hasStatus(error, CONFLICT)) return;
       this.#retryAtMs = nowMs + RETRY_MS;
       log.warn('failed to create an event for a network policy', { error: errorText(error) });
     }
@@ -112,7 +110,7 @@ const metadataSchema = z.object({
   namespace: z.string().default(''),
   uid: z.string().default(''),
 });
-const listSchema = z.object({ items: z.array(z.object({ metadata: metadataSchema })).nullish() });
+const objectSchema = z.object({ metadata: metadataSchema });
 
 interface ServedKind {
   readonly apiVersion: string;
@@ -130,7 +128,7 @@ interface ServedKind {
  * allowed to list.
  * @throws If the API server is unavailable.
  */
-export async function findUnenforcedPolicies(client: Client): Promise<PolicyWarning[]> {
+export async function findUnenforcedPolicies(client: JsonClient): Promise<PolicyWarning[]> {
   const warnings: PolicyWarning[] = [];
   for (const kind of await findUnenforcedKinds(client)) {
     warnings.push(...(await listObjects(client, kind)));
@@ -138,7 +136,7 @@ export async function findUnenforcedPolicies(client: Client): Promise<PolicyWarn
   return warnings;
 }
 
-async function findUnenforcedKinds(client: Client): Promise<ServedKind[]> {
+async function findUnenforcedKinds(client: JsonClient): Promise<ServedKind[]> {
   const { group, apiVersion: supported, resource: enforced } = CLUSTER_POLICY_API;
   const served: ServedKind[] = [];
   for (const apiVersion of await listApiVersions(client, group)) {
@@ -158,24 +156,21 @@ async function findUnenforcedKinds(client: Client): Promise<ServedKind[]> {
 }
 
 async function listObjects(
-  client: Client,
+  client: JsonClient,
   { apiVersion, kind, resource }: ServedKind,
 ): Promise<PolicyWarning[]> {
   try {
-    const list = await client.requestJson({
-      method: 'GET',
-      path: `/apis/${apiVersion}/${resource}`,
-      // Resource version 0 lets the API server answer from its cache instead of from etcd.
-      query: new URLSearchParams({ resourceVersion: '0' }),
-      permission: `list ${resource}`,
+    // Resource version 0 lets the API server answer from its cache instead of from etcd.
+    const objects = await listItems(client, objectSchema, `/apis/${apiVersion}/${resource}`, {
+      resourceVersion: '0',
     });
-    return (listSchema.parse(list).items ?? []).slice(0, MAX_OBJECTS).map(({ metadata }) => ({
+    return objects.slice(0, MAX_OBJECTS).map(({ metadata }) => ({
       object: { apiVersion, kind, ...metadata },
       message: `${kind} ${metadata.name} is not enforced, because Weave Net does not support that kind in ${apiVersion}; replace it with a ClusterNetworkPolicy of ${CLUSTER_POLICY_API.apiVersion}`,
       isIgnored: true,
     }));
   } catch (error) {
-    if (!(error instanceof KubernetesApiError) || error.status !== 403) throw error;
+    if (!hasStatus(error, 403)) throw error;
     const message = `the cluster may have ${kind} objects, which Weave Net does not enforce; to check, it needs permission to list ${resource} in its ClusterRole`;
     return [{ object: null, message, isIgnored: true }];
   }

@@ -124,10 +124,7 @@ type ReclaimerState =
 
 export class AddressRangeReclaimer {
   readonly self: ClusterPeer;
-  readonly #random: () => number;
-  readonly #isReady: (node: string) => boolean;
-  readonly #isEncrypted: boolean;
-  readonly #isMember: (peer: string) => boolean;
+  readonly #deps: AddressRangeReclaimerDeps;
   #state: ReclaimerState;
   /** The cluster's nodes, or null until they have been listed. */
   #nodes: NodeUids | null = null;
@@ -135,12 +132,7 @@ export class AddressRangeReclaimer {
   #hasNodeChanges = false;
   #storedRecord: StoredClusterRecord | null = null;
   #hasReadRecord = false;
-  #record: ClusterRecord = {
-    peers: [],
-    reclaimers: new Map(),
-    removedPeers: new Map(),
-    isEncrypted: false,
-  };
+  #record = decodeClusterRecord({});
   /**
    * The name of a node whose deletion or UID the API server has just confirmed. It is reset to null
    * whenever the ConfigMap is read or written.
@@ -169,11 +161,8 @@ export class AddressRangeReclaimer {
 
   constructor(self: ClusterPeer, deps: AddressRangeReclaimerDeps, nowMs: number) {
     this.self = self;
-    this.#random = deps.random;
-    this.#isReady = deps.isReady ?? (() => true);
-    this.#isEncrypted = deps.isEncrypted ?? false;
-    this.#isMember = deps.isMember ?? (() => false);
-    this.#state = { kind: 'resting', atMs: nowMs + this.#random() * RETRY_BACKOFF.firstMs };
+    this.#deps = deps;
+    this.#state = { kind: 'resting', atMs: nowMs + this.#deps.random() * RETRY_BACKOFF.firstMs };
   }
 
   /**
@@ -226,7 +215,7 @@ export class AddressRangeReclaimer {
       before.has(this.self.node) !== nodes.has(this.self.node) ||
       [...before].some(([node, uid]) => !nodes.has(node) || nodes.get(node) !== uid);
     if (!this.#hasNodeChanges || this.#state.kind !== 'resting') return;
-    const atMs = nowMs + this.#random() * READ_JITTER_MS;
+    const atMs = nowMs + this.#deps.random() * READ_JITTER_MS;
     this.#state = { kind: 'resting', atMs: Math.min(atMs, this.#state.atMs) };
   }
 
@@ -276,7 +265,7 @@ export class AddressRangeReclaimer {
    * ConfigMap is read again after a short random delay.
    */
   handleConflict(nowMs: number): void {
-    const waitMs = withJitter(RETRY_BACKOFF.firstMs, this.#random());
+    const waitMs = withJitter(RETRY_BACKOFF.firstMs, this.#deps.random());
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
   }
 
@@ -338,7 +327,10 @@ export class AddressRangeReclaimer {
     if (action.kind === 'remove') this.#refusedAtMs.set(action.peer, nowMs);
     this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
     this.#problem = reason;
-    this.#state = { kind: 'resting', atMs: nowMs + withJitter(this.#backoffMs, this.#random()) };
+    this.#state = {
+      kind: 'resting',
+      atMs: nowMs + withJitter(this.#backoffMs, this.#deps.random()),
+    };
   }
 
   #decide(nowMs: number): void {
@@ -368,7 +360,7 @@ export class AddressRangeReclaimer {
       localEntry.node !== self.node &&
       current.get(localEntry.node) === localEntry
     ) {
-      if (this.#isReady(localEntry.node)) {
+      if (this.#deps.isReady?.(localEntry.node) ?? true) {
         this.#nameConflict = `node "${localEntry.node}" has the same peer name ${self.peer}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
       }
       const renamed = `node "${localEntry.node}" has the same peer name ${self.peer}; if that is this node's former name, delete the node "${localEntry.node}"`;
@@ -379,9 +371,9 @@ export class AddressRangeReclaimer {
     } else if (
       onOwnNode?.peer !== self.peer ||
       onOwnNode.nodeUid !== nodes.get(self.node) ||
-      (this.#isEncrypted && !this.#record.isEncrypted)
+      (this.#deps.isEncrypted && !this.#record.isEncrypted)
     ) {
-      const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
+      const isEncrypted = this.#deps.isEncrypted || this.#record.isEncrypted;
       const entry = { ...self, nodeUid: nodes.get(self.node) };
       this.#write({ ...addPeerToClusterRecord(this.#record, entry), isEncrypted });
     } else if (this.#removedPeer !== null) {
@@ -459,7 +451,7 @@ export class AddressRangeReclaimer {
       const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
       this.#clearAtMs.set(peer, atMs);
       const isGone = inUse.has(node) || this.#nodes?.has(node) === false;
-      if (nowMs >= atMs && isGone && !this.#isMember(peer)) return peer;
+      if (nowMs >= atMs && isGone && !this.#deps.isMember?.(peer)) return peer;
     }
     return null;
   }
@@ -499,6 +491,6 @@ export class AddressRangeReclaimer {
     // Schedule the next read of the ConfigMap. If the node list has not been received yet,
     // `handleNodes` brings the read forward when the list arrives.
     const waitMs = this.#hasNodeChanges ? READ_JITTER_MS : pauseMs;
-    this.#state = { kind: 'resting', atMs: nowMs + waitMs * (0.5 + this.#random() / 2) };
+    this.#state = { kind: 'resting', atMs: nowMs + withJitter(waitMs, this.#deps.random()) };
   }
 }

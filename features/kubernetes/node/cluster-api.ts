@@ -7,7 +7,7 @@
 import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
-import { getObject, ignoreStatus, type KubernetesClient } from '../client/client.js';
+import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../client/client.js';
 import { BRIDGE_ADDRESS_ANNOTATION, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
@@ -29,11 +29,7 @@ export const POD_LABEL = 'name=weave-net';
  */
 const PODS_TIMEOUT_MS = 1_000;
 
-const podsSchema = z.looseObject({
-  items: z.array(
-    z.looseObject({ metadata: z.looseObject({ deletionTimestamp: z.string().nullish() }) }),
-  ),
-});
+const podSchema = z.object({ metadata: z.object({ deletionTimestamp: z.string().nullish() }) });
 const configMapSchema = z.looseObject({
   metadata: z.looseObject({
     resourceVersion: z.string(),
@@ -44,9 +40,7 @@ const configMapSchema = z.looseObject({
 const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
 });
-const endpointSlicesSchema = z.object({
-  items: z.array(z.object({ endpoints: z.array(z.object({ addresses: z.array(z.string()) })) })),
-});
+const sliceSchema = z.object({ endpoints: z.array(z.object({ addresses: z.array(z.string()) })) });
 const uidSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
 const secretSchema = z.looseObject({
   metadata: z.looseObject({ annotations: z.record(z.string(), z.string()).nullish() }),
@@ -156,13 +150,13 @@ export class ClusterApi {
 
   /** Returns the addresses that the API servers advertise in the `kubernetes` Service. */
   async apiServerAddresses(): Promise<readonly Ip[]> {
-    const value = await this.#client.requestJson({
-      method: 'GET',
-      path: '/apis/discovery.k8s.io/v1/namespaces/default/endpointslices',
-      query: new URLSearchParams({ fieldSelector: 'metadata.name=kubernetes' }),
-      permission: 'list endpointslices',
-    });
-    const endpoints = endpointSlicesSchema.parse(value).items.flatMap((item) => item.endpoints);
+    const slices = await listItems(
+      this.#client,
+      sliceSchema,
+      '/apis/discovery.k8s.io/v1/namespaces/default/endpointslices',
+      { fieldSelector: 'metadata.name=kubernetes' },
+    );
+    const endpoints = slices.flatMap((item) => item.endpoints);
     return endpoints.flatMap(({ addresses: [address = ''] }) => parseIpOrNull(address) ?? []);
   }
 
@@ -170,17 +164,8 @@ export class ClusterApi {
    * Reports whether this node's Weave Net pod is terminating and a replacement pod already exists.
    */
   async isPodReplaced(nodeName: string): Promise<boolean> {
-    const value = await this.#client.requestJson({
-      method: 'GET',
-      path: '/api/v1/pods',
-      query: new URLSearchParams({
-        labelSelector: POD_LABEL,
-        fieldSelector: `spec.nodeName=${nodeName}`,
-      }),
-      permission: 'list pods',
-      timeoutMs: PODS_TIMEOUT_MS,
-    });
-    const { items } = podsSchema.parse(value);
+    const query = { labelSelector: POD_LABEL, fieldSelector: `spec.nodeName=${nodeName}` };
+    const items = await listItems(this.#client, podSchema, '/api/v1/pods', query, PODS_TIMEOUT_MS);
     const terminating = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
     return terminating.length > 0 && terminating.length < items.length;
   }

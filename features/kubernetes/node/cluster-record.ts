@@ -115,16 +115,13 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
     NodeName: node,
     NodeUID: nodeUid,
   }));
-  const markers = [...record.reclaimers].map(([peer, reclaimer]): [string, string] => [
-    markerKey(peer),
-    reclaimer,
-  ]);
-  const encrypted = record.isEncrypted ? [[ENCRYPTED, 'true'] as const] : [];
-  const peers = [PEERS, JSON.stringify({ Peers: list })] as const;
-  const latest = Object.fromEntries([...record.removedPeers].slice(-MAX_REMOVED_PEERS));
-  const removedPeers =
-    record.removedPeers.size > 0 ? [[REMOVED_PEERS, JSON.stringify(latest)] as const] : [];
-  return Object.fromEntries([...kept, peers, ...markers, ...removedPeers, ...encrypted]);
+  const encoded = Object.fromEntries(kept);
+  encoded[PEERS] = JSON.stringify({ Peers: list });
+  for (const [peer, reclaimer] of record.reclaimers) encoded[markerKey(peer)] = reclaimer;
+  const removed = [...record.removedPeers].slice(-MAX_REMOVED_PEERS);
+  if (removed.length > 0) encoded[REMOVED_PEERS] = JSON.stringify(Object.fromEntries(removed));
+  if (record.isEncrypted) encoded[ENCRYPTED] = 'true';
+  return encoded;
 }
 
 /** Returns whether the Node object under which a peer registered still exists. */
@@ -144,13 +141,16 @@ export function listCurrentPeers(
   );
 }
 
+const without = (byPeer: ReadonlyMap<string, string>, omitted: string) =>
+  new Map([...byPeer].filter(([peer]) => peer !== omitted));
+
 export const addPeerToClusterRecord = (
   record: ClusterRecord,
   added: ClusterPeer,
 ): ClusterRecord => ({
   ...record,
   peers: [...record.peers.filter(({ peer }) => peer !== added.peer), added],
-  removedPeers: new Map([...record.removedPeers].filter(([removed]) => removed !== added.peer)),
+  removedPeers: without(record.removedPeers, added.peer),
 });
 
 export const reserveAddressRangeTakeover = (
@@ -198,7 +198,7 @@ export function removeFormerPeerFromClusterRecord(
 ): ClusterRecord {
   return {
     ...record,
-    removedPeers: new Map([...record.removedPeers].filter(([peer]) => peer !== removedPeer)),
+    removedPeers: without(record.removedPeers, removedPeer),
   };
 }
 
@@ -210,8 +210,7 @@ export function cancelAddressRangeTakeover(
   record: ClusterRecord,
   removedPeer: string,
 ): ClusterRecord {
-  const activeReclaimers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
-  return { ...record, reclaimers: new Map(activeReclaimers) };
+  return { ...record, reclaimers: without(record.reclaimers, removedPeer) };
 }
 
 /**

@@ -199,13 +199,7 @@ export class CniPluginDirectory {
    * succeeds, or if this container cannot run commands on the host.
    */
   async #testRun(run: () => Promise<unknown>): Promise<string | null> {
-    if (!this.#hostRunner.canRun) return null;
-    try {
-      await run();
-      return null;
-    } catch (error) {
-      return errorText(error);
-    }
+    return this.#hostRunner.canRun ? await run().then(() => null, errorText) : null;
   }
 
   /**

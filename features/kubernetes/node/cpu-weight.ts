@@ -6,12 +6,15 @@
  */
 import { execFile } from 'node:child_process';
 import { readFile, writeFile } from 'node:fs/promises';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
 
+/** The cgroup v1 shares of one CPU. */
 const SHARES = 1024;
+/** The cgroup v2 weight. The kubelet maps shares (2 to 262,144) to weights (1 to 10,000). */
+const WEIGHT = Math.floor(1 + ((SHARES - 2) * 9999) / 262_142);
 const TIMEOUT_MS = 10_000;
 
 /**
@@ -24,7 +27,7 @@ export async function raisePodCpuWeight(procPath: string, log: Logger): Promise<
     // cgroup path. In the container's own namespace, the path would just be "/".
     const argv = [`--cgroup=${procPath}/1/ns/cgroup`, 'cat', '/proc/self/cgroup'];
     const { stdout } = await promisify(execFile)('nsenter', argv, { timeout: TIMEOUT_MS });
-    for (const { path, value } of listCpuWeightFiles(stdout, SHARES)) {
+    for (const { path, value } of listCpuWeightFiles(stdout)) {
       const file = join(procPath, '1/root', path);
       if (Number(await readFile(file, 'utf8')) < value) await writeFile(file, `${value}`);
     }
@@ -46,23 +49,16 @@ interface CpuWeightFile {
  * Kubernetes pod.
  * Source: cgroups(7); kernel documentation of cgroup v1 "cpu" and of cgroup v2.
  * @param procCgroup The contents of `/proc/self/cgroup`, as seen from the host.
- * @param shares The CPU shares, where 1024 corresponds to one CPU.
  */
-export function listCpuWeightFiles(procCgroup: string, shares: number): readonly CpuWeightFile[] {
+export function listCpuWeightFiles(procCgroup: string): readonly CpuWeightFile[] {
   const lines = procCgroup.split('\n').map((line) => /^\d+:([^:]*):(\/.*)$/.exec(line));
   const v1Line = lines.find((line) => line?.[1]?.split(',').includes('cpu'));
   const path = (v1Line ?? lines.find((line) => line?.[1] === ''))?.[2] ?? '';
   if (!path.includes('kubepods')) return [];
-  const pod = path.slice(0, path.lastIndexOf('/'));
+  const pod = dirname(path);
   return [path, pod].map((group) =>
     v1Line === undefined
-      ? { path: `/sys/fs/cgroup${group}/cpu.weight`, value: sharesToWeight(shares) }
-      : { path: `/sys/fs/cgroup/cpu${group}/cpu.shares`, value: shares },
+      ? { path: `/sys/fs/cgroup${group}/cpu.weight`, value: WEIGHT }
+      : { path: `/sys/fs/cgroup/cpu${group}/cpu.shares`, value: SHARES },
   );
 }
-
-/**
- * Converts cgroup v1 shares (2 to 262,144) to a cgroup v2 weight (1 to 10,000), as the kubelet
- * does.
- */
-const sharesToWeight = (shares: number): number => Math.floor(1 + ((shares - 2) * 9999) / 262_142);

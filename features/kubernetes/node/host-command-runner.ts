@@ -18,6 +18,8 @@ const MAX_ERROR_CHARS = 500;
 export interface HostCommandInput {
   readonly env?: Readonly<Record<string, string>>;
   readonly stdin?: string;
+  /** A file descriptor that the command inherits as number 3. */
+  readonly fd3?: number;
 }
 
 export class HostCommandRunner {
@@ -43,7 +45,7 @@ export class HostCommandRunner {
   async runFile(path: string, input: HostCommandInput): Promise<void> {
     const file = await open(path, 'r');
     try {
-      await this.#run(['/proc/self/fd/3'], input, file.fd);
+      await this.run(['/proc/self/fd/3'], { ...input, fd3: file.fd });
     } finally {
       await file.close();
     }
@@ -53,19 +55,11 @@ export class HostCommandRunner {
    * Runs a command on the host, and returns its combined stdout and stderr.
    * @throws {WeaveError} `host-command-failed`, with the command's output.
    */
-  run(argv: readonly string[], input: HostCommandInput = {}): Promise<string> {
-    return this.#run(argv, input, 'ignore');
-  }
-
-  #run(
-    argv: readonly string[],
-    { env, stdin = '' }: HostCommandInput,
-    file: number | 'ignore',
-  ): Promise<string> {
+  run(argv: readonly string[], { env, stdin = '', fd3 }: HostCommandInput = {}): Promise<string> {
     return new Promise((resolve, reject) => {
       const child = spawn('chroot', [this.root, ...argv], {
         env: { PATH, ...env },
-        stdio: ['pipe', 'pipe', 'pipe', file],
+        stdio: ['pipe', 'pipe', 'pipe', fd3 ?? 'ignore'],
         timeout: TIMEOUT_MS,
         killSignal: 'SIGKILL',
       });

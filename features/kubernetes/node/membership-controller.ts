@@ -26,7 +26,7 @@ import type { KubernetesConfig } from '../options.js';
 import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
 import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
-import { type ClusterRecord, decodeClusterRecord, type NodeUids } from './cluster-record.js';
+import { type ClusterRecord, decodeClusterRecord } from './cluster-record.js';
 import {
   type ClusterMembershipSnapshot,
   DeletedNodeTracker,
@@ -131,10 +131,10 @@ export class ClusterMembershipController {
 
   /** Returns whether Weave Net has set up any other node. */
   hasOtherWeaveNodes(): boolean {
-    const others = [...this.nodes.uids.keys()].filter(
-      (name) => name !== this.#deps.kubernetes.nodeName,
+    const { nodeName } = this.#deps.kubernetes;
+    return [...(this.nodes.states ?? [])].some(
+      ([name, { isSetUp }]) => isSetUp && name !== nodeName,
     );
-    return others.some((name) => this.nodes.stateOf(name)?.isSetUp);
   }
 
   /**
@@ -297,14 +297,14 @@ export class ClusterMembershipController {
     const deletedNodes = this.#deletedNodeTracker;
     const reclaim = this.#reclaimer;
     if (deletedNodes === null || reclaim === null || this.ownNode() === undefined) return null;
-    const snapshotOf = (record: ClusterRecord, nodes: NodeUids): ClusterMembershipSnapshot => ({
+    const snapshotOf = (record: ClusterRecord): ClusterMembershipSnapshot => ({
       record,
-      nodes,
+      nodes: this.nodes.uids,
       isReady: (node) => this.nodes.stateOf(node)?.isReady ?? false,
       isInitializing: (node) => this.nodes.stateOf(node)?.families.length === 0,
       isMember,
     });
-    let view = snapshotOf(reclaim.record, this.nodes.uids);
+    let view = snapshotOf(reclaim.record);
     let due = deletedNodes.peersToRemove(view, clock.nowMs());
     if (due.length === 0) return null;
     const warn = (reason: string, fix?: string): Problem => {
@@ -317,7 +317,7 @@ export class ClusterMembershipController {
     };
     try {
       // The cached record may be minutes old, and a machine may have registered again since then.
-      view = snapshotOf(decodeClusterRecord(await api.peekRecord()), this.nodes.uids);
+      view = snapshotOf(decodeClusterRecord(await api.peekRecord()));
       due = deletedNodes.peersToRemove(view, clock.nowMs());
       const uncertified = listUncertifiedNodes(view);
       if (due.length > 0 && uncertified.length > 0) {

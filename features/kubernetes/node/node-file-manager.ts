@@ -24,6 +24,7 @@ import { createSpoolDirectory } from '../../../lib/api/io/cni-spool.js';
 import { WeaveError } from '../../../lib/core/errors.js';
 import { DurableFile } from '../../../lib/core/io/durable-file.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
+import { readTextIfExists } from '../../../lib/core/io/tolerant-read.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
@@ -207,11 +208,11 @@ export class NodeFileManager {
    */
   async writeConflist(): Promise<boolean> {
     await rm(join(this.#configDirectory, LEGACY_CNI_CONFIG_FILE), { force: true });
-    const existing = await this.#readConflist();
+    const existing = readTextIfExists(this.#conflistPath);
     const text = updateConflist(existing, this.#options);
     if (text !== existing) {
       await mkdir(this.#configDirectory, { recursive: true, mode: 0o755 });
-      await replaceFile(this.#conflistPath, Buffer.from(text), 0o644);
+      await replaceFile(this.#conflistPath, text, 0o644);
     }
     await this.#markConfigured();
     return text !== existing;
@@ -222,13 +223,9 @@ export class NodeFileManager {
    * null otherwise.
    */
   async conflistProblems(): Promise<Problem | null> {
-    const text = await this.#readConflist();
+    const text = readTextIfExists(this.#conflistPath);
     const problems = text === null ? null : findConflistProblems(text, this.#options);
     return problems === null ? null : CNI_CONFIG_EDITED.create('pods', problems);
-  }
-
-  async #readConflist(): Promise<string | null> {
-    return existsSync(this.#conflistPath) ? await readFile(this.#conflistPath, 'utf8') : null;
   }
 
   /**

@@ -21,7 +21,7 @@ import type { IpamStatusReport } from '../../../lib/api/status-report.js';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { formatCidr, networkOf, parseCidr } from '../../../lib/core/ip.js';
+import { formatCidr, networkOf, parseCidr, stripPrefixLength } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import { CNI_NOT_IN_USE, PODS_BLOCKED } from '../problems.js';
@@ -102,7 +102,7 @@ export class NodeMaintenance {
     const { membership, env } = this.#context;
     const node = membership.ownNode();
     if (node === undefined) return null;
-    const [address = ''] = (await this.#followBridge())[0]?.split('/') ?? [];
+    const [address = ''] = (await this.#followBridge()).map(stripPrefixLength);
     const isPublished = node.bridgeAddress === address;
     const reason = node.networkUnavailableReason;
     if (reason === null && isPublished) return null;

@@ -8,7 +8,14 @@ import * as z from 'zod';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { DurableFile } from '../../../lib/core/io/durable-file.js';
-import { type Cidr, cidrsOverlap, formatCidr, isIpv6, networkOf } from '../../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrCovers,
+  cidrsOverlap,
+  formatCidr,
+  isIpv6,
+  networkOf,
+} from '../../../lib/core/ip.js';
 import { DERIVED_IPV6_PREFIX_BITS, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
@@ -126,8 +133,7 @@ export class PodRange {
 /** Returns a warning if kube-proxy takes pods for clients outside the cluster. */
 export function findRangeMismatch(pods: readonly Cidr[], proxy: readonly Cidr[]): Problem | null {
   const used = pods.filter((a) => proxy.some((b) => isIpv6(a.address) === isIpv6(b.address)));
-  const isCovered = (range: Cidr): boolean =>
-    proxy.some((other) => other.prefixLength <= range.prefixLength && cidrsOverlap(other, range));
+  const isCovered = (range: Cidr): boolean => proxy.some((other) => cidrCovers(other, range));
   if (used.every(isCovered)) return null;
   const [ours, theirs] = [used, proxy].map((ranges) => ranges.map(formatCidr).join());
   return POD_RANGE_DIFFERS.create(

@@ -3,11 +3,11 @@
  * pod's next process can read them.
  */
 
-import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { PeriodicTask } from '../../../lib/core/io/periodic-task.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
+import { readTextIfExists, readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
 
 /** Why the node is not ready while no router is running. */
 export const ROUTER_STARTING = 'the router is starting';
@@ -149,11 +149,11 @@ export class WatchdogResponder {
  */
 export class PasswordCache {
   read(): string | null {
-    return existsSync(PASSWORD_PATH) ? readFileSync(PASSWORD_PATH, 'utf8') : null;
+    return readTextIfExists(PASSWORD_PATH);
   }
 
   /** Saves the password for the next start. Errors are ignored, because the cache is optional. */
   async write(password: string): Promise<void> {
-    await replaceFile(PASSWORD_PATH, Buffer.from(password), 0o600).catch(() => {});
+    await replaceFile(PASSWORD_PATH, password, 0o600).catch(() => {});
   }
 }

@@ -4,7 +4,7 @@
  */
 
 import * as z from 'zod';
-import type { JsonClient } from '../client/client.js';
+import { type JsonClient, listItems } from '../client/client.js';
 import { conditionsSchema, podsPath } from '../client/object-fields.js';
 import { NODES_PATH, POD_LABEL } from './cluster-api.js';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
@@ -48,7 +48,7 @@ const podFieldsSchema = z.object({
   status: z.object({ conditions: conditionsSchema }),
 });
 const daemonSetSchema = z.object({ spec: z.object({ minReadySeconds: z.number().default(0) }) });
-const listSchema = z.object({ items: z.array(z.unknown()) });
+const rolloutPodSchema = z.unknown().transform(parseRolloutPod);
 const nodeSchema = z.object({
   status: z.object({ allocatable: quantitiesSchema, conditions: conditionsSchema }),
 });
@@ -89,19 +89,25 @@ export class RolloutApi {
   /** Lists the pods on a node in all namespaces, except those that have succeeded or failed. */
   listPodsOnNode(nodeName: string): Promise<readonly RolloutPod[]> {
     const fieldSelector = `spec.nodeName=${nodeName},status.phase!=Succeeded,status.phase!=Failed`;
-    return this.#list('/api/v1/pods', { fieldSelector }, TIMEOUT_MS);
+    return listItems(this.#client, rolloutPodSchema, '/api/v1/pods', { fieldSelector }, TIMEOUT_MS);
   }
 
   /** Lists the Weave Net pods of all nodes. */
   listRouterPods(): Promise<readonly RolloutPod[]> {
     const query = { labelSelector: POD_LABEL };
-    return this.#list(podsPath(this.#namespace), query, CLUSTER_LIST_TIMEOUT_MS);
+    return listItems(
+      this.#client,
+      rolloutPodSchema,
+      podsPath(this.#namespace),
+      query,
+      CLUSTER_LIST_TIMEOUT_MS,
+    );
   }
 
   /** Lists the Weave Net pods that are waiting for the scheduler. */
   listUnscheduledRouterPods(): Promise<readonly RolloutPod[]> {
     const query = { labelSelector: POD_LABEL, fieldSelector: UNSCHEDULED };
-    return this.#list(podsPath(this.#namespace), query, TIMEOUT_MS);
+    return listItems(this.#client, rolloutPodSchema, podsPath(this.#namespace), query, TIMEOUT_MS);
   }
 
   async node(name: string) {
@@ -147,16 +153,6 @@ export class RolloutApi {
   retire(pod: string): Promise<void> {
     const conditions = [{ type: 'Ready', status: 'False', reason: 'ReplacedInPlace' }];
     return this.#patchStatus(pod, { status: { conditions } });
-  }
-
-  async #list(
-    path: string,
-    selectors: Record<string, string>,
-    timeoutMs: number,
-  ): Promise<readonly RolloutPod[]> {
-    const query = new URLSearchParams(selectors);
-    const call = { method: 'GET', path, query, permission: 'list pods', timeoutMs } as const;
-    return listSchema.parse(await this.#client.requestJson(call)).items.map(parseRolloutPod);
   }
 
   async #patchStatus(pod: string, value: object): Promise<void> {

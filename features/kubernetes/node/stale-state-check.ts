@@ -17,11 +17,10 @@ type Context = Omit<NodeContext, 'membership'>;
 export class StaleStateCheck {
   readonly #context: Context;
   /**
-   * The cluster ID that was read from disk but could not be verified with the API server at
-   * startup. Null if there is no unverified ID. The ID is written back unchanged, so that it can be
-   * verified at the next start.
+   * Whether the cluster ID on disk could not be verified with the API server at startup. It is then
+   * written back unchanged, so that it can be verified at the next start.
    */
-  #unverifiedCluster: string | null = null;
+  #isClusterUnverified = false;
 
   constructor(context: Context) {
     this.#context = context;
@@ -45,7 +44,7 @@ export class StaleStateCheck {
         await host.deleteState();
       }
     } catch (error) {
-      this.#unverifiedCluster = host.registration.load()?.clusterId ?? null;
+      this.#isClusterUnverified = host.registration.load()?.clusterId != null;
       const fields = { error: errorText(error) };
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
@@ -73,7 +72,7 @@ export class StaleStateCheck {
     // start that it was removed from the cluster.
     const savedId = host.registration.load()?.clusterId ?? null;
     await host.registration.replace({ peerName, configMapUid, clusterId: savedId });
-    if (this.#unverifiedCluster !== null) return;
+    if (this.#isClusterUnverified) return;
     const clusterId = await api.clusterId().catch(() => null);
     if (clusterId !== null) await host.registration.replace({ peerName, configMapUid, clusterId });
   }

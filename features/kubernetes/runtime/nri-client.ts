@@ -15,11 +15,8 @@ const PLUGIN_NAME = 'weave-net';
 const RETRY_BACKOFF = { firstMs: 200, maxMs: 10_000 };
 
 export interface NriListener {
-  /**
-   * Called with the list of all pods on the node each time the client connects to the container
-   * runtime.
-   */
-  handlePods(pods: readonly Sandbox[]): void;
+  /** Called each time the client connects to the container runtime. */
+  handleConnected(): void;
   /**
    * Called when a pod sandbox starts, and again before each of its containers is created. The
    * runtime waits for the returned promise. If the promise rejects, creating the container fails
@@ -100,13 +97,13 @@ export class NriClient {
       case 'write':
         socket.write(action.bytes);
         return;
-      case 'pods':
+      case 'connected':
         this.#env.log.info('connected to the container runtime over NRI', {
           runtime: action.runtime,
         });
         this.runtimeName = action.runtime;
         this.#retryDelayMs = RETRY_BACKOFF.firstMs;
-        this.#listener.handlePods(action.pods);
+        this.#listener.handleConnected();
         return;
       case 'run':
       case 'create': {

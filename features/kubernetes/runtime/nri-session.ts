@@ -24,7 +24,7 @@ import {
   SynchronizeResponseSchema,
 } from './generated/nri_pb.js';
 import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.js';
-import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.js';
+import { encodeTtrpc, type TtrpcMessage, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.js';
 
 /**
  * An NRI connection multiplexes two streams. Stream 1 carries the container runtime's requests and
@@ -75,10 +75,10 @@ const EVENTS_BY_METHOD = new Map([
 export type NriAction =
   | { readonly type: 'write'; readonly bytes: Uint8Array }
   /**
-   * Delivers the list of all pods on the node. This action is emitted once, before any pod event.
+   * Reports that the handshake is complete. This action is emitted once, before any pod event.
    * `runtime` is the container runtime's name and version.
    */
-  | { readonly type: 'pods'; readonly pods: readonly Sandbox[]; readonly runtime: string }
+  | { readonly type: 'connected'; readonly runtime: string }
   /**
    * Reports that a pod is starting (`run`) or that one of its containers is being created
    * (`create`). The container runtime waits until the caller passes `call` to `NriSession.answer`.
@@ -101,11 +101,6 @@ export class NriSession {
    * most MAX_OPEN_CALLS entries.
    */
   readonly #pendingCalls = new Map<number, PendingCall>();
-  /**
-   * The pods that the container runtime has sent so far, while it sends its pod list in several
-   * chunks.
-   */
-  #pods: Sandbox[] = [];
   #runtimeName = '';
   #replyTimeoutMs = DEFAULT_TIMEOUT_MS * TIMEOUT_FRACTION;
   /** The deadline for the current handshake step, or null once the handshake is complete. */
@@ -228,14 +223,13 @@ export class NriSession {
   }
 
   #synchronize(call: number, payload: Uint8Array): void {
-    const { pods, more } = fromBinary(SynchronizeRequestSchema, payload);
-    this.#pods.push(...pods.map(toSandbox));
+    // The listed pods are ignored, because reconciliation finds those that need an interface.
+    const { more } = fromBinary(SynchronizeRequestSchema, payload);
     const response = create(SynchronizeResponseSchema, { more });
     this.#replySuccess(call, toBinary(SynchronizeResponseSchema, response));
     if (more) return;
     this.#handshakeDeadlineMs = null;
-    this.#actions.push({ type: 'pods', pods: this.#pods, runtime: this.#runtimeName });
-    this.#pods = [];
+    this.#actions.push({ type: 'connected', runtime: this.#runtimeName });
   }
 
   #handleEvent(call: number, event: number, pod: Sandbox, nowMs: number): void {
@@ -260,7 +254,7 @@ export class NriSession {
     this.#send({ streamId: FROM_RUNTIME, callId, type: TtrpcMessageType.response, data });
   }
 
-  #send(message: Parameters<typeof encodeTtrpc>[0]): void {
+  #send(message: TtrpcMessage): void {
     this.#actions.push({ type: 'write', bytes: encodeTtrpc(message) });
   }
 

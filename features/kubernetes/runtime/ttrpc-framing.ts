@@ -48,18 +48,13 @@ export function encodeTtrpc({ streamId, callId, type, data }: TtrpcMessage): Uin
  * state is invalid and it must not be used again.
  */
 export class TtrpcReader {
-  readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
-    new ByteReader(header, 4).u32be(),
-  );
+  readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, 4);
   /** A message splitter for each of the stream IDs that were passed to the constructor. */
   readonly #messages: ReadonlyMap<number, RecordSplitter>;
 
   /** Creates a reader for the given stream IDs. Frames on other streams are ignored. */
   constructor(streams: readonly number[]) {
-    const make = (): RecordSplitter =>
-      new RecordSplitter(MESSAGE_HEADER_BYTES, MAX_DATA_BYTES, (header) =>
-        new ByteReader(header).u32be(),
-      );
+    const make = (): RecordSplitter => new RecordSplitter(MESSAGE_HEADER_BYTES, MAX_DATA_BYTES, 0);
     this.#messages = new Map(streams.map((stream) => [stream, make()]));
   }
 
@@ -89,7 +84,8 @@ export class TtrpcReader {
 class RecordSplitter {
   readonly #headerBytes: number;
   readonly #maxBytes: number;
-  readonly #readLength: (header: Uint8Array) => number;
+  /** The position of the 32-bit payload length in the header. */
+  readonly #lengthOffset: number;
   /**
    * The buffered bytes of the record that is still incomplete. The buffer holds at most `#maxBytes`
    * plus one received chunk.
@@ -99,10 +95,10 @@ class RecordSplitter {
   /** The number of buffered bytes that are needed before parsing can continue. */
   #neededBytes: number;
 
-  constructor(headerBytes: number, maxBytes: number, lengthIn: (header: Uint8Array) => number) {
+  constructor(headerBytes: number, maxBytes: number, lengthOffset: number) {
     this.#headerBytes = headerBytes;
     this.#maxBytes = maxBytes;
-    this.#readLength = lengthIn;
+    this.#lengthOffset = lengthOffset;
     this.#neededBytes = headerBytes;
   }
 
@@ -114,7 +110,7 @@ class RecordSplitter {
     let rest: Uint8Array = Buffer.concat(this.#parts);
     this.#neededBytes = this.#headerBytes;
     while (rest.length >= this.#headerBytes) {
-      const length = this.#readLength(rest);
+      const length = new ByteReader(rest, this.#lengthOffset).u32be();
       if (length > this.#maxBytes) {
         throw new DecodeError(
           'ttrpc-too-long',

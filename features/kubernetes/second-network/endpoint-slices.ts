@@ -7,9 +7,9 @@
 
 import { createHash } from 'node:crypto';
 import * as z from 'zod';
-import { ignoreStatus, type JsonClient } from '../client/client.js';
+import { ignoreStatus, type JsonClient, listItems } from '../client/client.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
-import { ObjectCache } from './local-pod-cache.js';
+import { identitySchema, ObjectCache } from './local-pod-cache.js';
 import { MAX_CONCURRENT_API_REQUESTS, runWithConcurrencyLimit } from './pod-api.js';
 import type { LocalPodWithInterfaces } from './pod-reconciler.js';
 
@@ -19,15 +19,9 @@ const MANAGER = 'weave-net';
 const GROUP = '/apis/discovery.k8s.io/v1';
 const UNKNOWN_CONTENT = '';
 
-const listSchema = z.object({
-  items: z.array(z.object({ metadata: z.object({ namespace: z.string(), name: z.string() }) })),
-});
-
+const sliceSchema = z.object({ metadata: identitySchema.omit({ uid: true }) });
 const serviceSchema = z.object({
-  metadata: z.object({
-    name: z.string(),
-    namespace: z.string(),
-    uid: z.string(),
+  metadata: identitySchema.extend({
     annotations: z.object({ [POD_NETWORK_ANNOTATION]: z.string().optional() }).nullish(),
   }),
   spec: z.object({ publishNotReadyAddresses: z.boolean().nullish() }).nullish(),
@@ -37,7 +31,6 @@ type ServiceObject = z.infer<typeof serviceSchema>;
 interface AnnotatedService {
   readonly namespace: string;
   readonly name: string;
-  readonly uid: string;
   /** The labels that select the Service's pods. */
   readonly selectorLabels: readonly (readonly [string, string])[];
   /** Whether the Service sets `publishNotReadyAddresses`. */
@@ -49,7 +42,7 @@ export class AnnotatedServiceCache extends ObjectCache<ServiceObject, AnnotatedS
   protected readonly schema = serviceSchema;
 
   protected parse({ metadata, spec }: ServiceObject): AnnotatedService | null {
-    const { namespace, name, uid, annotations } = metadata;
+    const { namespace, name, annotations } = metadata;
     const text = annotations?.[POD_NETWORK_ANNOTATION]?.trim();
     if (!text || /^(false|no|off)$/i.test(text)) return null;
     const selectors = /^true$/i.test(text) ? [] : text.split(/[\s,]+/);
@@ -58,7 +51,7 @@ export class AnnotatedServiceCache extends ObjectCache<ServiceObject, AnnotatedS
       return [key, value.join('=')];
     });
     const publishesNotReadyAddresses = spec?.publishNotReadyAddresses ?? false;
-    return { namespace, name, uid, selectorLabels, publishesNotReadyAddresses };
+    return { namespace, name, selectorLabels, publishesNotReadyAddresses };
   }
 }
 
@@ -66,11 +59,10 @@ const shortHash = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 10);
 
 /**
- * Returns the `key=value` label that marks a node's EndpointSlices. The node name is hashed because
- * it may be too long for a label value.
+ * The label that marks a node's EndpointSlices. Its value is a hash of the node name, which may
+ * itself be too long for a label value.
  */
-const formatEndpointSliceNodeLabel = (node: string): string =>
-  `${POD_NETWORK_ANNOTATION}-node=${shortHash(node)}`;
+const NODE_LABEL = `${POD_NETWORK_ANNOTATION}-node`;
 
 /**
  * Builds the EndpointSlice objects that publish the Weave Net addresses of this node's pods. There
@@ -123,7 +115,6 @@ function buildSlice(
   endpoints: ReturnType<typeof buildEndpoint>,
   node: { readonly name: string; readonly uid: string },
 ) {
-  const [label = '', value = ''] = formatEndpointSliceNodeLabel(node.name).split('=');
   return {
     apiVersion: 'discovery.k8s.io/v1',
     kind: 'EndpointSlice',
@@ -133,7 +124,7 @@ function buildSlice(
       labels: {
         'kubernetes.io/service-name': name,
         'endpointslice.kubernetes.io/managed-by': MANAGER,
-        [label]: value,
+        [NODE_LABEL]: shortHash(node.name),
       },
       // Make the node the owner, so that the slice is garbage-collected when the node is deleted.
       ownerReferences: [{ apiVersion: 'v1', kind: 'Node', name: node.name, uid: node.uid }],
@@ -208,13 +199,10 @@ export class EndpointSliceWriter {
 
   async #listOwnSlices(): Promise<Map<string, string>> {
     if (this.#writtenSlices !== null) return this.#writtenSlices;
-    const found = await this.#client.requestJson({
-      method: 'GET',
-      path: `${GROUP}/endpointslices`,
-      permission: 'list endpointslices',
-      query: new URLSearchParams({ labelSelector: formatEndpointSliceNodeLabel(this.#nodeName) }),
+    const slices = await listItems(this.#client, sliceSchema, `${GROUP}/endpointslices`, {
+      labelSelector: `${NODE_LABEL}=${shortHash(this.#nodeName)}`,
     });
-    const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));
+    const paths = slices.map(({ metadata }) => slicePath(metadata));
     this.#writtenSlices = new Map(paths.map((path) => [path, UNKNOWN_CONTENT]));
     return this.#writtenSlices;
   }

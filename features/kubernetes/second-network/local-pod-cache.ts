@@ -8,11 +8,13 @@ import {
 import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.js';
 
+export const identitySchema = z.object({
+  name: z.string(),
+  namespace: z.string(),
+  uid: z.string(),
+});
 const podSchema = z.object({
-  metadata: z.object({
-    name: z.string(),
-    namespace: z.string(),
-    uid: z.string(),
+  metadata: identitySchema.extend({
     deletionTimestamp: z.string().nullish(),
     labels: z.record(z.string(), z.string()).nullish(),
     annotations: z

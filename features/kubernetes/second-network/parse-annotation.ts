@@ -39,8 +39,7 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
     }
     found.set(field, token);
   }
-  const of = (field: keyof PodInterfaceRequest): string | null => found.get(field) ?? null;
-  return { ip: of('ip'), mac: of('mac'), interfaceName: of('interfaceName') };
+  return { ip: null, mac: null, interfaceName: null, ...Object.fromEntries(found) };
 }
 
 function classifyToken(token: string): keyof PodInterfaceRequest | null {

@@ -21,6 +21,7 @@ import { SerialQueue } from '../../../lib/core/promises.js';
 import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesClient } from '../client/client.js';
+import { createEvent } from '../client/events.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
 import type { KubernetesConfig, NodeConfig } from '../options.js';
@@ -33,7 +34,11 @@ import {
 } from './endpoint-slices.js';
 import { type LocalPod, LocalPodCache } from './local-pod-cache.js';
 import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
-import { MAX_CONCURRENT_API_REQUESTS, PodApi, runWithConcurrencyLimit } from './pod-api.js';
+import {
+  MAX_CONCURRENT_API_REQUESTS,
+  runWithConcurrencyLimit,
+  setPodCondition,
+} from './pod-api.js';
 import { type PodCniOperations, PodConnector } from './pod-connector.js';
 import { PodDnsRegistrar } from './pod-dns-registrar.js';
 import { LeakedAttachmentTracker, type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
@@ -58,7 +63,6 @@ interface SecondNetworkContext {
 
 export class SecondNetworkController implements NriListener {
   readonly #context: SecondNetworkContext;
-  readonly #api: PodApi;
   readonly #nri: NriClient;
   readonly #reconciler = new PodReconciler();
   readonly #leakTracker = new LeakedAttachmentTracker();
@@ -89,7 +93,6 @@ export class SecondNetworkController implements NriListener {
     const { config, client, env } = context;
     const { nodeName } = context.kubernetes;
     this.#context = context;
-    this.#api = new PodApi(client, nodeName);
     this.#nri = new NriClient(join(config.procPath, NRI_SOCKET), env, this);
     this.#sliceWriter = new EndpointSliceWriter(client, nodeName);
     const fieldSelector = `spec.nodeName=${nodeName}`;
@@ -152,9 +155,8 @@ export class SecondNetworkController implements NriListener {
     return this.#nri.runtimeName ?? '';
   }
 
-  handlePods(): void {
-    // Ignore the container runtime's pod list and just schedule a reconciliation, which finds the
-    // pods that need an interface.
+  handleConnected(): void {
+    // Pods may have started while there was no connection.
     this.#scheduleReconcile();
   }
 
@@ -284,7 +286,7 @@ export class SecondNetworkController implements NriListener {
       tasks,
       MAX_CONCURRENT_API_REQUESTS,
       async ({ pod, condition }) => {
-        await this.#api.setCondition(pod, condition);
+        await setPodCondition(this.#context.client, pod, condition);
         const { status, message } = condition;
         if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
         this.#reconciler.handleStatusWritten(pod.uid, condition, this.#context.env.clock.nowMs());
@@ -302,11 +304,15 @@ export class SecondNetworkController implements NriListener {
    * Records a Kubernetes event for a pod. A failure is logged but not retried, because the pod's
    * status carries the same information.
    */
-  #recordEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, text: string): void {
-    const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
+  #recordEvent(pod: LocalPod, type: 'Normal' | 'Warning', reason: string, message: string): void {
+    const { client, kubernetes, env } = this.#context;
+    const { namespace, name, uid } = pod;
+    const object = { apiVersion: 'v1', kind: 'Pod', namespace, name, uid };
+    const add = () =>
+      createEvent(client, { object, type, reason, message, nodeName: kubernetes.nodeName });
     this.#eventQueue.run('', add).catch((error: unknown) => {
-      const fields = { pod: `${pod.namespace}/${pod.name}`, error: errorText(error) };
-      this.#context.env.log.warn('failed to record a Kubernetes event', fields);
+      const fields = { pod: `${namespace}/${name}`, error: errorText(error) };
+      env.log.warn('failed to record a Kubernetes event', fields);
     });
   }
 

@@ -20,7 +20,7 @@
  * inline. Integers are in host byte order, which is little-endian on all supported platforms.
  * Source: boltdb/bolt, page.go, db.go, bucket.go (layout only).
  */
-import { decodeUtf8 } from '../../../lib/core/bytes.js';
+import { decodeUtf8, viewOf } from '../../../lib/core/bytes.js';
 import { DecodeError } from '../../../lib/core/errors.js';
 
 const MAGIC = 0xed0cdaed;
@@ -184,6 +184,3 @@ function fnv1a(bytes: Uint8Array): bigint {
   for (const byte of bytes) hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x100000001b3n);
   return hash;
 }
-
-const viewOf = (bytes: Uint8Array): DataView =>
-  new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);

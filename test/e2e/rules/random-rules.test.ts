@@ -16,7 +16,7 @@ import type {
 } from '../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
@@ -196,7 +196,7 @@ e2eOnEitherPath(
       for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
       before = texts;
       const model = modelOf(members, rules);
-      const expected = probes.map((trial) => isConnectionAllowed(model, 'ingress', trial));
+      const expected = probes.map((trial) => evaluateConnection(model, 'ingress', trial).isAllowed);
       refused += expected.filter((isAllowed) => !isAllowed).length;
       await waitForProtection(`agreement on ${texts.join(', ')}`, 10_000, async () => {
         assert.deepEqual((await probe(expected)).slice(0, 10), []);

@@ -4,6 +4,7 @@
  */
 
 import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
+import { memoise } from '../../../../lib/core/caches.js';
 import {
   type Cidr,
   FAMILIES,
@@ -11,8 +12,8 @@ import {
   getCidrBounds,
   type Ip,
   ipFamily,
-  ipFromBytes,
 } from '../../../../lib/core/ip.js';
+import { formatIpv4, type Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,
@@ -29,13 +30,30 @@ import {
   type NftSetDefinition,
   podRangeSetName,
 } from './compile-policy.js';
-import { type Chain, LINK_SCOPE_RANGES, type NamedSet, type OrderedRule } from './ruleset.js';
+import {
+  type Chain,
+  LINK_SCOPE_RANGES,
+  type NamedSet,
+  type OrderedRule,
+  perDirection,
+} from './ruleset.js';
 
 /** The policy chains that apply to some local pods in one direction. */
-export interface PolicySelection {
-  readonly policies: readonly CompiledPolicy[];
+export class PolicySelection {
+  readonly policies: CompiledPolicy[] = [];
   /** Maps each pod address to a space-separated list of the names of its policy chains. */
-  readonly chainsByAddress: ReadonlyMap<Ip, string>;
+  readonly chainsByAddress = new Map<Ip, string>();
+
+  add(policy: CompiledPolicy, addresses: readonly Ip[]): void {
+    this.policies.push(policy);
+    for (const address of addresses) {
+      const others = this.chainsByAddress.get(address);
+      this.chainsByAddress.set(
+        address,
+        others === undefined ? policy.name : `${others} ${policy.name}`,
+      );
+    }
+  }
 }
 
 /** Returns the identifier of a cluster policy in chain names and in the kernel's drop log. */
@@ -48,34 +66,22 @@ export function selectClusterPolicies(
   pods: readonly Pod[],
   direction: Direction,
 ): PolicySelection {
-  const policies: CompiledPolicy[] = [];
-  const chainsByAddress = new Map<Ip, string>();
+  const selection = new PolicySelection();
   for (const policy of all) {
     if (policy[direction].length === 0 || !selectorMatches(policy.namespaces, labels)) continue;
     const subjects = pods.filter((pod) => selectorMatches(policy.pods, pod.labels));
-    if (subjects.length === 0) continue;
-    const compiled = compileClusterPolicy(policy, direction);
-    policies.push(compiled);
-    for (const address of subjects.flatMap(isolationAddresses)) {
-      const others = chainsByAddress.get(address);
-      chainsByAddress.set(
-        address,
-        others === undefined ? compiled.name : `${others} ${compiled.name}`,
-      );
-    }
+    if (subjects.length > 0)
+      selection.add(compileCached(policy)[direction], subjects.flatMap(isolationAddresses));
   }
-  return { policies, chainsByAddress };
+  return selection;
 }
 
-/** A cache of compiled policies. Policy objects are immutable, so entries never become stale. */
-const compiledPolicies = {
-  ingress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
-  egress: new WeakMap<ClusterPolicy, CompiledPolicy>(),
-};
+/** Compiles each policy only once. Policy objects are immutable, so results never become stale. */
+const compileCached = memoise((policy: ClusterPolicy) =>
+  perDirection((direction) => compileClusterPolicy(policy, direction)),
+);
 
 function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): CompiledPolicy {
-  const cached = compiledPolicies[direction].get(policy);
-  if (cached !== undefined) return cached;
   const { name, tier, priority, warnings } = policy;
   const sources = new Map<string, NftSetDefinition>();
   const firstDeny = policy[direction].find(deniesBySelector);
@@ -106,13 +112,11 @@ function compileClusterPolicy(policy: ClusterPolicy, direction: Direction): Comp
   // The compiler caches each group chain (the chain that combines a pod's policies) under the names
   // of its policy chains. The tier and the priority determine the order of those policies, so both
   // must be part of the name.
-  const compiled = {
+  return {
     name: `${direction}-${tier.toLowerCase()}-${priority}-${id}`,
     chain,
     sources: [...sources.values()],
   };
-  compiledPolicies[direction].set(policy, compiled);
-  return compiled;
 }
 
 const deniesBySelector = ({ action, peers }: ClusterPolicyRule): boolean =>
@@ -146,11 +150,9 @@ export const BROADCAST_SET = 'broadcast4';
  * a unicast frame. Linux before 5.14 also treats the subnet's first address as a broadcast address.
  */
 export function buildBroadcastSet(subnet: Cidr | undefined): NamedSet {
-  const addresses = (subnet === undefined ? [] : getCidrBounds(subnet)).map((bound) => {
-    const bytes = Buffer.alloc(4);
-    bytes.writeUInt32BE(Number(bound));
-    return ipFromBytes(bytes);
-  });
+  const addresses = (subnet === undefined ? [] : getCidrBounds(subnet)).map((bound) =>
+    formatIpv4(Number(bound) as Ipv4),
+  );
   return { family: 4, type: 'address', elements: new Set(addresses) };
 }
 

@@ -13,6 +13,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
+import { getOrInsert } from '../../../../lib/core/caches.js';
 import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.js';
 import {
   type ClusterPolicy,
@@ -64,6 +65,11 @@ export interface NamespacePodsAndPolicies {
 }
 
 export class ClusterState {
+  /**
+   * Counters that increase whenever a cluster-scoped object changes. The counter for nodes also
+   * covers the pod ranges.
+   */
+  readonly revisions = { namespaces: 0, nodes: 0, clusternetworkpolicies: 0 };
   readonly #localNode: string | null;
   readonly #objects: { readonly [K in ClusterObjectKind]: Map<string, ClusterObjectTypes[K]> } = {
     pods: new Map(),
@@ -94,9 +100,6 @@ export class ClusterState {
   #podRanges: readonly Cidr[] = [];
   /** The names of the ports in `previouslyOpenPorts`. */
   #previouslyOpenPorts: Set<string> | null = null;
-  #namespacesRevision = 0;
-  #nodesRevision = 0;
-  #clusterPoliciesRevision = 0;
   #lastRevision = 0;
 
   /** @param localNode The node whose ports `setPorts` describes. */
@@ -127,27 +130,12 @@ export class ClusterState {
     return this.#objects.clusternetworkpolicies;
   }
 
-  /** A counter that increases whenever a ClusterNetworkPolicy changes. */
-  get clusterPoliciesRevision(): number {
-    return this.#clusterPoliciesRevision;
-  }
-
   /**
    * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
    * been received.
    */
   get contentsByNamespace(): ReadonlyMap<string, NamespacePodsAndPolicies> {
     return this.#contentsByNamespace;
-  }
-
-  /** A counter that increases whenever a Namespace object changes. */
-  get namespacesRevision(): number {
-    return this.#namespacesRevision;
-  }
-
-  /** A counter that increases whenever a node, its addresses or the pod ranges change. */
-  get nodesRevision(): number {
-    return this.#nodesRevision;
   }
 
   /**
@@ -208,7 +196,7 @@ export class ClusterState {
   setPodRanges(ranges: readonly Cidr[]): boolean {
     if (isDeepStrictEqual(ranges, this.#podRanges)) return false;
     this.#podRanges = ranges;
-    this.#nodesRevision = ++this.#lastRevision;
+    this.revisions.nodes += 1;
     for (const pod of this.#apiPods.values()) this.#refreshPod(pod);
     return true;
   }
@@ -384,8 +372,10 @@ export class ClusterState {
 
   #remove(kind: ClusterObjectKind, object: ObjectIdentity): void {
     this.#objects[kind].delete(key(object));
-    if (kind === 'pods') this.#apiPods.delete(key(object));
-    if (kind === 'pods') this.#deletedPods.delete(key(object));
+    if (kind === 'pods') {
+      this.#apiPods.delete(key(object));
+      this.#deletedPods.delete(key(object));
+    }
     this.#contentFor(kind, object)?.delete(key(object));
     const { namespace = '' } = object;
     const content = this.#contentsByNamespace.get(namespace);
@@ -401,25 +391,16 @@ export class ClusterState {
     kind: ClusterObjectKind,
     { namespace = '' }: ObjectIdentity,
   ): Map<string, ObjectIdentity> | null {
-    this.#lastRevision += 1;
-    if (kind === 'namespaces') {
-      this.#namespacesRevision = this.#lastRevision;
+    if (kind !== 'pods' && kind !== 'policies') {
+      this.revisions[kind] += 1;
       return null;
     }
-    if (kind === 'nodes') {
-      this.#nodesRevision = this.#lastRevision;
-      return null;
-    }
-    if (kind === 'clusternetworkpolicies') {
-      this.#clusterPoliciesRevision = this.#lastRevision;
-      return null;
-    }
-    let content = this.#contentsByNamespace.get(namespace);
-    if (content === undefined) {
-      content = { pods: new Map(), policies: new Map(), revision: 0 };
-      this.#contentsByNamespace.set(namespace, content);
-    }
-    content.revision = this.#lastRevision;
+    const content = getOrInsert(this.#contentsByNamespace, namespace, () => ({
+      pods: new Map(),
+      policies: new Map(),
+      revision: 0,
+    }));
+    content.revision = ++this.#lastRevision;
     return content[kind] as Map<string, ObjectIdentity>;
   }
 }
@@ -436,10 +417,7 @@ function indexPorts(all: readonly PodPort[]): PortIndex {
   const byAddress = new Map<Ip, PodPort>();
   for (const port of all) {
     for (const address of port.addresses) byAddress.set(address, port);
-    if (port.pod === '') continue;
-    const others = byPod.get(port.pod);
-    if (others === undefined) byPod.set(port.pod, [port]);
-    else others.push(port);
+    if (port.pod !== '') getOrInsert(byPod, port.pod, () => []).push(port);
   }
   return { all, byPod, byAddress };
 }
@@ -479,11 +457,8 @@ class RemotePodPorts {
     for (const address of before) this.#count(address, -1);
     for (const address of after) this.#count(address, 1);
     const byPod = new Map<string, Ip[]>();
-    for (const { pod, addresses } of ports ?? []) {
-      const known = byPod.get(pod);
-      if (known === undefined) byPod.set(pod, [...addresses]);
-      else known.push(...addresses);
-    }
+    for (const { pod, addresses } of ports ?? [])
+      getOrInsert(byPod, pod, () => []).push(...addresses);
     if (ports === null) this.#addressesByNode.delete(nodeName);
     else this.#addressesByNode.set(nodeName, byPod);
     return new Set([...before, ...after]);

@@ -3,17 +3,21 @@
  * depend only on the policy. compiler.ts fills the sets with pod addresses.
  */
 
-import type { Direction, Rule } from '../../../../host/filter/filter-rule.js';
-import { hashForNftName, PROTOCOLS } from '../../../../host/filter/filter-rule.js';
+import {
+  type Direction,
+  hashForNftName,
+  PROTOCOLS,
+  type Rule,
+} from '../../../../host/filter/filter-rule.js';
 import {
   type Cidr,
   FAMILIES,
   type Family,
   formatCidr,
-  getAddressBitLength,
   getCidrBounds,
   type Ip,
   ipFamily,
+  toHostCidr,
 } from '../../../../lib/core/ip.js';
 import {
   isolationAddresses,
@@ -227,7 +231,16 @@ function matchBlockWithExceptions(
 
 /** Defines the set of all addresses of the selected nodes, including their bridge addresses. */
 function selectedNodes(selector: LabelSelector): NftSetDefinition {
-  const hash = hashForNftName(JSON.stringify(['nodes', selector.key]));
+  return {
+    ...defineNodeSet(['nodes', selector.key]),
+    elementsOfNode: ({ labels, addresses, bridgeAddresses }, family) =>
+      selectorMatches(selector, labels) ? ofFamily([...addresses, ...bridgeAddresses], family) : [],
+  };
+}
+
+/** Defines a set of node addresses, except for its elements. Equal keys give the same set. */
+function defineNodeSet(key: unknown): NftSetDefinition {
+  const hash = hashForNftName(JSON.stringify(key));
   return {
     hash,
     type: 'address',
@@ -235,8 +248,6 @@ function selectedNodes(selector: LabelSelector): NftSetDefinition {
     podsKey: `nodes ${hash}`,
     nameOf: (family) => `${NODE_SET_NAME_PREFIX}${family}-${hash}`,
     elementsOf: () => [],
-    elementsOfNode: ({ labels, addresses, bridgeAddresses }, family) =>
-      selectorMatches(selector, labels) ? ofFamily([...addresses, ...bridgeAddresses], family) : [],
   };
 }
 
@@ -291,13 +302,12 @@ function nodesIn(
   family: Family,
   blocks: readonly IpBlockPeer[],
 ): NftSetDefinition & { includes(node: Node): boolean } {
-  const hash = hashForNftName(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
   const spans = blocks.map(({ cidr, except }) => ({
     span: getCidrBounds(cidr),
     except: except.filter(({ address }) => ipFamily(address) === family).map(getCidrBounds),
   }));
   const contains = ([first, last]: readonly [bigint, bigint], ip: Ip): boolean => {
-    const [address] = getCidrBounds({ address: ip, prefixLength: getAddressBitLength(ip) });
+    const [address] = getCidrBounds(toHostCidr(ip));
     return first <= address && address <= last;
   };
   const blocksOf = ({ addresses }: Node) =>
@@ -309,13 +319,8 @@ function nodesIn(
   const admits = (node: Node, bridge: Ip): boolean =>
     blocksOf(node).some(({ except }) => !except.some((excluded) => contains(excluded, bridge)));
   return {
-    hash,
+    ...defineNodeSet(blocks.map(({ cidr, except }) => [cidr, except])),
     includes: (node) => blocksOf(node).length > 0,
-    type: 'address',
-    namespaces: null,
-    podsKey: `nodes ${hash}`,
-    nameOf: (setFamily) => `${NODE_SET_NAME_PREFIX}${setFamily}-${hash}`,
-    elementsOf: () => [],
     elementsOfNode: (node, setFamily) =>
       setFamily === family
         ? ofFamily(node.bridgeAddresses, family).filter((bridge) => admits(node, bridge))

@@ -9,12 +9,13 @@
  * Source: networking.k8s.io/v1.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
+import { getOrInsert, memoise } from '../../../../lib/core/caches.js';
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,
-  type LabelSelector,
   type Namespace,
   type Pod,
   type PodPort,
@@ -26,17 +27,18 @@ import {
   BROADCAST_SET,
   buildBroadcastSet,
   buildPodRangeSets,
-  type PolicySelection,
+  PolicySelection,
   selectClusterPolicies,
 } from './cluster-policy-rules.js';
 import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
-import { type CompiledPolicy, compilePolicy, type NftSetDefinition } from './compile-policy.js';
+import { compilePolicy, type NftSetDefinition } from './compile-policy.js';
 import {
   type BridgePortFilterSets,
   type Chain,
   DIRECTIONS,
   type GroupChain,
   type NamedSet,
+  perDirection,
   type Ruleset,
 } from './ruleset.js';
 
@@ -73,11 +75,8 @@ interface CompiledNamespace {
   readonly localPods: readonly Pod[];
   /** The addresses of the local pods that each policy selects. */
   readonly selectedAddresses: ReadonlyMap<Policy, readonly Ip[]>;
-  /** The policies that select at least one local pod, with those pods' addresses. */
-  readonly activePolicies: readonly {
-    readonly policy: Policy;
-    readonly addresses: readonly Ip[];
-  }[];
+  /** The network policies that select at least one local pod. */
+  readonly networkPolicies: Readonly<Record<Direction, PolicySelection>>;
   /**
    * A cache of the nftables set elements (such as IP addresses) that come from this namespace's
    * pods. The key is the set's `NftSetDefinition.podsKey`.
@@ -86,11 +85,6 @@ interface CompiledNamespace {
     string,
     { readonly source: NftSetDefinition; readonly elements: Elements }
   >;
-  /**
-   * For ingress and for egress, a map from each isolated pod address to the names of its policy
-   * chains. Each map is null until `#isolatedAddresses` has computed it.
-   */
-  readonly isolatedAddresses: { [D in Direction]: ReadonlyMap<Ip, string> | null };
   /** The cluster policies that select the local pods, or null until they have been computed. */
   clusterPolicies: ClusterPolicyResult | null;
 }
@@ -111,10 +105,9 @@ const NOTHING: Elements = { 4: [], 6: [] };
  * The chains that block all traffic for a pod that is attached to the bridge but whose policies are
  * unknown.
  */
-const DENY_ALL: { readonly [D in Direction]: Chain } = {
-  ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
-  egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
-};
+const DENY_ALL = perDirection(
+  (direction): Chain => ({ kind: 'policy', direction, policy: '(unknown pod)', rules: [] }),
+);
 const denyAllChainName = (direction: Direction): string => `${direction}-unknown`;
 
 export class PolicyCompiler {
@@ -122,10 +115,6 @@ export class PolicyCompiler {
   readonly #nodeName: string;
   readonly #options: CompileOptions;
   readonly #broadcastSet: NamedSet;
-  readonly #compiledPolicies = new WeakMap<
-    Policy,
-    { readonly [D in Direction]: CompiledPolicy | null }
-  >();
   /**
    * The cached compilation results for each namespace, keyed by namespace name. Like the other
    * caches in this class, it keeps only the entries that the last compilation used.
@@ -170,10 +159,10 @@ export class PolicyCompiler {
     const chains = new Map<string, Chain>();
     const groups = new Map<string, GroupChain>();
     const orphanedPorts = this.#orphanedPorts();
-    const ingressPolicies = this.#collectPolicies('ingress', orphanedPorts, chains, sources);
-    const egressPolicies = this.#collectPolicies('egress', orphanedPorts, chains, sources);
-    const ingress = this.#groupChain('ingress', ingressPolicies, chains, groups);
-    const egress = this.#groupChain('egress', egressPolicies, chains, groups);
+    const { ingress, egress } = perDirection((direction) => {
+      const policies = this.#collectPolicies(direction, orphanedPorts, chains, sources);
+      return this.#groupChain(direction, policies, chains, groups);
+    });
     const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
     const toNodePolicies = hasClusterPolicies ? policiesTowardsNode(egress, groups) : new Map();
     const toNode = this.#groupChain('egress', toNodePolicies, chains, groups);
@@ -245,12 +234,7 @@ export class PolicyCompiler {
         }
         add(this.#clusterPolicies(result, namespace)[direction]);
       }
-      add({
-        policies: result.activePolicies.flatMap(
-          ({ policy }) => this.#compiledPolicy(policy)[direction] ?? [],
-        ),
-        chainsByAddress: this.#isolatedAddresses(result, direction),
-      });
+      add(result.networkPolicies[direction]);
     }
     for (const address of unknown) {
       const name = denyAllChainName(direction);
@@ -261,7 +245,8 @@ export class PolicyCompiler {
   }
 
   #clusterPolicies(result: CompiledNamespace, namespace: Namespace): ClusterPolicyResult {
-    const { clusterPolicies, clusterPoliciesRevision } = this.#cluster;
+    const { clusterPolicies, revisions } = this.#cluster;
+    const clusterPoliciesRevision = revisions.clusternetworkpolicies;
     const known = result.clusterPolicies;
     if (
       known?.namespace === namespace &&
@@ -269,11 +254,10 @@ export class PolicyCompiler {
     ) {
       return known;
     }
-    const select = (direction: Direction): PolicySelection =>
-      selectClusterPolicies(clusterPolicies.values(), namespace, result.localPods, direction);
-    const ingress = select('ingress');
-    const egress = select('egress');
-    result.clusterPolicies = { namespace, clusterPoliciesRevision, ingress, egress };
+    const selections = perDirection((direction) =>
+      selectClusterPolicies(clusterPolicies.values(), namespace, result.localPods, direction),
+    );
+    result.clusterPolicies = { namespace, clusterPoliciesRevision, ...selections };
     return result.clusterPolicies;
   }
 
@@ -298,8 +282,8 @@ export class PolicyCompiler {
 
   #portRules(subjects: IsolationMaps, ports: readonly PodPort[]): BridgePortFilterSets {
     const rules = {
-      isolated: { ingress: new Set<string>(), egress: new Set<string>() },
-      own: { 4: new Set<string>(), 6: new Set<string>() },
+      isolated: perDirection(() => new Set<string>()),
+      own: perFamily(() => new Set<string>()),
     };
     for (const podPort of ports) {
       const port = JSON.stringify(podPort.name);
@@ -312,8 +296,7 @@ export class PolicyCompiler {
       for (const address of all) rules.own[ipFamily(address)].add(`${port} . ${address}`);
     }
     const old = this.#previousPortRules;
-    const isSame =
-      old !== null && JSON.stringify(old, setsAsLists) === JSON.stringify(rules, setsAsLists);
+    const isSame = old !== null && isDeepStrictEqual(old, rules);
     this.#previousPortRules = isSame ? old : rules;
     return this.#previousPortRules;
   }
@@ -326,8 +309,8 @@ export class PolicyCompiler {
       results.set(namespace, isSame ? cached : this.#compileNamespace(content, cached));
     }
     this.#compiledNamespaces = results;
-    if (this.#namespacesRevision === this.#cluster.namespacesRevision) return;
-    this.#namespacesRevision = this.#cluster.namespacesRevision;
+    if (this.#namespacesRevision === this.#cluster.revisions.namespaces) return;
+    this.#namespacesRevision = this.#cluster.revisions.namespaces;
     this.#namespacesBySelector = new Map();
   }
 
@@ -366,9 +349,6 @@ export class PolicyCompiler {
         isKnown ? known : [...new Set(localPods.flatMap(contribution))],
       );
     }
-    const activePolicies = [...selectedAddresses].flatMap(([policy, addresses]) =>
-      addresses.length === 0 ? [] : [{ policy, addresses }],
-    );
     const elements = [...(cached?.elements ?? [])].filter(
       ([key, { source }]) =>
         this.#podsKeys.has(key) &&
@@ -379,42 +359,10 @@ export class PolicyCompiler {
       pods: subjects,
       localPods,
       selectedAddresses,
-      activePolicies,
+      networkPolicies: perDirection((direction) => selectPolicies(selectedAddresses, direction)),
       elements: new Map(elements),
-      isolatedAddresses: { ingress: null, egress: null },
       clusterPolicies: null,
     };
-  }
-
-  #compiledPolicy(policy: Policy): { readonly [D in Direction]: CompiledPolicy | null } {
-    const cached = this.#compiledPolicies.get(policy);
-    if (cached !== undefined) return cached;
-    const [ingress = null, egress = null] = DIRECTIONS.map((d) => compilePolicy(policy, d));
-    const parts = { ingress, egress };
-    this.#compiledPolicies.set(policy, parts);
-    return parts;
-  }
-
-  /**
-   * Returns a map from the address of each isolated local pod in a namespace to the policies that
-   * apply to it. Each value is a space-separated list of nftables chain names, one for each policy.
-   */
-  #isolatedAddresses(result: CompiledNamespace, direction: Direction): ReadonlyMap<Ip, string> {
-    const known = result.isolatedAddresses[direction];
-    if (known !== null) return known;
-    const chainsOf = new Map<Ip, string[]>();
-    for (const { policy, addresses } of result.activePolicies) {
-      const part = this.#compiledPolicy(policy)[direction];
-      if (part === null) continue;
-      for (const address of addresses) {
-        const names = chainsOf.get(address);
-        if (names === undefined) chainsOf.set(address, [part.name]);
-        else names.push(part.name);
-      }
-    }
-    const isolated = new Map([...chainsOf].map(([address, names]) => [address, names.join(' ')]));
-    result.isolatedAddresses[direction] = isolated;
-    return isolated;
   }
 
   #groupChain(
@@ -478,47 +426,55 @@ export class PolicyCompiler {
   }
 
   #nodeElements(source: NftSetDefinition): Elements {
-    const { nodes, nodesRevision, podRanges } = this.#cluster;
-    if (this.#nodesRevision !== nodesRevision) this.#nodeElementCache = new Map();
-    this.#nodesRevision = nodesRevision;
-    const known = this.#nodeElementCache.get(source.hash);
-    if (known !== undefined) return known;
-    const elements = perFamily((family) =>
-      [...nodes.values()].flatMap((node) => source.elementsOfNode?.(node, family, podRanges) ?? []),
+    const { nodes, revisions, podRanges } = this.#cluster;
+    if (this.#nodesRevision !== revisions.nodes) this.#nodeElementCache = new Map();
+    this.#nodesRevision = revisions.nodes;
+    return getOrInsert(this.#nodeElementCache, source.hash, () =>
+      perFamily((family) =>
+        [...nodes.values()].flatMap(
+          (node) => source.elementsOfNode?.(node, family, podRanges) ?? [],
+        ),
+      ),
     );
-    this.#nodeElementCache.set(source.hash, elements);
-    return elements;
   }
 
   #namespacesOf({ namespaces }: NftSetDefinition): readonly string[] {
     if (typeof namespaces === 'string') return [namespaces];
-    return namespaces === null
-      ? [...this.#compiledNamespaces.keys()]
-      : this.#namespaceNames(namespaces);
-  }
-
-  /** Returns the names of the known namespaces that match a selector. */
-  #namespaceNames(namespaces: LabelSelector): readonly string[] {
-    const known = this.#namespacesBySelector.get(namespaces.key);
-    if (known !== undefined) return known;
-    const names = [...this.#cluster.namespaces.values()]
-      .filter(({ labels }) => selectorMatches(namespaces, labels))
-      .map(({ name }) => name);
-    this.#namespacesBySelector.set(namespaces.key, names);
-    return names;
+    if (namespaces === null) return [...this.#compiledNamespaces.keys()];
+    return getOrInsert(this.#namespacesBySelector, namespaces.key, () =>
+      [...this.#cluster.namespaces.values()]
+        .filter(({ labels }) => selectorMatches(namespaces, labels))
+        .map(({ name }) => name),
+    );
   }
 
   #elements(namespace: string, source: NftSetDefinition): Elements {
     const result = this.#compiledNamespaces.get(namespace);
     if (result === undefined) return NOTHING;
-    const known = result.elements.get(source.podsKey)?.elements;
-    if (known !== undefined) return known;
-    const elements = perFamily((family) =>
-      [...result.pods.values()].flatMap((pod) => source.elementsOf(pod, family)),
-    );
-    result.elements.set(source.podsKey, { source, elements });
-    return elements;
+    return getOrInsert(result.elements, source.podsKey, () => ({
+      source,
+      elements: perFamily((family) =>
+        [...result.pods.values()].flatMap((pod) => source.elementsOf(pod, family)),
+      ),
+    })).elements;
   }
+}
+
+const compileCached = memoise((policy: Policy) =>
+  perDirection((direction) => compilePolicy(policy, direction)),
+);
+
+/** Selects the network policies that isolate at least one local pod in this direction. */
+function selectPolicies(
+  addressesByPolicy: ReadonlyMap<Policy, readonly Ip[]>,
+  direction: Direction,
+): PolicySelection {
+  const selection = new PolicySelection();
+  for (const [policy, addresses] of addressesByPolicy) {
+    const compiled = addresses.length > 0 && compileCached(policy)[direction];
+    if (compiled) selection.add(compiled, addresses);
+  }
+  return selection;
 }
 
 type PodChange = readonly [before: Pod | undefined, after: Pod | undefined];
@@ -556,9 +512,6 @@ function orderTier(
 }
 
 type IsolationMaps = Pick<Ruleset, 'ingress' | 'egress' | 'chains'>;
-
-const setsAsLists = (_key: string, value: unknown): unknown =>
-  value instanceof Set ? [...value] : value;
 
 const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
   ...addresses,
@@ -614,19 +567,10 @@ function mayBeDenied(
   );
 }
 
-/**
- * Caches the result of `allowsAll` for each chain, because scanning a chain with thousands of rules
- * is slow. Chains are immutable, so the results never become stale.
- */
-const openChains = new WeakMap<Chain, boolean>();
-
-function allowsAll(chain: Chain): boolean {
-  const known = openChains.get(chain);
-  if (known !== undefined) return known;
-  const isOpen = chain.kind === 'policy' && chain.rules.some(isUnconditional);
-  openChains.set(chain, isOpen);
-  return isOpen;
-}
+/** The result is cached, because scanning a chain with thousands of rules is slow. */
+const allowsAll = memoise(
+  (chain: Chain) => chain.kind === 'policy' && chain.rules.some(isUnconditional),
+);
 
 const isUnconditional = ({ family, peer, protocol, ports, endpoints }: Rule): boolean =>
   [family, peer, protocol, ports, endpoints].every((condition) => condition === null);
@@ -639,10 +583,9 @@ function buildCachedSet(
   const sets = perFamily((family): NamedSet => {
     const elements = new Set(parts.flatMap((part) => part[family]));
     const before = old?.sets[family];
-    const isSame =
-      before?.elements.size === elements.size &&
-      [...elements].every((element) => before.elements.has(element));
-    return isSame ? before : { family, type, elements };
+    return before && isDeepStrictEqual(before.elements, elements)
+      ? before
+      : { family, type, elements };
   });
   return { parts, sets };
 }

@@ -3,6 +3,7 @@
  * which rule, if any, decides.
  */
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
+import { getOrInsert } from '../../../../lib/core/caches.js';
 import {
   type Cidr,
   cidrContains,
@@ -40,12 +41,10 @@ export type RulesetSource = (node: string) => Ruleset;
 /** Compiles each node's ruleset at most once. Discard the result when the cluster changes. */
 export function cacheRulesets(cluster: ClusterState, podSubnet?: Cidr): RulesetSource {
   const rulesets = new Map<string, Ruleset>();
-  return (node) => {
-    const ruleset =
-      rulesets.get(node) ?? compileNodeRuleset(cluster, node, { allowMulticast: true, podSubnet });
-    rulesets.set(node, ruleset);
-    return ruleset;
-  };
+  return (node) =>
+    getOrInsert(rulesets, node, () =>
+      compileNodeRuleset(cluster, node, { allowMulticast: true, podSubnet }),
+    );
 }
 
 /**
@@ -134,18 +133,17 @@ function describeStep(step: EvaluationStep): string[] {
   ];
 }
 
+/** Describes a rule of a NetworkPolicy, whose peer is always a set or a block. */
 function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   const parts: string[] = [];
   if (peer === null) parts.push('any peer');
-  else if (peer.kind === 'broadcast') parts.push('broadcast');
-  else if (peer.kind === 'unknown-pod') parts.push('an unknown pod');
   else if (peer.kind === 'set')
     parts.push(
       peer.set.startsWith(NODE_SET_NAME_PREFIX)
         ? 'a node whose address matches an ipBlock'
         : 'a selected pod',
     );
-  else {
+  else if (peer.kind === 'block') {
     const except =
       peer.except.length === 0 ? '' : ` except ${peer.except.map(formatCidr).join(', ')}`;
     parts.push(`addresses in ${formatCidr(peer.cidr)}${except}`);
@@ -189,15 +187,8 @@ interface Evaluation {
   readonly steps: readonly EvaluationStep[];
 }
 
-/** Reports whether the rules at one checkpoint allow the first packet of a connection. */
-export const isConnectionAllowed = (
-  ruleset: Ruleset,
-  checkpoint: Checkpoint,
-  attempt: ConnectionAttempt,
-): boolean => evaluateConnection(ruleset, checkpoint, attempt).isAllowed;
-
 /** Evaluates the Admin, NetworkPolicy and Baseline tiers in order, until one of them decides. */
-function evaluateConnection(
+export function evaluateConnection(
   ruleset: Ruleset,
   checkpoint: Checkpoint,
   attempt: ConnectionAttempt,

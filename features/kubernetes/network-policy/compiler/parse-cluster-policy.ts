@@ -16,7 +16,6 @@ import { PROTOCOLS } from '../../../../host/filter/filter-rule.js';
 import type {
   ClusterPolicy,
   ClusterPolicyRule,
-  LabelSelector,
   PolicyPeer,
   PolicyPort,
 } from './cluster-objects.js';
@@ -94,7 +93,7 @@ const prioritySchema = z.int().min(0).max(1000);
 const EVERYTHING = parseLabelSelector({});
 
 export function parseClusterPolicy(raw: unknown): ObjectParseResult<ClusterPolicy> {
-  return tryParseObject(raw, (warnings) => {
+  return tryParseObject((warnings) => {
     const { metadata, spec } = policySchema.parse(raw);
     warnAboutUnknownFields('spec', spec, SPEC_FIELDS, warnings);
     let canOnlyDeny = false;
@@ -161,10 +160,7 @@ function requireOneField(union: object, what: string): void {
   throw new ObjectParseError('object-malformed', `a ${what} must have exactly one field`);
 }
 
-interface PodSelectors {
-  readonly namespaces: LabelSelector;
-  readonly pods: LabelSelector;
-}
+type PodSelectors = Pick<ClusterPolicy, 'namespaces' | 'pods'>;
 
 function parseSubject(raw: unknown): PodSelectors {
   const subject = subjectSchema.parse(raw);

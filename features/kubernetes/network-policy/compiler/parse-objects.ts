@@ -5,7 +5,7 @@
  * port that contains it allows nothing.
  */
 import * as z from 'zod';
-import { getAddressBitLength, type Ip, parseIpOrNull } from '../../../../lib/core/ip.js';
+import { type Ip, parseIpOrNull, toHostCidr } from '../../../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { toSafeWord } from '../../../../lib/core/untrusted-text.js';
 import {
@@ -149,7 +149,7 @@ export const stripUnusedNodeFields = (raw: unknown): unknown =>
  * bridge, so the bridge's IPv6 address is computed with `derivedIpv6`.
  */
 export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectParseResult<Node> {
-  return tryParseObject(raw, (warnings) => {
+  return tryParseObject((warnings) => {
     const { metadata: meta, status } = nodeSchema.parse(raw);
     const reported = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
     const text = meta.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null;
@@ -157,14 +157,15 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
     if (text !== null && bridge === null) {
       warnings.push(`invalid bridge address "${toSafeWord(text, 64)}"`);
     }
-    const bridges =
-      bridge === null ? [] : [{ address: bridge, prefixLength: getAddressBitLength(bridge) }];
     return {
       name: meta.name,
       uid: meta.uid ?? '',
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
-      bridgeAddresses: derivedIpv6.withDerived(bridges).map(({ address }) => address),
+      bridgeAddresses:
+        bridge === null
+          ? []
+          : derivedIpv6.withDerived([toHostCidr(bridge)]).map(({ address }) => address),
     };
   });
 }
@@ -185,13 +186,13 @@ function parsePodWith(
   raw: unknown,
   addressesIn: (pod: z.infer<typeof podSchema>) => readonly (string | null | undefined)[],
 ): ObjectParseResult<Pod> {
-  return tryParseObject(raw, (warnings) => {
+  return tryParseObject((warnings) => {
     const pod = podSchema.parse(raw);
     const { metadata: meta, spec, status } = pod;
     const given = addressesIn(pod);
     const addresses = new Set<Ip>();
     for (const address of given) {
-      if (address === null || address === undefined || address === '') continue;
+      if (!address) continue;
       const ip = parseIpOrNull(address);
       if (ip === null) warnings.push(`invalid pod address "${toSafeWord(address, 64)}"`);
       else addresses.add(ip);
@@ -201,7 +202,7 @@ function parsePodWith(
     const ports: ContainerPort[] = [];
     for (const container of [...(spec?.containers ?? []), ...sidecars]) {
       for (const { name, containerPort, protocol } of container.ports ?? []) {
-        if (name === null || name === undefined || name === '') continue;
+        if (!name) continue;
         const number = validatePortNumber(containerPort);
         ports.push({ name, protocol: protocolOf(protocol), number });
       }
@@ -229,7 +230,7 @@ function parsePodWith(
 }
 
 export function parseNamespace(raw: unknown): ObjectParseResult<Namespace> {
-  return tryParseObject(raw, () => {
+  return tryParseObject(() => {
     const { metadata: meta } = namespaceSchema.parse(raw);
     const all = new Map(Object.entries(meta.labels ?? {}));
     // Add the label that contains the namespace's name if it is missing. Kubernetes 1.21 and later
@@ -250,7 +251,7 @@ export const parseResourceVersion = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
 
 export function parsePolicy(raw: unknown): ObjectParseResult<Policy> {
-  return tryParseObject(raw, (warnings) => {
+  return tryParseObject((warnings) => {
     const { metadata: meta, spec } = policySchema.parse(raw);
     warnAboutUnknownFields('spec', spec, Object.keys(policySchema.shape.spec.shape), warnings);
     const selector = strictSelectorSchema.safeParse(spec.podSelector ?? {});
@@ -310,8 +311,7 @@ export function parseMultiNetworkPolicy(raw: unknown): ObjectParseResult<Policy>
   const parsed = parsePolicy(raw);
   if (!parsed.ok || policyNetworks(raw).length > 0) return parsed;
   const reason = `the policy does not apply to any network because the annotation ${POLICY_FOR} is missing`;
-  const name = `${parsed.value.namespace}/${parsed.value.name}`;
-  return { ok: false, name, code: 'object-malformed', reason };
+  return { ok: false, code: 'object-malformed', reason };
 }
 
 function policyTypes(given: readonly string[], warnings: string[]): Set<string> {
@@ -407,7 +407,7 @@ function parseValidItems<T>(
 
 function peer(raw: z.infer<typeof peerSchema>, warnings: string[]): PolicyPeer {
   const { podSelector, namespaceSelector, ipBlock } = raw;
-  if (ipBlock !== null && ipBlock !== undefined) {
+  if (ipBlock) {
     if (podSelector || namespaceSelector) {
       throw new ObjectParseError(
         'block-invalid',

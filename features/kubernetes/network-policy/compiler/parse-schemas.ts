@@ -1,7 +1,7 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import * as z from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../../lib/core/ip.js';
-import { createValidatorFromParser, toSafeWord } from '../../../../lib/core/untrusted-text.js';
+import { parseOrNull, toSafeWord } from '../../../../lib/core/untrusted-text.js';
 import type { LabelRequirement, LabelSelector } from './cluster-objects.js';
 
 export type ObjectParseResult<T> =
@@ -13,11 +13,6 @@ export type ObjectParseResult<T> =
     }
   | {
       readonly ok: false;
-      /**
-       * The `namespace/name` of the invalid object, or `(unnamed)` if even its name could not be
-       * parsed.
-       */
-      readonly name: string;
       readonly reason: string;
       readonly code: ObjectParseErrorCode;
     };
@@ -54,10 +49,6 @@ export const metadataSchema = z.object({
   uid: shortStringSchema.nullish(),
   labels: labelsSchema,
 });
-const namesOnly = z.object({
-  metadata: z.object({ name: shortStringSchema, namespace: shortStringSchema.nullish() }),
-});
-
 const requirementFields = {
   key: shortStringSchema,
   operator: shortStringSchema,
@@ -89,16 +80,13 @@ export function warnAboutUnknownFields(
   }
 }
 
-export function tryParseObject<T>(
-  raw: unknown,
-  parse: (warnings: string[]) => T,
-): ObjectParseResult<T> {
+export function tryParseObject<T>(parse: (warnings: string[]) => T): ObjectParseResult<T> {
   const warnings: string[] = [];
   try {
     return { ok: true, value: parse(warnings), warnings };
   } catch (error) {
     const { code, text: reason } = describeParseError(error);
-    return { ok: false, name: objectName(raw), reason, code };
+    return { ok: false, reason, code };
   }
 }
 
@@ -115,17 +103,11 @@ export function describeParseError(error: unknown): {
   return { code: 'object-malformed', text: reason.slice(0, 300) };
 }
 
-function objectName(raw: unknown): string {
-  const named = namesOnly.safeParse(raw).data?.metadata;
-  if (named === undefined) return '(unnamed)';
-  return `${named.namespace ?? ''}/${named.name}`;
-}
-
 export function parseIpBlockCidr(text: string, warnings: string[]): Cidr {
-  if (!createValidatorFromParser(parseCidr)(text)) {
+  const cidr = parseOrNull(parseCidr, text);
+  if (cidr === null) {
     throw new ObjectParseError('block-invalid', `"${toSafeWord(text, 64)}" is not a valid CIDR`);
   }
-  const cidr = parseCidr(text);
   const network = networkOf(cidr);
   if (network.address !== cidr.address) {
     warnings.push(`"${text}" has host bits set; using ${formatCidr(network)}`);

@@ -22,6 +22,7 @@ import {
   NPC_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../../lib/api/host-resource-names.js';
+import { memoise } from '../../../../lib/core/caches.js';
 import { FAMILIES, ipFamily } from '../../../../lib/core/ip.js';
 import type {
   BridgePortFilterSets,
@@ -160,15 +161,6 @@ export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(ta
  */
 export const renderRulesetChange = (before: Ruleset, after: Ruleset): string =>
   renderTableDiffScript(tablesOf(before), tablesOf(after));
-
-/** Caches a function's result for as long as its immutable argument exists. */
-function memoise<Key extends object, Value>(build: (key: Key) => Value): (key: Key) => Value {
-  const cache = new WeakMap<Key, Value>();
-  return (key) => {
-    if (!cache.has(key)) cache.set(key, build(key));
-    return cache.get(key) as Value;
-  };
-}
 
 const tablesOf = memoise((ruleset: Ruleset): NftTableSpec[] => {
   const { ports, allowMulticast } = ruleset;

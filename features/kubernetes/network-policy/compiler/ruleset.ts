@@ -18,12 +18,17 @@ import type { PodPort, RuleAction, Tier } from './cluster-objects.js';
 
 export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
 
+export const perDirection = <T>(make: (direction: Direction) => T) => ({
+  ingress: make('ingress'),
+  egress: make('egress'),
+});
+
 /**
  * The address ranges that reach pods without belonging to any pod in the API: IPv4 multicast and
  * limited broadcast, IPv6 link-local addresses, and IPv6 multicast.
  */
 export const LINK_SCOPE_RANGES: readonly Cidr[] = ['224.0.0.0/3', 'fe80::/10', 'ff00::/8'].map(
-  (text) => parseCidr(text),
+  parseCidr,
 );
 
 export interface NamedSet {

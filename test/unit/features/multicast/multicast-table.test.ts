@@ -34,7 +34,12 @@ class Host {
     const records = { subscribe: () => {}, publish };
     this.table = new MulticastTable(
       LOCAL,
-      { records, hosts: () => [LOCAL, OTHER], uidOf: () => 7n, onAction: () => {} },
+      {
+        records,
+        hosts: () => [LOCAL, OTHER],
+        uidOf: () => 7n,
+        dataPlane: { setGroups() {}, sendMulticastQuery() {}, setReportDelivery() {} },
+      },
       0,
     );
     this.run(15_010);

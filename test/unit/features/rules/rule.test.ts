@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import {
   formatAllowRule,
   formatCanonicalRule,
-  formatRuleArguments,
+  formatRuleFileLine,
   parseCanonicalRule,
   parseRule,
 } from '../../../../features/rules/rule.js';
@@ -22,7 +22,7 @@ test('normalises each allow rule to a canonical form', () => {
   ] as const) {
     assert.equal(formatAllowRule(parse(typed)), shown);
     assert.deepEqual(parseCanonicalRule(formatCanonicalRule(parse(typed))), parse(typed));
-    assert.deepEqual(parse(formatRuleArguments(parse(typed)).replaceAll("'", '')), parse(typed));
+    assert.deepEqual(parse(formatRuleFileLine(parse(typed), '.')), parse(typed));
   }
 });
 

@@ -305,7 +305,7 @@ const routes: Consumer = {
   start({ mesh, env }, disk) {
     const store = openState(disk, gatewayStateSchema.parse({}));
     const directory = new RouteDirectory(
-      testContext({ mesh, env, store, host: { exposures: () => [] } }),
+      testContext({ mesh, env, store, host: { exposures: () => [], exposedCidrs: () => [] } }),
     );
     return {
       check: () => directory.update(),
@@ -402,7 +402,11 @@ const multicast: Consumer = {
         records,
         hosts,
         uidOf: (host) => uidOf(host) || null,
-        onAction: (action) => action.type === 'needs' && told.set(action.host, action.macs),
+        dataPlane: {
+          setGroups: (host, macs) => told.set(host, macs),
+          sendMulticastQuery() {},
+          setReportDelivery() {},
+        },
       },
       0,
     );

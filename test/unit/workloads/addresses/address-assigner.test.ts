@@ -72,7 +72,7 @@ function rigWithAllocator() {
       },
       host: {
         routes: { describeConflicts: () => [] },
-        exposures: () => configured.map((cidr) => ({ cidr })),
+        exposedCidrs: () => configured.map(parseCidr),
         expose: async (cidr: string) => {
           if (cidr === '10.2.2.1/24') throw new Error('network taken');
           configured.push(cidr);

@@ -27,7 +27,7 @@ function rig(): Rig {
     remove: () => sinkCalls.push('remove'),
   };
   const self: Rig = {
-    reflector: new Reflector({ sink, random: () => 0.5 }, 0),
+    reflector: new Reflector(sink, () => 0.5, 0),
     sinkCalls,
     nowMs: 0,
     next: () => {

@@ -32,7 +32,7 @@ test('pod fields that network policies do not need are discarded when pods are l
     kept.push(...pods);
     sink.replaceAll(pods);
   };
-  const reflector = new Reflector({ sink: { ...sink, replaceAll }, random: () => 0 }, 0);
+  const reflector = new Reflector({ ...sink, replaceAll }, () => 0, 0);
   const annotations = { 'last-applied': 'long '.repeat(999) };
   const metadata = { name: 'a', namespace: 'x', uid: '1', labels: { app: 'a' }, annotations };
   const ports = [{ name: 'web', containerPort: 80 }];

@@ -106,22 +106,9 @@ test('the NRI plugin registers, receives the pod list and is notified when pods 
   session.handleBytes(fromHex(RUNTIME.registered + RUNTIME.configure), 1);
   assert.deepEqual(take(session), [CONFIGURED]);
   session.handleBytes(fromHex(RUNTIME.synchronize), 2);
-  const [answer, pods] = take(session);
+  const [answer, connected] = take(session);
   assert.equal(answer, done('03'));
-  assert.deepEqual(pods, {
-    type: 'pods',
-    runtime: 'fake 1.0',
-    pods: [
-      {
-        id: 'sandbox1000',
-        name: 'pod-1000',
-        uid: 'uid-1000',
-        namespace: 'default',
-        annotations: new Map([['weave.works/network', 'true']]),
-        netns: '/var/run/netns/cni-1000',
-      },
-    ],
-  });
+  assert.deepEqual(connected, { type: 'connected', runtime: 'fake 1.0' });
   session.handleBytes(fromHex(RUNTIME.run), 3);
   assert.deepEqual(take(session), [{ type: 'run', pod: POD, call: 5 }]);
   session.answer(5, null);
@@ -144,7 +131,7 @@ test('the NRI plugin parses messages that arrive one byte at a time', () => {
   const all = Object.values(RUNTIME).join('');
   for (const byte of fromHex(all)) session.handleBytes(Uint8Array.of(byte), 1);
   const types = take(session).map((action) => (typeof action === 'string' ? 'write' : action.type));
-  assert.deepEqual(types, ['write', 'write', 'pods', 'run', 'create', 'write', 'stop']);
+  assert.deepEqual(types, ['write', 'write', 'connected', 'run', 'create', 'write', 'stop']);
 });
 
 test('the NRI plugin handles the StateChange call that runtimes used before NRI 0.12', () => {
@@ -241,7 +228,7 @@ test('the client reconnects even if a pod is attached after the runtime has gone
     socketPath,
     { clock: systemClock, log: { ...silentLogger, info } },
     {
-      handlePods() {},
+      handleConnected() {},
       handlePodStopped() {},
       handlePodStarting: () =>
         new Promise((resolve) => {

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { KubernetesApiError } from '../../../../../features/kubernetes/client/client.js';
 import { getPodRuntimeUid } from '../../../../../features/kubernetes/client/object-fields.js';
 import type { LocalPod } from '../../../../../features/kubernetes/second-network/local-pod-cache.js';
-import { PodApi } from '../../../../../features/kubernetes/second-network/pod-api.js';
+import { setPodCondition } from '../../../../../features/kubernetes/second-network/pod-api.js';
 import { PodReconciler } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
 import { fake } from '../../../../support/context.js';
 
@@ -14,8 +14,7 @@ const POD = { namespace: 'x', name: 'a', uid: 'u1', condition: null } as LocalPo
 test('setting a condition is not an error if the pod was deleted or replaced', async () => {
   const setCondition = (status: number, message: string): Promise<void> => {
     const client = { requestJson: () => Promise.reject(new KubernetesApiError(status, message)) };
-    const api = new PodApi(fake(client), 'n1');
-    return api.setCondition(POD, { type: 'test', status: 'True' });
+    return setPodCondition(fake(client), POD, { type: 'test', status: 'True' });
   };
   await setCondition(404, 'pods "a" not found');
   await setCondition(422, 'Pod "a" is invalid: metadata.uid: Invalid value: "u1"');

@@ -165,7 +165,7 @@ function startWithSlice(procPath = '/proc') {
     health: env.health,
     listServices: () => network.watchedResources[1]?.sink.replaceAll([service]),
     async reconcile(): Promise<string[]> {
-      network.handlePods();
+      network.handleConnected();
       for (const task of tasks) await task();
       return requests.splice(0);
     },

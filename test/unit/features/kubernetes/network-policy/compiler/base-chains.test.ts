@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import {
   parseNamespace,
   parsePod,
@@ -59,8 +59,12 @@ function cluster(namespaces: number): ClusterState {
 test('a selector that matches 3,000 namespaces uses the same chains as one that matches a single namespace', () => {
   const many = compileNodeRuleset(cluster(3000), NODE, { allowMulticast: true });
   const attempt = { to: parseIp('10.40.0.0'), protocol: 'TCP', port: 80 } as const;
-  assert.ok(isConnectionAllowed(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }));
-  assert.ok(!isConnectionAllowed(many, 'ingress', { ...attempt, from: parseIp('10.41.0.1') }));
+  assert.ok(
+    evaluateConnection(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }).isAllowed,
+  );
+  assert.ok(
+    !evaluateConnection(many, 'ingress', { ...attempt, from: parseIp('10.41.0.1') }).isAllowed,
+  );
   const few = compileNodeRuleset(cluster(1), NODE, { allowMulticast: true });
   assert.deepEqual([...many.chains.keys()], [...few.chains.keys()]);
 });

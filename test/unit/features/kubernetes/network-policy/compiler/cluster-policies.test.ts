@@ -10,7 +10,7 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
 import {
   renderRuleset,
@@ -165,8 +165,8 @@ test("a rule that denies selected pods also denies the subnet's broadcast addres
   const podSubnet = parseCidr('10.1.0.0/16');
   const ruleset = compileNodeRuleset(cluster, 'n0', { ...OPTIONS, podSubnet });
   const attempt = { from: parseIp(CLIENT), protocol: 'UDP', port: 53 } as const;
-  const allowed = ['10.1.0.0', '10.1.255.255', '10.2.255.255'].filter((to) =>
-    isConnectionAllowed(ruleset, 'egress', { ...attempt, to: parseIp(to) }),
+  const allowed = ['10.1.0.0', '10.1.255.255', '10.2.255.255'].filter(
+    (to) => evaluateConnection(ruleset, 'egress', { ...attempt, to: parseIp(to) }).isAllowed,
   );
   assert.deepEqual(allowed, ['10.2.255.255']);
   const verdict = explainConnectionBetweenEndpoints(cluster, CLIENT, '10.1.255.255', '', podSubnet);

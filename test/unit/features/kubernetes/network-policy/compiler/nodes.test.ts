@@ -9,7 +9,7 @@ import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes
 import { NETWORK_NAME } from '../../../../../../features/kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import {
   isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,
@@ -73,12 +73,17 @@ test("an ipBlock that contains a node's IP address also allows traffic from that
   putNode(cluster, 'n2', '192.0.2.2');
   putNode(cluster, 'n3', '192.0.2.130', '10.40.0.1');
   assert.ok(
-    !isConnectionAllowed(compiler.compile(), 'ingress', { ...attempt, from: parseIp('10.36.0.1') }),
+    !evaluateConnection(compiler.compile(), 'ingress', { ...attempt, from: parseIp('10.36.0.1') })
+      .isAllowed,
   );
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   const after = compiler.compile();
-  assert.ok(isConnectionAllowed(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
-  assert.ok(!isConnectionAllowed(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+  assert.ok(
+    evaluateConnection(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }).isAllowed,
+  );
+  assert.ok(
+    !evaluateConnection(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }).isAllowed,
+  );
   assert.match(
     renderRulesetChange(before, after),
     /add element .* nodes4-\w+ \{ 10.32.0.1, 10.36.0.1 \}/,
@@ -109,8 +114,12 @@ test("a node listed in an ipBlock exception is denied, even if the block contain
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');
   const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
-  assert.ok(!isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
-  assert.ok(isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+  assert.ok(
+    !evaluateConnection(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }).isAllowed,
+  );
+  assert.ok(
+    evaluateConnection(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }).isAllowed,
+  );
 });
 
 test('an exception that contains a bridge address excludes it, unless another block admits the node', () => {
@@ -119,8 +128,8 @@ test('an exception that contains a bridge address excludes it, unless another bl
     putNode(cluster, 'n2', '192.168.1.2', '10.36.0.1');
     putNode(cluster, 'n3', '192.168.1.2', '10.40.0.1');
     const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
-    return ['10.36.0.1', '10.40.0.1'].filter((from) =>
-      isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp(from) }),
+    return ['10.36.0.1', '10.40.0.1'].filter(
+      (from) => evaluateConnection(rules, 'ingress', { ...attempt, from: parseIp(from) }).isAllowed,
     );
   };
   const allExcept = (cidr: string) => ({ cidr: '0.0.0.0/0', except: [cidr] });
@@ -133,7 +142,8 @@ test('an exception excludes a node whose bridge address is unpublished or outdat
   const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
   const compiler = new PolicyCompiler(cluster, 'n1', { allowMulticast: true });
   const admits = (from: string): boolean =>
-    isConnectionAllowed(compiler.compile(), 'ingress', { ...attempt, from: parseIp(from) });
+    evaluateConnection(compiler.compile(), 'ingress', { ...attempt, from: parseIp(from) })
+      .isAllowed;
   const namespace = parseNamespace({ metadata: { name: 'x' } });
   assert.ok(namespace.ok);
   cluster.set('namespaces', namespace.value);
@@ -156,7 +166,8 @@ test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
   putNode(cluster, 'n3', '2001:db8::3', '10.40.0.1');
   const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
   const admits = (from: string, to: string): boolean =>
-    isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp(from), to: parseIp(to) });
+    evaluateConnection(rules, 'ingress', { ...attempt, from: parseIp(from), to: parseIp(to) })
+      .isAllowed;
   assert.ok(admits('fd00::a24:1', 'fd00::a20:505'));
   assert.ok(!admits('fd00::a28:1', 'fd00::a20:505'), 'an exception');
   assert.ok(!admits('10.36.0.1', '10.32.5.5'), 'the block has no IPv4 addresses');

@@ -10,8 +10,8 @@ import {
   PolicyCompiler,
 } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
 import {
+  evaluateConnection,
   explainConnection,
-  isConnectionAllowed,
 } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.js';
@@ -71,8 +71,8 @@ function checkWorld(world: ClusterModel, outside: readonly string[]): void {
   for (const attempt of attemptsOf(world, outside)) {
     const actual = nodes.every(
       (node) =>
-        isConnectionAllowed(node, 'egress', attempt) &&
-        isConnectionAllowed(node, 'ingress', attempt),
+        evaluateConnection(node, 'egress', attempt).isAllowed &&
+        evaluateConnection(node, 'ingress', attempt).isAllowed,
     );
     assert.equal(actual, allowed(world, attempt), formatAttempt(attempt));
   }

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Pod } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
 import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { isConnectionAllowed } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import {
   placements,
   policyCases,
@@ -30,7 +30,9 @@ for (const [placement, nodeOf] of placements) {
           const to = cluster.pods.get(target);
           const isAllowed = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
             const ruleset = rulesets.get(pod?.nodeName ?? '');
-            return ruleset === undefined || isConnectionAllowed(ruleset, direction, attempt);
+            return (
+              ruleset === undefined || evaluateConnection(ruleset, direction, attempt).isAllowed
+            );
           };
           // Traffic from a pod to itself, or between a pod and its own node, does not traverse
           // the forward hook.
