@@ -32,7 +32,7 @@ const PACED_SECONDS = 2;
 const PACED_PAYLOAD_BYTES = 200;
 /** The share of the paced datagrams that must arrive for their CPU cost to be meaningful. */
 const MIN_DELIVERED_SHARE = 0.9;
-/** The costliest periodic tasks run every 30 s, so a shorter reading would depend on their phase. */
+/** The costliest periodic tasks run every 30 s, so a shorter reading depends on their phase. */
 const IDLE_MS = 30_000;
 /** A 100 Mbit/s uplink with a 120 ms FIFO queue, like that of a home router. */
 const SLOW_UPLINK = 'root tbf rate 100mbit burst 32k limit 1500k';
