@@ -150,12 +150,14 @@ export class ClusterObjectLoader {
 
   #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
     const { parse, isRelevant = () => true } = this.#sources[kind];
+    const relevant = raws.filter(isRelevant);
+    const names = new Set(relevant.map(objectName));
     for (const [key, problem] of this.#problems) {
-      if (problem.kind === kind) this.#problems.delete(key);
+      if (problem.kind === kind && !names.has(problem.name)) this.#problems.delete(key);
     }
     const objects: ClusterObjectTypes[K][] = [];
     let lines = 0;
-    for (const raw of raws.filter(isRelevant)) {
+    for (const raw of relevant) {
       const parsed = parse(raw, this.#context.hostDeps.ipv6Mapping);
       if (parsed.ok) objects.push(parsed.value);
       if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
@@ -200,7 +202,7 @@ export class ClusterObjectLoader {
 
   /**
    * Updates the list of invalid Kubernetes objects with the result of parsing one object. Returns
-   * true if the object failed to parse or produced warnings.
+   * true if the object has a problem that was not known before.
    */
   #recordProblem(
     kind: ClusterObjectKind,
@@ -224,13 +226,12 @@ export class ClusterObjectLoader {
       warning: this.#policyWarning(kind, raw, !parsed.ok, reason),
     };
     const before = this.#problems.get(key);
-    // Report each problem only once. Otherwise, every status update of an invalid pod would log it
-    // again.
-    const isKnown = before !== undefined && before.reason === problem.reason;
-    if (isKnown) return true;
-    this.problemsSinceStart += 1;
     if (before !== undefined || problem.warning !== null || this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(key, problem);
+    // Report each problem only once. Otherwise, every status update of an invalid pod would log it
+    // again.
+    if (before?.reason === reason) return false;
+    this.problemsSinceStart += 1;
     if (!shouldLog) return true;
     const { code } = problem;
     const text = parsed.ok

@@ -150,3 +150,17 @@ test('invalid policies are reported alike in any order, even among many invalid 
   assert.deepEqual(report(names.toReversed(), 0), expected);
   assert.deepEqual(report(names, 1000), expected);
 });
+
+test('a relist counts only new problems, and follows deleted and recreated objects', () => {
+  const cluster = new ClusterState();
+  const loader = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster, () => {});
+  const policies = loader.sink('policies');
+  const invalid = (name: string, uid: string) => ({ metadata: { name, uid }, spec: 7 });
+  policies.replaceAll([invalid('a', '1'), invalid('b', '2')]);
+  policies.replaceAll([invalid('a', '1'), invalid('b', '2')]);
+  assert.equal(loader.problemsSinceStart, 2);
+  policies.replaceAll([invalid('a', '3'), invalid('c', '4')]);
+  assert.equal(loader.problemsSinceStart, 3);
+  const uids = loader.policyWarnings().map(({ object }) => object?.uid);
+  assert.deepEqual(uids, ['3', '4']);
+});
