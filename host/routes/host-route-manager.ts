@@ -112,10 +112,7 @@ export class HostRouteManager {
    */
   setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): Ip[] {
     if (this.#isStopped || this.#hasTooManyRoutes) return [];
-    // A VPN's two /1 routes are a default route.
-    const foreign = this.#nonOverlayRoutes().filter(
-      ({ destination }) => destination.prefixLength > 1,
-    );
+    const foreign = this.#nonOverlayRoutes();
     const destinations = addresses
       .filter((address) => !this.#neighbours.includes(address))
       .map((address) => ({ address, prefixLength: 32 }))

@@ -26,8 +26,8 @@ const MAX_SHOWN = 5;
 const OTHER_CNI_INTERFACES =
   /^(cni0|flannel|cali|vxlan\.calico|tunl0|cilium|kube-bridge|antrea|ovn)/;
 
-const isSame = (a: Cidr, b: Cidr): boolean =>
-  a.address === b.address && a.prefixLength === b.prefixLength;
+/** Returns false for a default route, and for the two /1 routes that VPNs use in its place. */
+const isSpecific = ({ destination }: RouteState): boolean => destination.prefixLength > 1;
 
 /** Describes the routes that overlap the network, for example `10.40.0.0/16 over "eth1"`. */
 export function describeOverlappingRoutes(
@@ -35,7 +35,7 @@ export function describeOverlappingRoutes(
   otherRoutes: readonly RouteState[],
 ): string[] {
   return otherRoutes
-    .filter((route) => !isDefaultRoute(route))
+    .filter(isSpecific)
     .filter(({ destination }) => cidrsOverlap(network, destination))
     .map(
       ({ destination, device }) =>
@@ -52,7 +52,7 @@ export function describeOverlappingRoutes(
 /** Returns a message for each route that sends the address to another interface. */
 export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly RouteState[]): string[] {
   return otherRoutes
-    .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
+    .filter((route) => isSpecific(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
       const address = formatCidr(cidr);
       const network = formatRouteDestination(destination);
@@ -82,7 +82,7 @@ export function findSubnetConflict(
   const shown = formatCidr(network);
   const refuse = (why: string): string =>
     `${formatCidr(cidr)}: ${why}, so this address would break existing connections. Choose an address in a different subnet`;
-  const same = otherRoutes.find(({ destination }) => isSame(destination, network));
+  const same = otherRoutes.find(({ destination }) => formatCidr(destination) === shown);
   if (same?.device === '') return refuse(`this host treats ${shown} as unreachable`);
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
   for (const { gateway, device } of otherRoutes.filter(isDefaultRoute)) {

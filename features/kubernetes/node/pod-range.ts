@@ -167,7 +167,8 @@ export function choosePodRange({ proxy, slices, taken, routes }: ClusterAddresse
       .filter((range) => !others.some((other) => cidrsOverlap(range, other)))
       .map(formatCidr)[0];
   const own = [...proxy.filter(isIpv4), ...widen(slices.filter(isIpv4))].map(networkOf);
-  const routed = [...taken, ...routes.filter(({ prefixLength }) => prefixLength > 0)];
+  // A VPN's two /1 routes are a default route.
+  const routed = [...taken, ...routes.filter(({ prefixLength }) => prefixLength > 1)];
   const ipv4 = findFree(own, taken) ?? findFree(parseCidrs(FALLBACK_RANGES), routed);
   // Pods use only one /96, which fits in any node's slice.
   const ipv6 = [...proxy, ...slices]

@@ -107,3 +107,9 @@ test('an IPv6 route is described with its prefix length, even if that is 32', ()
     'fd00::/32 over "eth0"',
   ]);
 });
+
+test("a VPN's two /1 routes overlap neither a range nor an address", () => {
+  const vpn = routes('0.0.0.0/1 tun0 10.8.0.1', '128.0.0.0/1 tun0 10.8.0.1');
+  assert.deepEqual(describeOverlappingRoutes(parseCidr('10.32.0.0/12'), vpn), []);
+  assert.deepEqual(describeAddressConflicts(parseCidr('172.30.0.1/16'), vpn), []);
+});
