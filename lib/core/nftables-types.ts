@@ -31,8 +31,6 @@ export interface NftChainInfo {
 export interface NftRuleInfo {
   /** The handle that identifies the rule when it is modified or deleted. */
   readonly handle: number;
-  /** The rule's comment, or null if it has none. Comments added by iptables are not decoded. */
-  readonly comment: string | null;
   /** A digest of the rule's comment and expressions, ignoring counter values. */
   readonly digest: string;
   /**

@@ -93,12 +93,3 @@ const usleep = declareCFunction<(microseconds: number) => number>('int usleep(ui
 export function sleepMicroseconds(microseconds: number): void {
   usleep(microseconds);
 }
-
-/** Returns the calling thread's time slice in nanoseconds, or 0 if it is unknown. */
-export function getTimeSliceNanoseconds(): number {
-  const numbers = SYSCALLS[process.arch];
-  const attr = new NativeMemory(ATTR_BYTES);
-  if (numbers === undefined) return 0;
-  if (syscall(numbers.get, 0, attr.bytes, ATTR_BYTES, 0) < 0) return 0;
-  return attr.getInt(RUNTIME_AT);
-}

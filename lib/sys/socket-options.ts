@@ -131,3 +131,7 @@ export function readTcpAckState(fd: number): TcpAckState {
     sinceLastAckMs: memory.getInt(LAST_ACK_AT),
   };
 }
+
+/** Returns the descriptor of a socket or server, or -1 if it is closed. Node.js has no API for it. */
+export const fdOf = (socket: object): number =>
+  (socket as { _handle?: { fd?: number } | null })._handle?.fd ?? -1;

@@ -51,7 +51,7 @@ interface BpfInstruction {
   readonly offset: number;
   readonly constant: number;
   /** For a jump instruction, the label to jump to. `assemble` converts the label to an offset. */
-  readonly jumpLabel?: string;
+  readonly jumpLabel: string | undefined;
 }
 
 export class BpfAssembler {
@@ -214,8 +214,7 @@ export class BpfAssembler {
     jumpLabel?: string,
   ): this {
     const registers = destination | (source << 4);
-    const jump = jumpLabel === undefined ? {} : { jumpLabel };
-    this.#instructions.push({ opcode, registers, offset, constant: constant | 0, ...jump });
+    this.#instructions.push({ opcode, registers, offset, constant: constant | 0, jumpLabel });
     return this;
   }
 }

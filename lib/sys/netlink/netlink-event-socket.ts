@@ -4,7 +4,7 @@
  * the thread pool.
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
-import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer } from '../libc.js';
+import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer, sysError } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
 import { POLL_ENTRY_BYTES, POLLIN } from '../poll.js';
 import {
@@ -103,8 +103,7 @@ export class NetlinkEventSocket {
     const reason = errno();
     if (reason === Errno.EAGAIN || reason === Errno.EINTR) return 'nothing';
     if (reason === Errno.ENOBUFS) return 'lost';
-    checkSyscall(bytes, 'read', 'netfilter');
-    return 'nothing';
+    throw sysError('read', 'netfilter', reason);
   }
 
   close(): void {

@@ -61,7 +61,6 @@ const NETWORK_HEADER = 1;
 const TRANSPORT_HEADER = 2;
 const BITWISE = { source: 1, target: 2, bytes: 3, mask: 4, xor: 5 } as const;
 const SET = {
-  table: 1,
   name: 2,
   flags: 3,
   keyType: 4,
@@ -70,7 +69,7 @@ const SET = {
   description: 9,
   id: 10,
 } as const;
-const ELEMENTS = { table: 1, set: 2, list: 3 } as const;
+const ELEMENTS = { set: 2, list: 3 } as const;
 const ELEMENT = { key: 1, data: 2 } as const;
 const LOOKUP = { set: 1, source: 2, target: 3 } as const;
 const NFTA_SET_DESC_SIZE = 1;
@@ -110,11 +109,18 @@ export class NftablesBatch {
     this.#family = family;
   }
 
-  /** Appends a message and returns its writer, so that the caller can add attributes. */
-  addMessage(type: number, flags = 0): NetlinkWriter {
+  /**
+   * Appends a message and returns its writer, so that the caller can add attributes. All message
+   * types name their table in the same attribute.
+   */
+  addMessage(type: number, table: string, flags = 0): NetlinkWriter {
     const writer = new NetlinkWriter(type, NLM_F_REQUEST | flags).u8(this.#family, 0, 0, 0);
     this.#messages.push(writer);
-    return writer;
+    return writer.attributeText(NFTA_TABLE_NAME, table);
+  }
+
+  #addChainMessage(type: number, { table, name }: NftChainRef, flags = 0): NetlinkWriter {
+    return this.addMessage(type, table, flags).attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
   }
 
   /**
@@ -122,27 +128,24 @@ export class NftablesBatch {
    * that commits this batch, and is deleted when that socket closes. This requires Linux 5.12.
    */
   addTable(name: string, { isOwned } = { isOwned: false }): this {
-    const writer = this.addMessage(NFT_MESSAGES.newTable, NLM_F_CREATE);
-    writer.attributeText(NFTA_TABLE_NAME, name);
+    const writer = this.addMessage(NFT_MESSAGES.newTable, name, NLM_F_CREATE);
     if (isOwned) writer.attribute(NFTA_TABLE_FLAGS, u32(NFT_TABLE_F_OWNER));
     return this;
   }
 
   /** Deletes a table and all of its contents. */
   deleteTable(name: string): this {
-    this.addMessage(NFT_MESSAGES.deleteTable).attributeText(NFTA_TABLE_NAME, name);
+    this.addMessage(NFT_MESSAGES.deleteTable, name);
     return this;
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
-  addChain({ table, name, hook, priority }: NftBaseChain): this {
-    this.addMessage(NFT_MESSAGES.newChain, NLM_F_CREATE)
-      .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
-      .attributeText(NFT_CHAIN_ATTRIBUTES.name, name)
+  addChain(chain: NftBaseChain): this {
+    this.#addChainMessage(NFT_MESSAGES.newChain, chain, NLM_F_CREATE)
       .nest(NFT_CHAIN_ATTRIBUTES.hook, (inner) => {
         inner
-          .attribute(NFT_HOOK_ATTRIBUTES.number, u32(hook))
-          .attribute(NFT_HOOK_ATTRIBUTES.priority, u32(priority));
+          .attribute(NFT_HOOK_ATTRIBUTES.number, u32(chain.hook))
+          .attribute(NFT_HOOK_ATTRIBUTES.priority, u32(chain.priority));
       })
       .attribute(NFT_CHAIN_ATTRIBUTES.policy, u32(POLICY_ACCEPT))
       .attributeText(NFT_CHAIN_ATTRIBUTES.type, 'filter');
@@ -151,11 +154,8 @@ export class NftablesBatch {
 
   /** Adds a regular chain, and the one-element verdict map through which `gotoViaMap` reaches it. */
   addMappedChain({ table, name }: NftChainRef): this {
-    this.addMessage(NFT_MESSAGES.newChain, NLM_F_CREATE)
-      .attributeText(NFT_CHAIN_ATTRIBUTES.table, table)
-      .attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
-    this.addMessage(NFT_MESSAGES.newSet, NLM_F_CREATE)
-      .attributeText(SET.table, table)
+    this.#addChainMessage(NFT_MESSAGES.newChain, { table, name }, NLM_F_CREATE);
+    this.addMessage(NFT_MESSAGES.newSet, table, NLM_F_CREATE)
       .attributeText(SET.name, name)
       .attribute(SET.flags, u32(NFT_SET_MAP))
       .attribute(SET.keyType, u32(DATA_TYPE.mark))
@@ -169,36 +169,26 @@ export class NftablesBatch {
         .nest(ELEMENT.key, dataValue(u32(0)))
         .nest(ELEMENT.data, (data) => writeVerdict(data, GOTO, name));
     };
-    this.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE)
-      .attributeText(ELEMENTS.table, table)
+    this.addMessage(NFT_MESSAGES.newElements, table, NLM_F_CREATE)
       .attributeText(ELEMENTS.set, name)
       .nest(ELEMENTS.list, (list) => list.nest(NFTA_LIST_ELEM, writeElement));
     return this;
   }
 
   deleteRules({ table, name }: NftChainRef): this {
-    const writer = this.addMessage(NFT_MESSAGES.deleteRules).attributeText(
-      NFT_RULE_ATTRIBUTES.table,
-      table,
-    );
-    writer.attributeText(NFT_RULE_ATTRIBUTES.chain, name);
+    this.addMessage(NFT_MESSAGES.deleteRules, table).attributeText(NFT_RULE_ATTRIBUTES.chain, name);
     return this;
   }
 
   /** Deletes a chain, which must be empty. */
-  deleteChain({ table, name }: NftChainRef): this {
-    const writer = this.addMessage(NFT_MESSAGES.deleteChain).attributeText(
-      NFT_CHAIN_ATTRIBUTES.table,
-      table,
-    );
-    writer.attributeText(NFT_CHAIN_ATTRIBUTES.name, name);
+  deleteChain(chain: NftChainRef): this {
+    this.#addChainMessage(NFT_MESSAGES.deleteChain, chain);
     return this;
   }
 
   /** Appends a rule to a chain. */
   addRule({ table, name }: NftChainRef, expressions: readonly NftExpression[]): this {
-    this.addMessage(NFT_MESSAGES.newRule, NLM_F_CREATE | NLM_F_APPEND)
-      .attributeText(NFT_RULE_ATTRIBUTES.table, table)
+    this.addMessage(NFT_MESSAGES.newRule, table, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(NFT_RULE_ATTRIBUTES.chain, name)
       .nest(NFT_RULE_ATTRIBUTES.expressions, (list) => {
         for (const { name: kind, write } of expressions) {
@@ -253,14 +243,17 @@ function writeVerdict(data: NetlinkWriter, code: number, chain?: string): void {
   });
 }
 
-const verdict = (code: number, chain?: string): NftExpression => ({
+const loadImmediate = (register: number, write: NftExpression['write']): NftExpression => ({
   name: 'immediate',
   write: (inner) => {
     inner
-      .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(VERDICT_REGISTER))
-      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, (data) => writeVerdict(data, code, chain));
+      .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(register))
+      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, write);
   },
 });
+
+const verdict = (code: number, chain?: string): NftExpression =>
+  loadImmediate(VERDICT_REGISTER, (data) => writeVerdict(data, code, chain));
 
 export const acceptVerdict: NftExpression = verdict(ACCEPT);
 export const dropVerdict: NftExpression = verdict(DROP);
@@ -406,14 +399,6 @@ export function setTransportBytes(
   value: Uint8Array,
   checksumOffset: number,
 ): NftExpression[] {
-  const load: NftExpression = {
-    name: 'immediate',
-    write: (inner) => {
-      inner
-        .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(REGISTER))
-        .nest(NFT_IMMEDIATE_ATTRIBUTES.data, dataValue(value));
-    },
-  };
   const store: NftExpression = {
     name: 'payload',
     write: (inner) => {
@@ -426,7 +411,7 @@ export function setTransportBytes(
         .attribute(PAYLOAD_WRITE.checksumOffset, u32(checksumOffset));
     },
   };
-  return [load, store];
+  return [loadImmediate(REGISTER, dataValue(value)), store];
 }
 
 /** Returns expressions that match an IP protocol number. */

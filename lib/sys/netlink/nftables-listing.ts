@@ -29,7 +29,6 @@ import {
   NFT_MESSAGES,
   NFT_META_ATTRIBUTES,
   NFT_RULE_ATTRIBUTES,
-  NFT_USERDATA_COMMENT_TYPE,
   NFT_VERDICT_ATTRIBUTES,
   NFTA_TABLE_NAME,
 } from './nftables-attributes.js';
@@ -141,25 +140,11 @@ export function readNftablesRules(family: number, table: string, chain: string):
 function parseRule(attributes: ReadonlyMap<number, Buffer>): NftRuleInfo {
   return {
     handle: Number(attributes.get(NFT_RULE_ATTRIBUTES.handle)?.readBigUInt64BE() ?? 0),
-    comment: parseComment(attributes.get(NFT_RULE_ATTRIBUTES.userdata) ?? EMPTY),
     digest: ruleDigest(attributes),
     expressionSummaries: parseAttributeList(attributes.get(NFT_RULE_ATTRIBUTES.expressions)).map(
       describe,
     ),
   };
-}
-
-/**
- * Extracts the comment from a rule's user data, which is a sequence of TLVs (type u8, length u8,
- * value).
- */
-function parseComment(userdata: Buffer): string | null {
-  for (let at = 0; at + 2 <= userdata.length; at += 2 + userdata.readUInt8(at + 1)) {
-    const end = at + 2 + userdata.readUInt8(at + 1);
-    if (userdata.readUInt8(at) === NFT_USERDATA_COMMENT_TYPE)
-      return parseStringAttribute(userdata.subarray(at + 2, end));
-  }
-  return null;
 }
 
 function describe(expression: Buffer): string {

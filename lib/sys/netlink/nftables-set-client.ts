@@ -75,19 +75,18 @@ export class NftablesSetClient {
     for (const element of removed) {
       // Deleting an absent element would fail the whole transaction, but adding an existing element
       // is harmless. So add each element just before deleting it.
-      this.#write(batch.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE), element, true);
-      this.#write(batch.addMessage(NFT_MESSAGES.deleteElements), element, false);
+      this.#write(batch, element, true);
+      this.#write(batch, element, false);
     }
     for (const element of added) {
-      this.#write(batch.addMessage(NFT_MESSAGES.newElements, NLM_F_CREATE), element, true);
+      this.#write(batch, element, true);
     }
-    for (const { table, name, hook, priority, gotoChain } of hooks?.chains ?? []) {
-      const place = { table, name };
+    for (const chain of hooks?.chains ?? []) {
       // First make sure that the chain exists and is empty. The next step can then add the rule
       // without duplicating it, or delete the chain without failing.
-      batch.addChain({ ...place, hook, priority }).deleteRules(place);
-      if (hooks?.isHooked === true) batch.addRule(place, [gotoVerdict(gotoChain)]);
-      else batch.deleteChain(place);
+      batch.addChain(chain).deleteRules(chain);
+      if (hooks?.isHooked === true) batch.addRule(chain, [gotoVerdict(chain.gotoChain)]);
+      else batch.deleteChain(chain);
     }
     batch.commit(this.#socket, 'update set elements');
   }
@@ -112,10 +111,12 @@ export class NftablesSetClient {
     this.#socket.close();
   }
 
-  #write(message: NetlinkWriter, element: NftSetElement, isNew: boolean): void {
+  #write(batch: NftablesBatch, element: NftSetElement, isNew: boolean): void {
     const { table, set, key, comment, timeoutMs } = element;
+    const message = isNew
+      ? batch.addMessage(NFT_MESSAGES.newElements, table, NLM_F_CREATE)
+      : batch.addMessage(NFT_MESSAGES.deleteElements, table);
     message
-      .attributeText(ATTRIBUTE.table, table)
       .attributeText(ATTRIBUTE.set, set)
       .nest(ATTRIBUTE.elements, (list) => {
         list.nest(NFTA_LIST_ELEM, (writer) => {

@@ -51,12 +51,8 @@ const IFF_UP = 1;
 const MAX_DATAGRAMS = 1_000;
 
 export class RouteChangeMonitor {
-  readonly #socket: NetlinkEventSocket;
-
-  /** Subscribes to link, address, route and rule events. */
-  constructor() {
-    this.#socket = NetlinkEventSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
-  }
+  /** Receives link, address, route and rule events. */
+  readonly #socket = NetlinkEventSocket.open(Object.values(RTNLGRP), NETLINK_ROUTE);
 
   /** Returns whether a relevant change has occurred since the last call, without blocking. */
   pollHasChanged(): boolean {

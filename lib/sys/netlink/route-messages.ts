@@ -177,15 +177,8 @@ export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | nu
 }
 
 /** Parses a `struct fib_rule_port_range`. */
-const portsOf = <Name extends string>(
-  name: Name,
-  bytes?: Buffer,
-): { [name in Name]?: PortRange } =>
-  bytes === undefined
-    ? {}
-    : ({ [name]: { first: bytes.readUInt16LE(0), last: bytes.readUInt16LE(2) } } as {
-        [name in Name]: PortRange;
-      });
+const portsOf = (name: 'sourcePorts' | 'destinationPorts', bytes?: Buffer) =>
+  bytes && { [name]: { first: bytes.readUInt16LE(0), last: bytes.readUInt16LE(2) } };
 
 /** The transport header of an outgoing packet, which policy routing rules can match. */
 export interface RouteLookupPorts {

@@ -295,19 +295,9 @@ export class RouteNetlink {
    * @throws {SysError} `EEXIST` if the name is in use.
    */
   addBridge({ name, mac, mtu }: BridgeSpec): void {
-    const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
-      .attributeText(IFLA.name, name)
-      .attribute(IFLA.address, bytesOf(mac))
-      .attributeU32(IFLA.mtu, mtu)
-      .nest(IFLA.linkInfo, (info) =>
-        info
-          .attributeText(IFLA_INFO_KIND, 'bridge')
-          .nest(IFLA_INFO_DATA, (data) =>
-            data
-              .attributeU32(IFLA_BRIDGE.spanningTree, 0)
-              .attributeU8(IFLA_BRIDGE.multicastSnooping, 0),
-          ),
-      );
+    const writer = newLinkWriter('bridge', name, mtu, (data) =>
+      data.attributeU32(IFLA_BRIDGE.spanningTree, 0).attributeU8(IFLA_BRIDGE.multicastSnooping, 0),
+    ).attribute(IFLA.address, bytesOf(mac));
     this.#socket.request(writer, `add bridge ${name}`);
   }
 
@@ -316,23 +306,16 @@ export class RouteNetlink {
    * @throws {SysError} `EEXIST` if a name is in use.
    */
   addVeth(spec: VethSpec): void {
-    const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
-      .attributeText(IFLA.name, spec.name)
-      .attributeU32(IFLA.mtu, spec.mtu)
-      .attributeU32(IFLA.master, spec.masterIndex)
-      .nest(IFLA.linkInfo, (info) =>
-        info.attributeText(IFLA_INFO_KIND, 'veth').nest(IFLA_INFO_DATA, (data) =>
-          data.nest(VETH_INFO_PEER, (peer) => {
-            peer
-              .bytes(new Uint8Array(LINK_BODY_BYTES))
-              .attributeText(IFLA.name, spec.peerName)
-              .attributeU32(IFLA.mtu, spec.mtu)
-              .attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
-            if (spec.peerMac !== null)
-              peer.attribute(IFLA.address, bytesOf(formatMac(spec.peerMac)));
-          }),
-        ),
-      );
+    const writer = newLinkWriter('veth', spec.name, spec.mtu, (data) =>
+      data.nest(VETH_INFO_PEER, (peer) => {
+        peer
+          .bytes(new Uint8Array(LINK_BODY_BYTES))
+          .attributeText(IFLA.name, spec.peerName)
+          .attributeU32(IFLA.mtu, spec.mtu)
+          .attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
+        if (spec.peerMac !== null) peer.attribute(IFLA.address, bytesOf(formatMac(spec.peerMac)));
+      }),
+    ).attributeU32(IFLA.master, spec.masterIndex);
     this.#socket.request(writer, `add ${spec.name} with ${spec.peerName}`);
   }
 
@@ -343,29 +326,18 @@ export class RouteNetlink {
    */
   addVxlan({ name, port, mtu }: VxlanSpec): void {
     const networkOrder = Uint8Array.of(port >> 8, port & 0xff);
-    const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
-      .attributeText(IFLA.name, name)
-      .attributeU32(IFLA.mtu, mtu)
-      .nest(IFLA.linkInfo, (info) =>
-        info
-          .attributeText(IFLA_INFO_KIND, 'vxlan')
-          .nest(IFLA_INFO_DATA, (data) =>
-            data
-              .attribute(IFLA_VXLAN.port, networkOrder)
-              .attributeU8(IFLA_VXLAN.learning, 0)
-              .attributeU8(IFLA_VXLAN.collectMetadata, 1),
-          ),
-      );
+    const writer = newLinkWriter('vxlan', name, mtu, (data) =>
+      data
+        .attribute(IFLA_VXLAN.port, networkOrder)
+        .attributeU8(IFLA_VXLAN.learning, 0)
+        .attributeU8(IFLA_VXLAN.collectMetadata, 1),
+    );
     this.#socket.request(writer, `failed to create VXLAN device ${name} on UDP port ${port}`);
   }
 
   /** Creates an IFB device, which applies its qdisc to frames that are redirected to it. */
   addIfb(name: string, mtu: number): void {
-    const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
-      .attributeText(IFLA.name, name)
-      .attributeU32(IFLA.mtu, mtu)
-      .nest(IFLA.linkInfo, (info) => info.attributeText(IFLA_INFO_KIND, 'ifb'));
-    this.#socket.request(writer, `create IFB device ${name}`);
+    this.#socket.request(newLinkWriter('ifb', name, mtu), `create IFB device ${name}`);
   }
 
   deleteLink(index: number): void {
@@ -401,13 +373,11 @@ export class RouteNetlink {
 
   /** Enables or disables hairpin mode on a bridge port. */
   setHairpin(port: number, isOn: boolean): void {
-    this.#setBridgePortOptions(port, (info) =>
-      info.attributeU8(IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0),
-    );
+    this.#setBridgePortOption(port, IFLA_BRIDGE_PORT.mode, isOn ? 1 : 0);
   }
 
   setIsolated(port: number): void {
-    this.#setBridgePortOptions(port, (info) => info.attributeU8(IFLA_BRIDGE_PORT.isolated, 1));
+    this.#setBridgePortOption(port, IFLA_BRIDGE_PORT.isolated, 1);
   }
 
   /**
@@ -415,19 +385,17 @@ export class RouteNetlink {
    * snooping.
    */
   setMulticastRouter(port: number): void {
-    this.#setBridgePortOptions(port, (info) =>
-      info.attributeU8(IFLA_BRIDGE_PORT.multicastRouter, PERMANENT_ROUTER),
-    );
+    this.#setBridgePortOption(port, IFLA_BRIDGE_PORT.multicastRouter, PERMANENT_ROUTER);
   }
 
-  #setBridgePortOptions(port: number, write: (info: NetlinkWriter) => void): void {
+  #setBridgePortOption(port: number, option: number, value: number): void {
     const writer = new NetlinkWriter(RTM_SETLINK, CHANGE)
       .u8(AF_BRIDGE, 0)
       .u16(0)
       .u32(port)
       .u32(0)
       .u32(0)
-      .nest(IFLA.protocolInfo, write);
+      .nest(IFLA.protocolInfo, (info) => info.attributeU8(option, value));
     this.#socket.request(writer, 'set bridge port options');
   }
 
@@ -637,6 +605,22 @@ export class RouteNetlink {
 /** Starts a link request with a `struct ifinfomsg`. */
 function linkWriter(type: number, flags: number, index: number, up = 0, change = 0): NetlinkWriter {
   return new NetlinkWriter(type, flags).u8(0, 0).u16(0).u32(index).u32(up).u32(change);
+}
+
+/** Starts a request that creates an interface. `writeData` adds the options of its kind. */
+function newLinkWriter(
+  kind: string,
+  name: string,
+  mtu: number,
+  writeData?: (data: NetlinkWriter) => void,
+): NetlinkWriter {
+  return linkWriter(RTM_NEWLINK, CREATE, 0)
+    .attributeText(IFLA.name, name)
+    .attributeU32(IFLA.mtu, mtu)
+    .nest(IFLA.linkInfo, (info) => {
+      info.attributeText(IFLA_INFO_KIND, kind);
+      if (writeData) info.nest(IFLA_INFO_DATA, writeData);
+    });
 }
 
 /**

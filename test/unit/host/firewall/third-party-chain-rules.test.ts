@@ -34,7 +34,6 @@ interface Place {
 }
 const rule = (...steps: string[]) => ({
   handle: 1,
-  comment: null,
   digest: '',
   expressionSummaries: steps,
 });

@@ -9,20 +9,20 @@ import { getPriority } from 'node:os';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import {
-  getTimeSliceNanoseconds,
-  requestShortTimeSlice,
-} from '../../../../lib/sys/cpu-scheduling.js';
+import { requestShortTimeSlice } from '../../../../lib/sys/cpu-scheduling.js';
 import { requireRealRoot } from '../../../support/requirements.js';
+import { getTimeSliceNanoseconds } from '../../../support/time-slice.js';
 
 const SLICE_NS = 150_000;
 
 test('requesting a short scheduler time slice affects only the calling thread', async (t) => {
   const before = getTimeSliceNanoseconds();
   const module = new URL('../../../../lib/sys/cpu-scheduling.js', import.meta.url).href;
+  const reader = new URL('../../../support/time-slice.js', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
-    import(${JSON.stringify(module)}).then(({ requestShortTimeSlice, getTimeSliceNanoseconds }) => {
+    import(${JSON.stringify(module)}).then(async ({ requestShortTimeSlice }) => {
+      const { getTimeSliceNanoseconds } = await import(${JSON.stringify(reader)});
       parentPort.postMessage([requestShortTimeSlice(${SLICE_NS}), getTimeSliceNanoseconds()]);
     });`;
   const worker = new Worker(source, { eval: true });

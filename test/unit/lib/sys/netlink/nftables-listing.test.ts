@@ -103,12 +103,12 @@ test('rules created by nft and by iptables-nft are listed with their matches and
     readNftablesRules(IPV4, 'filter', 'FORWARD'),
   );
   assert.deepEqual(
-    rules.map(({ comment, expressionSummaries: steps }) => [comment, ...steps]),
+    rules.map((rule) => rule.expressionSummaries),
     [
-      ['of ours', 'meta', '== weave', 'accept'],
-      [null, 'counter', 'jump USER'],
-      [null, 'oifname', '== weave', 'counter', 'drop'],
-      [null, 'comment', 'counter', 'REJECT'],
+      ['meta', '== weave', 'accept'],
+      ['counter', 'jump USER'],
+      ['oifname', '== weave', 'counter', 'drop'],
+      ['comment', 'counter', 'REJECT'],
     ],
   );
   lab.nft(netns, `delete rule ip filter FORWARD handle ${rules[0]?.handle}`);
