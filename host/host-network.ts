@@ -13,7 +13,7 @@ import {
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../lib/core/ip.js';
+import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { type Mac, parseMac } from '../lib/core/mac.js';
 import { fixByRunning, type Problem } from '../lib/core/problem.js';
@@ -252,7 +252,7 @@ export class HostNetwork {
 
   /** Returns this host's overlay addresses, without the derived IPv6 ones. */
   exposedCidrs(): Cidr[] {
-    return this.exposures().map(({ cidr }) => parseCidr(cidr));
+    return this.#exposures.cidrs();
   }
 
   attachments(): Promise<AttachedWorkload[]> {

@@ -161,10 +161,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
   const chains = (): readonly NftChainInfo[] => nft.listChains(host);
   const isManaged = ({ name }: NftChainInfo): boolean =>
     name.startsWith(getAcceptChainPrefix(bridge));
-  const tables = (): string[] =>
-    TABLES.filter((table) => nft.fingerprint(host, [table]) !== '').map(
-      ({ family, name }) => `${family} ${name}`,
-    );
+  const tables = () => TABLES.filter((table) => nft.fingerprint(host, [table]) !== '');
   return [
     {
       description: 'rules in other firewalls',
@@ -179,14 +176,8 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
     },
     {
       description: 'nftables tables',
-      find: tables,
-      remove: () =>
-        nft.apply(
-          host,
-          tables()
-            .map((table) => `delete table ${table}\n`)
-            .join(''),
-        ),
+      find: () => tables().map(({ family, name }) => `${family} ${name}`),
+      remove: () => nft.apply(host, renderDeleteTablesScript(tables())),
     },
   ];
 }

@@ -80,11 +80,9 @@ export function buildTrustedSubnetChains(
     },
     'to-trusted-hosts': {
       hook: 'type filter hook postrouting priority 110; policy accept;',
-      rules: [
-        ...formatUniqueSubnets(subnets).map(
-          (network) => `${ports} ${ip} daddr ${network} goto router-only`,
-        ),
-      ],
+      rules: formatUniqueSubnets(subnets).map(
+        (network) => `${ports} ${ip} daddr ${network} goto router-only`,
+      ),
     },
   };
 }

@@ -12,7 +12,7 @@ import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-vali
 import {
   type Cidr,
   type Family,
-  getAddressBitLength,
+  toHostCidr,
   type Ip,
   isIpv6,
   parseCidr,
@@ -80,13 +80,14 @@ export interface RoutedLanSubnets {
 /** The private IPv4 ranges (RFC 1918 and RFC 6598). */
 export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16'];
 /** The IPv4 ranges that an exit node does not forward to, unless it also offers them. */
-export const NON_PUBLIC_NETWORKS = [
+const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
   '169.254.0.0/16',
   // Azure and Oracle Cloud also serve instance metadata at these addresses.
   '168.63.129.16',
   '192.0.0.192',
 ];
+export const NON_PUBLIC_SET = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offeredLans: [], reachedLans: [] };
 
 /**
@@ -210,10 +211,7 @@ function buildIpGuardRules(family: 'ip' | 'ip6', input: HostRulesetInput): Flush
     matchInterface('iifname', name),
   );
   const internalAddresses = [
-    ...exposures.map(({ cidr: { address } }) => ({
-      address,
-      prefixLength: getAddressBitLength(address),
-    })),
+    ...exposures.map(({ cidr }) => toHostCidr(cidr.address)),
     ...(family === 'ip' ? [parseCidr('127.0.0.0/8')] : []),
   ];
   const inbound = [
@@ -343,7 +341,7 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
         ...(isTracking ? ['ct direction reply return'] : []),
         // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
         ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
-          ? [`${notToNeighbours}ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} } return`]
+          ? [`${notToNeighbours}ip daddr != ${NON_PUBLIC_SET} return`]
           : []),
         ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
       ],
@@ -391,7 +389,7 @@ function isolationRules(family: Family, input: HostRulesetInput) {
     vxlanPort: input.meshPort + 1,
     remoteLans: lans.remoteLans ?? [],
     unmasqueraded: lans.unmasqueraded ?? [],
-    internetMatch: family === 4 ? `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }` : null,
+    internetMatch: family === 4 ? `ip daddr != ${NON_PUBLIC_SET}` : null,
     // Conntrack is needed even without NAT, to recognise replies from containers on other bridges
     // and from the underlay.
     usesConntrack:
@@ -587,7 +585,7 @@ function lanChains(
     ...matchServedLans(unmasqueraded).map((lan) => lan.from),
   ];
   const toOffered = formatUniqueSubnets(offeredLans).map((lan) => `ip daddr ${lan}`);
-  const toInternet = `ip daddr != { ${NON_PUBLIC_NETWORKS.join(', ')} }`;
+  const toInternet = `ip daddr != ${NON_PUBLIC_SET}`;
   const attached = (lans.attachedNetworks ?? []).filter(({ address }) => !isIpv6(address));
   const notAttached = formatUniqueSubnets(attached).map((subnet) => ` ip daddr != ${subnet}`);
   const masqueraded = [

@@ -129,8 +129,7 @@ export function deriveLinkLocalAddress(mac: Mac): Buffer {
   return bytes;
 }
 
-const nameIn = ({ key }: NftSetElementInfo): string => textIn(key.subarray(0, NAME_BYTES));
-const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$/, '');
+const nameIn = ({ key }: NftSetElementInfo): string => key.toString('latin1', 0, NAME_BYTES).replace(/\0+$/, '');
 
 /**
  * Reads the pods' bridge ports back from the nftables sets in the kernel, for example after a
@@ -148,18 +147,8 @@ export function decodePodBridgePorts(
     list('macs').map((element) => [nameIn(element), element.key.readUIntBE(NAME_BYTES, 6)]),
   );
   const addresses = new Map<string, Ip[]>();
-  const found = [
-    ...list('ipv4').map((element) => ({
-      element,
-      bytes: element.key.subarray(MAC_END, MAC_END + 4),
-    })),
-    ...list('ipv6').map((element) => ({
-      element,
-      bytes: element.key.subarray(MAC_END, MAC_END + 16),
-    })),
-  ];
-  for (const { element, bytes } of found) {
-    const address = ipFromBytes(bytes);
+  for (const element of [...list('ipv4'), ...list('ipv6')]) {
+    const address = ipFromBytes(element.key.subarray(MAC_END));
     const portAddresses = addresses.get(nameIn(element)) ?? [];
     if (!isLinkLocal({ address })) addresses.set(nameIn(element), [...portAddresses, address]);
   }

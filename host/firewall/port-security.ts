@@ -67,7 +67,7 @@ export class PortSecurity {
       debounceMs: 0,
       rules: {
         compile: () => this.#compile(),
-        renderAll: (rules) => renderPortSecurityRuleset(rules),
+        renderAll: renderPortSecurityRuleset,
         renderChange: diffPortSecurityRules,
         adaptToError: (error) => this.#adaptToOldNft(error),
       },
@@ -216,7 +216,7 @@ export class PortSecurity {
     this.#lastTrafficCheckMs = traffic.atMs;
     this.#floodingPorts = this.#trafficMonitor
       .check(traffic)
-      .filter((name) => isWorkloadBridgePort(name))
+      .filter(isWorkloadBridgePort)
       .filter((name) => this.#ports.get(name)?.isClosed !== true);
     if (this.#floodingPorts.length === 0) return false;
     this.#penaltyEndMs = traffic.atMs + PENALTY_MS;
@@ -303,7 +303,7 @@ export class PortSecurity {
   }
 
   #storedPorts(): readonly PodBridgePort[] {
-    return this.#listSetElements((list) => decodePodBridgePorts(list)) ?? [];
+    return this.#listSetElements(decodePodBridgePorts) ?? [];
   }
 
   /**

@@ -8,7 +8,7 @@ import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
-import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
+import type { PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import {
   cidrContains,
@@ -16,7 +16,6 @@ import {
   type Ip,
   ipFamily,
   isLinkLocal,
-  networkOf,
   parseCidr,
   parseIp,
 } from '../../lib/core/ip.js';
@@ -207,7 +206,7 @@ class HostTopologyLookup {
     const { bridge, links, workloads } = this.#topology;
     const receiver = workloads.find(({ cidrs }) => cidrs.some((cidr) => hasAddress(cidr, to)));
     const sender = workloads.find(({ cidrs }) =>
-      cidrs.some((cidr) => hasAddress(cidr, from) && cidrContains(networkOf(parseCidr(cidr)), to)),
+      cidrs.some((cidr) => hasAddress(cidr, from) && cidrContains(parseCidr(cidr), to)),
     );
     if (
       this.hasAddress(to) ||
@@ -295,6 +294,5 @@ async function toVerdict(
     return { refusal: { isReply: isReplyPacket, chain: null, rule: null, isRouted }, source: null };
   }
   const location = await nft.describeRule(netns.host, droppedBy);
-  const refusal: FirewallDrop = { isReply: isReplyPacket, ...location, isRouted };
-  return { refusal, source: null };
+  return { refusal: { isReply: isReplyPacket, ...location, isRouted }, source: null };
 }

@@ -60,12 +60,12 @@ table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
   }
   chain input {
     type filter hook input priority ${LAST}; policy accept;
-    ${ttl} ${TTL} ${id} ${PROBE_PACKET_IP_IDS.stops} drop
+    ${ttl} ${TTL} ${id} ${stops} drop
   }
   chain postrouting {
     type filter hook postrouting priority ${LAST}; policy accept;
-    ${ttl} <= ${TTL} ${id} ${PROBE_PACKET_IP_IDS.stops} drop
-    ${ttl} <= ${TTL} ${id} ${PROBE_PACKET_IP_IDS.leaves} accept
+    ${ttl} <= ${TTL} ${id} ${stops} drop
+    ${ttl} <= ${TTL} ${id} ${leaves} accept
   }
 }
 `;

@@ -20,7 +20,7 @@ import {
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../lib/core/ip.js';
 import type { NftTableName } from '../../lib/core/nftables-types.js';
-import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from './host-ruleset.js';
+import { NON_PUBLIC_SET, type RoutedLanSubnets } from './host-ruleset.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
 import type { NftChains, NftTableSpec } from './nft-table-spec.js';
 
@@ -126,8 +126,7 @@ function bridgeChains(input: TransitRulesInput): NftChains {
 function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { bridge, lans, usesConntrack } = input;
   const { isGenuineReply, isSuspectReply } = renderForeignSource(input);
-  const nonPublic = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
-  const internet = family === 4 ? `!= ${nonPublic}` : '2000::/3';
+  const internet = family === 4 ? `!= ${NON_PUBLIC_SET}` : '2000::/3';
   const exit = lans.isExitNode === true ? [internet] : [];
   const offered = family === 4 ? formatUniqueSubnets(lans.offeredLans) : [];
   const overlay = formatUniqueSubnets(

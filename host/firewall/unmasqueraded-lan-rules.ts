@@ -78,7 +78,7 @@ export function buildLocalTransitChains(
     'lan-to-overlay': {
       rules: ['ct status snat,dnat return', `update @${LAN_SENDERS_SET} { ip saddr }`],
     },
-    'from-lan': { rules: [...destinations.map((destination) => `${destination} ${mark}`)] },
+    'from-lan': { rules: destinations.map((destination) => `${destination} ${mark}`) },
   };
 }
 

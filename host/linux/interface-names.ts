@@ -97,5 +97,5 @@ export const isWorkloadInterface = (
   { bridge, dockerBridges }: BridgeNames,
 ): boolean =>
   interfaceName === bridge ||
-  interfaceName.startsWith(WEAVE_INTERFACE_NAME_PREFIX) ||
+  isWeaveBridgePort(interfaceName) ||
   isDockerBridge(interfaceName, dockerBridges);

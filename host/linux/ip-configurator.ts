@@ -116,16 +116,14 @@ function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
         netlink.setBridgeNetfilter(index, change.filtersPackets);
       if (change.snoopsMulticast) netlink.enableMulticastSnooping(index);
     } else if ('setLink' in change) setLink(netlink, change.setLink, change);
-    else if ('addRoute' in change) {
-      const { addRoute: destination, gateway, dev } = change;
-      netlink.addRoute({ destination, gateway, interfaceIndex: netlink.link(dev).index });
-    } else if ('deleteRoute' in change) {
-      const { deleteRoute: destination, gateway, dev } = change;
-      netlink.deleteRoute({ destination, gateway, interfaceIndex: netlink.link(dev).index });
-    } else {
-      const device = netlink.link(change.dev).index;
-      if ('addAddress' in change) netlink.addAddress(device, change.addAddress);
-      else netlink.deleteAddress(device, change.deleteAddress);
+    else {
+      const interfaceIndex = netlink.link(change.dev).index;
+      if ('addRoute' in change)
+        netlink.addRoute({ ...change, destination: change.addRoute, interfaceIndex });
+      else if ('deleteRoute' in change)
+        netlink.deleteRoute({ ...change, destination: change.deleteRoute, interfaceIndex });
+      else if ('addAddress' in change) netlink.addAddress(interfaceIndex, change.addAddress);
+      else netlink.deleteAddress(interfaceIndex, change.deleteAddress);
     }
   } catch (error) {
     throw ipError(nameOf(change), error);

@@ -82,6 +82,10 @@ export class ExposedAddressManager {
     return [...this.#exposures].map(([cidr, exposure]) => ({ ...exposure, cidr }));
   }
 
+  cidrs(): Cidr[] {
+    return [...this.#exposures.values()].map(({ cidr }) => cidr);
+  }
+
   /**
    * Loads the host's saved overlay addresses at startup. Addresses that were added by keepalived or
    * other programs are left alone. If no addresses have been saved yet, the bridge's current
@@ -90,7 +94,7 @@ export class ExposedAddressManager {
    *   addresses replace the saved ones.
    */
   adopt(isLegacyBridge: boolean): void {
-    const { config, store, ip, netns, ipv6Mapping, env } = this.#context;
+    const { config, store, ipv6Mapping, env } = this.#context;
     const { bridge } = this.#bridge.requireLink();
     const stored = isLegacyBridge ? null : store.state.exposures;
     // Weave Net 2 gives a Kubernetes node an address automatically. On other hosts, assume that the
@@ -111,14 +115,8 @@ export class ExposedAddressManager {
     }
     if (isLegacyBridge || (stored === null && found.length > 0))
       store.update({ exposures: this.list() });
-    const { stale } = ipv6Mapping.diffDerived(
-      bridge.addresses,
-      this.list().map(({ cidr }) => parseCidr(cidr)),
-    );
-    ip.change(
-      netns.host,
-      stale.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
-    );
+    const { stale } = ipv6Mapping.diffDerived(bridge.addresses, this.cidrs());
+    this.#delete(bridge, stale);
   }
 
   /**
@@ -175,14 +173,11 @@ export class ExposedAddressManager {
 
   /** Removes an exposed address. Returns false if it was neither exposed nor on the bridge. */
   hide(text: string): boolean {
-    const { ip, netns, sysctl, ipv6Mapping, store } = this.#context;
+    const { netns, sysctl, ipv6Mapping, store } = this.#context;
     const cidr = parseInterfaceCidr(text);
     const { bridge } = this.#bridge.requireLink();
-    const others = this.list().filter((other) => other.cidr !== formatCidr(cidr));
-    const isShared = cidrListIncludesAddress(
-      others.map((other) => parseCidr(other.cidr)),
-      cidr,
-    );
+    const others = this.cidrs().filter((other) => formatCidr(other) !== formatCidr(cidr));
+    const isShared = cidrListIncludesAddress(others, cidr);
     const leaving = isShared ? [cidr] : ipv6Mapping.withDerived([cidr]);
     const present = bridge.addresses.filter((assigned) =>
       isIpv6(assigned.address)
@@ -193,10 +188,7 @@ export class ExposedAddressManager {
       // Set promote_secondaries first, or the kernel would also delete the other addresses in the
       // subnet.
       sysctl.writeAll(netns.host, buildNeighbourSysctls(bridge.name));
-      ip.change(
-        netns.host,
-        present.map((assigned) => ({ deleteAddress: assigned, dev: bridge.name })),
-      );
+      this.#delete(bridge, present);
     }
     const wasExposed = this.#exposures.delete(formatCidr(cidr));
     store.update({ exposures: this.list() });
@@ -262,6 +254,14 @@ export class ExposedAddressManager {
     );
   }
 
+  #delete({ name }: LinkState, addresses: readonly Cidr[]): void {
+    const { ip, netns } = this.#context;
+    ip.change(
+      netns.host,
+      addresses.map((cidr) => ({ deleteAddress: cidr, dev: name })),
+    );
+  }
+
   #addAllOrNone(bridge: LinkState, addresses: readonly Cidr[]): void {
     const { ip, netns } = this.#context;
     try {
@@ -269,10 +269,7 @@ export class ExposedAddressManager {
     } catch (error) {
       const present = ip.link(netns.host, bridge.name)?.addresses ?? [];
       const added = addresses.filter((cidr) => cidrListIncludesCidr(present, cidr));
-      ip.change(
-        netns.host,
-        added.map((cidr) => ({ deleteAddress: cidr, dev: bridge.name })),
-      );
+      this.#delete(bridge, added);
       throw error;
     }
   }

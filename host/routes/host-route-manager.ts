@@ -11,7 +11,7 @@ import {
   type Ip,
   isIpv6,
   networkOf,
-  parseCidr,
+  toHostCidr,
 } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -115,7 +115,7 @@ export class HostRouteManager {
     const foreign = this.#nonOverlayRoutes();
     const destinations = addresses
       .filter((address) => !this.#neighbours.includes(address))
-      .map((address) => ({ address, prefixLength: 32 }))
+      .map(toHostCidr)
       .filter((cidr) => describeAddressConflicts(cidr, foreign).length === 0);
     syncContainerRoutes(this.#context.netns.host, this.#bridge, source, destinations);
     return destinations.map(({ address }) => address);
@@ -214,8 +214,8 @@ export class HostRouteManager {
     const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
     // Reply routes are only needed for IPv4, because external clients never have addresses in the
     // overlay's IPv6 prefix.
-    const local = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
-    const address = local === undefined ? null : parseCidr(local.cidr);
+    const cidrs = isWanted ? this.#exposures.cidrs() : [];
+    const address = cidrs.find((cidr) => !isIpv6(cidr.address)) ?? null;
     try {
       ip.syncReplyRoutes(netns.host, address, routesChanged);
     } catch (error) {
@@ -285,8 +285,7 @@ export class HostRouteManager {
   }
 
   #exposedCidrs(): readonly Cidr[] {
-    const { ipv6Mapping } = this.#context;
-    return ipv6Mapping.withDerived(this.#exposures.list().map(({ cidr }) => parseCidr(cidr)));
+    return this.#context.ipv6Mapping.withDerived(this.#exposures.cidrs());
   }
 
   #routes(): readonly RouteState[] {
