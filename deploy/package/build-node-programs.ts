@@ -25,7 +25,7 @@ import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
 import { type Architecture, NODE_PROGRAMS, NODE_RUNTIME, writeCodeCaches } from './executables.js';
-import { writeSbomAndLicences } from './sbom-and-licences.js';
+import { readLockedPackages, runtimePackages, writeSbomAndLicences } from './sbom-and-licences.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
 const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.(map|cache)$|^\./;
@@ -41,8 +41,6 @@ const NOT_NEEDED = [
   // Skip native builds for the Bare runtime and for musl libc.
   /\.bare$|^musl_/,
 ];
-/** esbuild is needed only when running from a source checkout, and is not packaged. */
-const BUILD_TOOL = 'esbuild';
 /** Matches the packages whose code is in the dashboard's bundle. Only their licences are copied. */
 const IN_DASHBOARD_BUNDLE = /^node_modules\/(preact|uplot)$/;
 
@@ -52,32 +50,13 @@ lib=$(dirname "$(readlink -f "$0")")/lib
 exec "$lib/node" "$lib/dist/${entry}" "$@"
 `;
 
-interface LockFile {
-  /** Packages keyed by directory, such as `node_modules/zod`. */
-  readonly packages: Readonly<Record<string, LockedPackage>>;
-}
-
-interface LockedPackage {
-  readonly version: string;
-  readonly integrity: string;
-  readonly dev?: boolean;
-}
-
-const readJson = <T>(...path: string[]): T => JSON.parse(readFileSync(join(...path), 'utf8')) as T;
-
 /** Returns the directories of all npm packages needed at runtime. */
 function neededPackages(root: string): string[] {
-  const { packages } = readJson<LockFile>(root, 'package-lock.json');
   // Nested packages are copied along with their parents.
   const isOutermost = /^node_modules\/(@[^/]+\/)?[^/]+$/;
-  return Object.entries(packages).flatMap(([directory, { dev }]) =>
-    isOutermost.test(directory) &&
-    dev !== true &&
-    !directory.includes(BUILD_TOOL) &&
-    existsSync(join(root, directory))
-      ? [directory]
-      : [],
-  );
+  return runtimePackages(root)
+    .map(({ directory }) => relative(root, directory))
+    .filter((path) => isOutermost.test(path));
 }
 
 /** Copies an npm package. Source files, tests and other platforms' binaries are left out. */
@@ -167,7 +146,7 @@ export function buildNodePrograms(
     const koromix = join(lib, 'node_modules/@koromix');
     rmSync(koromix, { recursive: true, force: true });
     const name = `@koromix/koffi-linux-${architecture}`;
-    const locked = readJson<LockFile>(root, 'package-lock.json').packages[`node_modules/${name}`];
+    const locked = readLockedPackages(root)[`node_modules/${name}`];
     if (locked === undefined) throw new Error(`package-lock.json lacks ${name}; run npm install`);
     const koffi = fetchPackage(`${name}@${locked.version}`, locked.integrity, cache);
     copyPackage(koffi, join(koromix, `koffi-linux-${architecture}`), architecture);

@@ -67,11 +67,20 @@ export function writeSbomAndLicences(
   );
 }
 
+interface LockedPackage {
+  readonly version: string;
+  readonly integrity: string;
+  readonly license?: string;
+  readonly dev?: boolean;
+}
+
+/** Returns the packages in package-lock.json by directory, such as `node_modules/zod`. */
+export const readLockedPackages = (root: string): Record<string, LockedPackage> =>
+  JSON.parse(readFileSync(join(root, 'package-lock.json'), 'utf8')).packages;
+
 /** Returns the npm packages needed at runtime, excluding optional packages for other platforms. */
-function runtimePackages(root: string): BundledSoftware[] {
-  const { packages } = JSON.parse(readFileSync(join(root, 'package-lock.json'), 'utf8')) as {
-    packages: Record<string, { version: string; license?: string; dev?: boolean }>;
-  };
+export function runtimePackages(root: string): BundledSoftware[] {
+  const packages = readLockedPackages(root);
   return Object.entries(packages).flatMap(([path, { version, license, dev }]) => {
     const name = path.replace(/^.*node_modules\//, '');
     const directory = join(root, path);
