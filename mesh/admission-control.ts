@@ -232,7 +232,7 @@ export class AdmissionControl {
       this.#deps.counters.add('members-failed');
       // There is no need to process the connection's queued actions here. The caller does that
       // next, and will then see that the connection has closed.
-      session.connection.close(closeReasonFromError(error), nowMs);
+      session.connection.close(closeReasonFromError(error));
     }
   }
 
@@ -249,7 +249,7 @@ export class AdmissionControl {
     if (session === undefined || introduction === null) return;
     session.connection.endMembershipCheck();
     if (rejection === null) this.#decideAdmission(session, introduction, nowMs);
-    else session.connection.close(closeReasonForRejection(introduction, rejection), nowMs);
+    else session.connection.close(closeReasonForRejection(introduction, rejection));
     this.#sessionsToFlush.add(session);
   }
 
@@ -302,7 +302,7 @@ export class AdmissionControl {
     if (introduction === null) return false;
     this.#awaitingNameCheck.delete(session);
     if (this.#isImpostor(introduction)) {
-      session.connection.refuse(impostorReason(introduction), nowMs);
+      session.connection.refuse(impostorReason(introduction));
       this.#sessionsToFlush.add(session);
       return false;
     }
@@ -350,7 +350,7 @@ export class AdmissionControl {
       this.#deps.probeSession(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
-    session.connection.refuse(decision.reason, nowMs);
+    session.connection.refuse(decision.reason);
     if (hasOurName) nameConflicts.handleSameNamePeer(introduction, session, nowMs);
   }
 
@@ -407,7 +407,7 @@ export class AdmissionControl {
         tag: CONTROL_TAG.nameTaken,
         payload: encodePeerNameInUseMessage(address, answer),
       };
-      session.connection.refuse(reason, nowMs, namePriorityMs === null ? null : last);
+      session.connection.refuse(reason, namePriorityMs === null ? null : last);
       this.#deps.drainActions(session, nowMs);
     }
   }
@@ -448,7 +448,7 @@ export class AdmissionControl {
       const isLegacy = existing !== undefined && existing.introduction.namePriorityMs === null;
       if (introduction.uid !== uid || !isLegacy) continue;
       this.#deps.probeSession(existing, nowMs);
-      session.connection.refuse(closeReasonForDuplicateConnection(introduction), nowMs);
+      session.connection.refuse(closeReasonForDuplicateConnection(introduction));
       this.#deps.drainActions(session, nowMs);
     }
     this.resumeAfterNameCheck(uid, nowMs);

@@ -334,7 +334,7 @@ export class Mesh {
     });
 
     // Gossip, and the mesh's own channels.
-    const { createGossip = (gossipDeps) => new Gossip({ localPeer: name }, gossipDeps) } = deps;
+    const { createGossip = (gossipDeps) => new Gossip(name, gossipDeps) } = deps;
     const gossip = createGossip({
       routes: () => topology.routes.routesForGossip(this.#nowMs),
       poorlyConnectedNeighbours: () =>

@@ -227,7 +227,7 @@ export class SessionManager {
     if (session === undefined) return;
     const move = this.#moves.get(session);
     if (move === undefined || error === null) {
-      session.connection.handleSocketClosed(error, nowMs);
+      session.connection.handleSocketClosed(error);
       this.#drainActions(session, nowMs);
       return;
     }
@@ -387,7 +387,7 @@ export class SessionManager {
   }
 
   close(session: Session, reason: CloseReason, nowMs: number): void {
-    session.connection.close(reason, nowMs);
+    session.connection.close(reason);
     this.#drainActions(session, nowMs);
   }
 
@@ -511,7 +511,7 @@ export class SessionManager {
           break;
         case 'introduced':
           if (session.target === ADDRESS_PROBE_TARGET)
-            this.#finishProbe(session, action.introduction, nowMs);
+            this.#finishProbe(session, action.introduction);
           else this.admission.beginAdmission(session, action.introduction, nowMs);
           break;
         case 'message':
@@ -532,8 +532,8 @@ export class SessionManager {
     }
   }
 
-  #finishProbe(session: Session, { features }: PeerHandshakeInfo, nowMs: number): void {
-    session.connection.close(PROBED, nowMs);
+  #finishProbe(session: Session, { features }: PeerHandshakeInfo): void {
+    session.connection.close(PROBED);
     const ip = parseIpOrNull(features.get(SOURCE_FEATURE_KEY) ?? '');
     if (ip !== null) this.#deps.onEvent({ type: 'address-probed', ip });
   }

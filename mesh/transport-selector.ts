@@ -159,8 +159,7 @@ export class TransportSelector {
    * caller drains it after every event.
    */
   readonly #actions: TransportSelectorAction[] = [];
-  readonly #onPending: () => void;
-  readonly #counters = {
+  readonly counters = {
     'overlay-control-too-often': 0,
     'overlay-control-unreadable': 0,
     'overlay-control-bad-index': 0,
@@ -180,11 +179,10 @@ export class TransportSelector {
     readonly onPending: () => void;
   }) {
     this.#transports = deps.overlays;
-    this.#onPending = deps.onPending;
     for (const overlay of this.#transports) {
       overlay.onEvent = (event) => {
         this.#handleEvent(overlay, event);
-        this.#onPending();
+        deps.onPending();
       };
     }
   }
@@ -192,11 +190,6 @@ export class TransportSelector {
   /** Names of the overlay transports that this router announces, in order of preference. */
   get transportNames(): readonly string[] {
     return this.#transports.map((overlay) => overlay.name);
-  }
-
-  /** Event counters, keyed by stable name. */
-  get counters(): Readonly<Record<string, number>> {
-    return this.#counters;
   }
 
   pollAction(): TransportSelectorAction | null {
@@ -254,25 +247,25 @@ export class TransportSelector {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return;
     if (!connection.controlBudget.tryTake(nowMs)) {
-      this.#counters['overlay-control-too-often']++;
+      this.counters['overlay-control-too-often']++;
       return;
     }
     const isShort = payload.length <= MAX_OVERLAY_CONTROL_MESSAGE_BYTES;
     const message = isShort ? decodeOverlayControl(payload) : null;
     if (message === null) {
-      this.#counters['overlay-control-unreadable']++;
+      this.counters['overlay-control-unreadable']++;
       return;
     }
     const candidate = connection.candidates[message.forwarderIndex];
-    if (candidate === undefined) this.#counters['overlay-control-bad-index']++;
-    else if (candidate.state === 'failed') this.#counters['overlay-control-after-failure']++;
+    if (candidate === undefined) this.counters['overlay-control-bad-index']++;
+    else if (candidate.state === 'failed') this.counters['overlay-control-after-failure']++;
     else candidate.transport.handleControl(connId, message.subTag, message.data);
   }
 
   /** Passes on a datagram that arrived over TCP. An oversized datagram is counted and dropped. */
   handleDatagram(connId: number, datagram: Uint8Array): void {
     if (datagram.length > MAX_DATAGRAM_BYTES) {
-      this.#counters['overlay-control-unreadable']++;
+      this.counters['overlay-control-unreadable']++;
       return;
     }
     for (const overlay of this.#transports) overlay.handleDatagram?.(connId, datagram);
@@ -456,7 +449,7 @@ export class TransportSelector {
     const isFirst = connection.lastUsedTransport === null;
     connection.lastUsedTransport = inUse.transport.name;
     if (isFirst) return;
-    this.#counters['overlay-switched']++;
+    this.counters['overlay-switched']++;
     const fault = this.#fallbackReason(connection, inUse);
     const { connId } = connection;
     this.#actions.push({ type: 'switched', connId, overlay: inUse.transport.name, fault });
@@ -477,7 +470,7 @@ export class TransportSelector {
   ): void {
     candidate.state = 'established';
     if (candidate.transport.isPartial === true) return;
-    if (!connection.isEstablished) this.#counters['overlay-established']++;
+    if (!connection.isEstablished) this.counters['overlay-established']++;
     else if (udpFault === connection.udpFault) return;
     connection.isEstablished = true;
     connection.udpFault = udpFault;
@@ -493,7 +486,7 @@ export class TransportSelector {
   #markHeld(connection: ConnectionTransports, candidate: TransportCandidate, reason: string): void {
     candidate.state = 'held';
     candidate.error = reason;
-    this.#counters['overlay-held']++;
+    this.counters['overlay-held']++;
     const works = ({ state, transport }: TransportCandidate): boolean =>
       state === 'established' && transport.isPartial !== true;
     if (candidate.transport.isPartial === true || connection.candidates.some(works)) return;
@@ -509,7 +502,7 @@ export class TransportSelector {
   ): void {
     candidate.state = 'failed';
     candidate.error = reason;
-    this.#counters['overlay-failed']++;
+    this.counters['overlay-failed']++;
     candidate.transport.stop(connection.connId);
     this.#noteKeys(connection);
     const isWhole = ({ state, transport }: TransportCandidate): boolean =>

@@ -51,7 +51,7 @@ class SharedGossip extends Gossip {
       randomNeighbours: () => (Math.random() < 0.5 ? [deps.router] : []),
     };
     super(
-      { localPeer },
+      localPeer,
       { ...gossipDeps, routes: () => routes, poorlyConnectedNeighbours: () => [] },
     );
     this.#deps = deps;

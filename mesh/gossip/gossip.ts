@@ -64,10 +64,6 @@ export interface GossipRoutes {
   randomNeighbours(exclude: PeerName | null): readonly PeerName[];
 }
 
-export interface GossipOptions {
-  readonly localPeer: PeerName;
-}
-
 export interface GossipDeps {
   /** Returns the current routes, recalculating them if the topology has changed. */
   routes(): GossipRoutes;
@@ -112,7 +108,7 @@ export class Gossip {
   readonly #pendingConnIds = new Set<number>();
   readonly #largeMessages = new LargeMessageQueue();
   readonly #initialSync = new InitialSyncTracker();
-  readonly #counters = {
+  readonly counters = {
     'gossip-received': 0,
     'gossip-broadcasts-received': 0,
     'gossip-unicasts-received': 0,
@@ -131,14 +127,9 @@ export class Gossip {
     'gossip-digests-too-often': 0,
   };
 
-  constructor(options: GossipOptions, deps: GossipDeps) {
-    this.#localPeer = options.localPeer;
+  constructor(localPeer: PeerName, deps: GossipDeps) {
+    this.#localPeer = localPeer;
     this.#deps = deps;
-  }
-
-  /** Event counters, keyed by stable name. */
-  get counters(): Readonly<Record<string, number>> {
-    return this.#counters;
   }
 
   register(channel: PartialGossipChannel): TopologyGossipSender {
@@ -175,9 +166,8 @@ export class Gossip {
    * @param comparesDigests Whether both ends support digest comparison (see digest-sync.ts).
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
-    const options = { localPeer: this.#localPeer, isShort: comparesDigests };
     if (this.#queues.size === 0) this.#initialSync.start(nowMs);
-    this.#queues.set(connId, new GossipSendQueue(options));
+    this.#queues.set(connId, new GossipSendQueue(this.#localPeer, comparesDigests));
     if (comparesDigests)
       this.#digestReplyLimiters.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
@@ -246,7 +236,7 @@ export class Gossip {
     const cut = isLarge ? this.#channels.get(channel)?.splitPayload : undefined;
     if (cut === undefined) this.#process(connId, message, () => message, nowMs);
     else if (!this.#largeMessages.add(connId, message, cut))
-      this.#counters['gossip-large-dropped']++;
+      this.counters['gossip-large-dropped']++;
   }
 
   /** Whether chunks of large messages are waiting to be processed by `handleTimeout`. */
@@ -288,7 +278,7 @@ export class Gossip {
     // Limit the length of channel names. Every queued message stores its channel name, so long
     // names could be used to waste memory.
     if (channel.length > MAX_CHANNEL_NAME_LENGTH) {
-      this.#counters['gossip-channel-name-too-long']++;
+      this.counters['gossip-channel-name-too-long']++;
       return;
     }
     if (channel === DIGEST_CHANNEL_NAME) {
@@ -318,12 +308,12 @@ export class Gossip {
       }
       const bytes = message.payload.length + Buffer.byteLength(message.channel) + ENVELOPE_BYTES;
       if (bytes <= MAX_CONTROL_FRAME_BYTES) {
-        this.#counters['gossip-sent']++;
+        this.counters['gossip-sent']++;
         return message;
       }
       // Drop the oversized message. Sending it would close this session, and would do so again
       // after every reconnect.
-      this.#counters['gossip-too-large']++;
+      this.counters['gossip-too-large']++;
     }
   }
 
@@ -345,7 +335,7 @@ export class Gossip {
       }
       const before = most?.bufferedBytes ?? 0;
       if (most?.dropOldest() !== true) return;
-      this.#counters['gossip-shed']++;
+      this.counters['gossip-shed']++;
       total -= before - most.bufferedBytes;
     }
   }
@@ -364,20 +354,20 @@ export class Gossip {
 
   #handleDigests(connId: number, payload: Uint8Array, nowMs: number): void {
     if (!this.#digestReplyLimiters.has(connId)) return;
-    this.#counters['gossip-digests-received']++;
+    this.counters['gossip-digests-received']++;
     if (this.#digestReplyLimiters.get(connId)?.tryTake(nowMs) !== true) {
-      this.#counters['gossip-digests-too-often']++;
+      this.counters['gossip-digests-too-often']++;
       return;
     }
     for (const { channel, state, reply } of respondToDigests(payload, this.#channels)) {
-      if (state !== null) this.#counters['gossip-digests-different']++;
+      if (state !== null) this.counters['gossip-digests-different']++;
       this.#queueStateForConnection(connId, channel, state);
       this.#queueStateForConnection(connId, DIGEST_CHANNEL_NAME, reply);
     }
   }
 
   #handleGossip(name: string, sender: PeerName, payload: Uint8Array, nowMs: number): void {
-    this.#counters['gossip-received']++;
+    this.counters['gossip-received']++;
     const channel = this.#findChannel(name, nowMs);
     const partCount = channel?.digestSync?.partCount?.();
     const update = channel?.onGossip?.(payload, sender, nowMs) ?? null;
@@ -386,7 +376,7 @@ export class Gossip {
   }
 
   #handleBroadcast(name: string, source: PeerName, payload: Uint8Array, nowMs: number): void {
-    this.#counters['gossip-broadcasts-received']++;
+    this.counters['gossip-broadcasts-received']++;
     const update =
       this.#findChannel(name, nowMs)?.onGossipBroadcast?.(payload, source, nowMs) ?? null;
     if (update !== null) this.#spreadBroadcast(name, source, update);
@@ -400,13 +390,13 @@ export class Gossip {
     payload: Uint8Array,
     nowMs: number,
   ): void {
-    this.#counters['gossip-unicasts-received']++;
+    this.counters['gossip-unicasts-received']++;
     if (destination === this.#localPeer) {
       this.#findChannel(name, nowMs)?.onGossipUnicast?.(payload, source, nowMs);
       return;
     }
     const sent = this.#sendUnicast(name, source, destination, payload, connId);
-    if (sent) this.#counters['gossip-unicasts-relayed']++;
+    if (sent) this.counters['gossip-unicasts-relayed']++;
   }
 
   /**
@@ -466,15 +456,15 @@ export class Gossip {
     const connId = hop === undefined ? undefined : this.#deps.connIdOf(hop);
     const queue = connId === undefined ? undefined : this.#queueOf(connId);
     if (queue === undefined) {
-      this.#counters['gossip-unicasts-no-route']++;
+      this.counters['gossip-unicasts-no-route']++;
       return false;
     }
     if (connId === cameFrom) {
-      this.#counters['gossip-unicasts-turned-back']++;
+      this.counters['gossip-unicasts-turned-back']++;
       return false;
     }
     const taken = queue.offerUnicast(name, source, destination, payload);
-    if (!taken) this.#counters['gossip-unicasts-queue-full']++;
+    if (!taken) this.counters['gossip-unicasts-queue-full']++;
     return taken;
   }
 
@@ -511,7 +501,7 @@ export class Gossip {
     let relay = this.#relayOnlyChannels.get(name);
     if (relay === undefined) {
       if (this.#relayOnlyChannels.size >= MAX_RELAY_ONLY_CHANNELS) {
-        this.#counters['gossip-surrogate-refused']++;
+        this.counters['gossip-surrogate-refused']++;
         return undefined;
       }
       relay = new RelayOnlyGossipChannel(name);

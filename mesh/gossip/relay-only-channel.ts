@@ -34,19 +34,15 @@ export const MAX_PENDING_RELAY_PAYLOADS = 256;
  */
 export class OpaqueGossipData implements GossipData {
   readonly #payloads: Uint8Array[];
-  #bytes: number;
+  bufferedBytes: number;
 
   constructor(...payloads: Uint8Array[]) {
     this.#payloads = payloads;
-    this.#bytes = payloads.reduce((sum, { length }) => sum + length, 0);
+    this.bufferedBytes = payloads.reduce((sum, { length }) => sum + length, 0);
   }
 
   encode(): readonly Uint8Array[] {
     return this.#payloads;
-  }
-
-  get bufferedBytes(): number {
-    return this.#bytes;
   }
 
   /**
@@ -56,10 +52,10 @@ export class OpaqueGossipData implements GossipData {
   merge(other: GossipData): OpaqueGossipData {
     const merged = new OpaqueGossipData(...this.#payloads, ...other.encode());
     const full = (): boolean =>
-      merged.#bytes > MAX_PENDING_RELAY_BYTES ||
+      merged.bufferedBytes > MAX_PENDING_RELAY_BYTES ||
       merged.#payloads.length > MAX_PENDING_RELAY_PAYLOADS;
     while (full() && merged.#payloads.length > 1) {
-      merged.#bytes -= (merged.#payloads.shift() as Uint8Array).length;
+      merged.bufferedBytes -= (merged.#payloads.shift() as Uint8Array).length;
     }
     return merged;
   }

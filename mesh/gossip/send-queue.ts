@@ -74,11 +74,11 @@ export class GossipSendQueue {
 
   /**
    * Creates an empty queue.
-   * @param options.isShort Whether the neighbour supports the compact gossip encoding.
+   * @param usesCompactEncoding Whether the neighbour supports the compact gossip encoding.
    */
-  constructor(options: { readonly localPeer: PeerName; readonly isShort?: boolean }) {
-    this.#localPeer = options.localPeer;
-    this.#usesCompactEncoding = options.isShort ?? false;
+  constructor(localPeer: PeerName, usesCompactEncoding = false) {
+    this.#localPeer = localPeer;
+    this.#usesCompactEncoding = usesCompactEncoding;
   }
 
   /** Approximate memory used by all pending data. */

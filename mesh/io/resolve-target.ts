@@ -138,7 +138,7 @@ export function sortAddressesForDialling(addresses: readonly string[]): readonly
 }
 
 function lookupText(error: unknown): string {
-  const code = (error as NodeJS.ErrnoException).code;
+  const code = errorCode(error);
   if (code === 'ENOTFOUND' || code === 'ENODATA') return 'no such host';
   if (code === 'EAI_AGAIN') return 'temporary failure in name resolution';
   return errorText(error);

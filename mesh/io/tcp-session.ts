@@ -7,6 +7,7 @@ import type { Socket } from 'node:net';
 import { WeaveError } from '../../lib/core/errors.js';
 import {
   getUnacknowledgedBytes,
+  fdOf,
   IPPROTO_TCP,
   limitUnsentBytes,
   readTcpAckState,
@@ -87,7 +88,7 @@ export class TcpSession {
     this.#socket = options.socket;
     this.#options = options;
     this.#events = events;
-    trySetIntSocketOption(this.#fd, IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS);
+    trySetIntSocketOption(fdOf(this.#socket), IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS);
     this.#socket.on('data', (chunk: Uint8Array) => this.#read(chunk));
     this.#socket.on('drain', () => this.#handleDrain());
     this.#socket.on('error', (error) => {
@@ -146,7 +147,7 @@ export class TcpSession {
    *   counts as alive, even if more data is in flight.
    */
   failIfLost(isLast: boolean): boolean {
-    const fd = this.#fd;
+    const fd = fdOf(this.#socket);
     if (fd < 0 || this.#isClosing || getUnacknowledgedBytes(fd) === 0) return true;
     const { unackedRetransmissions, sinceLastAckMs } = readTcpAckState(fd);
     if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && sinceLastAckMs > SILENT_MS))
@@ -161,14 +162,7 @@ export class TcpSession {
    * behind which gossip would have to wait.
    */
   limitUnsent(): void {
-    limitUnsentBytes(this.#fd, SLICE_BYTES);
-  }
-
-  /** The socket's file descriptor, or -1 if the socket is closed. */
-  get #fd(): number {
-    // Node.js has no public API for a socket's file descriptor.
-    const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
-    return handle?.fd ?? -1;
+    limitUnsentBytes(fdOf(this.#socket), SLICE_BYTES);
   }
 
   /**

@@ -19,7 +19,7 @@ import {
   parseIpOrNull,
 } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
-import { IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
+import { fdOf, IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { NewTcpConnection } from '../peer/connection.js';
 import type { DialError } from '../peer/dial-target.js';
@@ -62,7 +62,6 @@ export interface TcpOptions {
   readonly localAddresses: readonly Ip[];
   /** The port to listen on. Tests pass 0 to get any free port. */
   readonly listenPort: number;
-  readonly connectTimeoutMs?: number;
   readonly writeStallTimeoutMs?: number;
 }
 
@@ -141,7 +140,7 @@ export class TcpTransport {
       if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
       throw createListenError(error as Error, ANY.includes(ip) ? '' : ip, port);
     }
-    limitSegments(server);
+    trySetIntSocketOption(fdOf(server), IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
     // An accept error such as EMFILE loses one connection, but the listener keeps working.
     server.on('error', (error) =>
       this.#log.warn('failed to accept connection', { error: errorText(error) }),
@@ -153,7 +152,7 @@ export class TcpTransport {
   dial({ target, addresses, direct, timeoutMs = CONNECT_TIMEOUT_MS }: DialAction): void {
     const attempt = new HappyEyeballs({
       addresses,
-      timeoutMs: this.#options.connectTimeoutMs ?? timeoutMs,
+      timeoutMs,
       open: (address) => this.#connect(address),
       onConnected: (socket, address) => {
         this.#pendingDials.delete(attempt);
@@ -321,14 +320,6 @@ export class TcpTransport {
     if (remoteIp !== null && localIp !== null)
       this.#addressesByConnId.set(connId, { remoteIp, localIp });
     return { connId, localAddr, remoteAddr };
-  }
-}
-
-function limitSegments(server: Server): void {
-  // Node.js has no public API for a socket's file descriptor.
-  const { _handle: handle } = server as unknown as { _handle?: { fd?: number } | null };
-  if (handle?.fd !== undefined) {
-    trySetIntSocketOption(handle.fd, IPPROTO_TCP, TCP_MAXSEG, TCP_MSS_BYTES);
   }
 }
 

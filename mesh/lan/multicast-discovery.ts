@@ -82,7 +82,7 @@ export class MulticastDiscovery {
   #announcementCount = 0;
   #announceAtMs: number;
   #rateLimitWindow = { startMs: 0, count: 0 };
-  readonly #counters = {
+  readonly counters = {
     'lan-announced': 0,
     'lan-heard': 0,
     'lan-refused': 0,
@@ -95,10 +95,6 @@ export class MulticastDiscovery {
     this.#options = options;
     this.#deps = deps;
     this.#announceAtMs = nowMs;
-  }
-
-  get counters(): Readonly<Record<string, number>> {
-    return this.#counters;
   }
 
   nextTimeoutMs(): number {
@@ -115,7 +111,7 @@ export class MulticastDiscovery {
     const bytes = encodeLanAnnouncement({ name, port, atMs: Math.floor(wallMs) }, hmacKey);
     this.#actions.push({ type: 'announce', bytes });
     this.#announcementCount += 1;
-    this.#counters['lan-announced'] += 1;
+    this.counters['lan-announced'] += 1;
     const interval = this.#announcementCount < FIRST_COUNT ? FIRST_INTERVAL_MS : INTERVAL_MS;
     this.#announceAtMs = nowMs + interval * (0.8 + 0.4 * this.#deps.random.float());
     this.#expire(nowMs);
@@ -132,7 +128,7 @@ export class MulticastDiscovery {
       announcement = decodeLanAnnouncement(bytes, this.#options.hmacKey);
     } catch (error) {
       const isOther = errorCode(error) === 'announcement-password';
-      this.#counters[isOther ? 'lan-other-password' : 'lan-refused'] += 1;
+      this.counters[isOther ? 'lan-other-password' : 'lan-refused'] += 1;
       return;
     }
     const { name, port, atMs } = announcement;
@@ -149,14 +145,14 @@ export class MulticastDiscovery {
       nowMs - neighbour.heardAtMs <= SAME_WITHIN_MS;
     const isAdditionalAddress = isSame && !isKnownIp && neighbour.ips.length < MAX_IPS;
     if (atMs <= neighbour.lastAnnouncementTimestampMs && !isAdditionalAddress) {
-      this.#counters['lan-repeated'] += 1;
+      this.counters['lan-repeated'] += 1;
       return;
     }
     if (!this.#neighbours.has(name) && this.#neighbours.size >= MAX_NEIGHBOURS) {
-      this.#counters['lan-too-many'] += 1;
+      this.counters['lan-too-many'] += 1;
       return;
     }
-    this.#counters['lan-heard'] += 1;
+    this.counters['lan-heard'] += 1;
     this.#neighbours.set(name, neighbour);
     neighbour.lastAnnouncementTimestampMs = atMs;
     neighbour.heardAtMs = nowMs;
@@ -183,7 +179,7 @@ export class MulticastDiscovery {
       this.#rateLimitWindow = { startMs: nowMs, count: 0 };
     this.#rateLimitWindow.count += 1;
     if (this.#rateLimitWindow.count <= MAX_PER_SECOND) return true;
-    this.#counters['lan-too-many'] += 1;
+    this.counters['lan-too-many'] += 1;
     return false;
   }
 

@@ -250,7 +250,7 @@ export class Dialer {
   #scanAtMs = Number.POSITIVE_INFINITY;
   /** The number of peers in the topology when it was last scanned for peers to dial. */
   #peerCount = 0;
-  readonly #counters = {
+  readonly counters = {
     'dial-attempts': 0,
     'dial-failures': 0,
     'dial-addresses-refused': 0,
@@ -261,10 +261,6 @@ export class Dialer {
     this.#random = deps.random;
     this.#meshState = deps.meshState;
     this.#configuredPeers = new ConfiguredPeers(options.ownPort);
-  }
-
-  get counters(): Readonly<Record<string, number>> {
-    return this.#counters;
   }
 
   /**
@@ -428,7 +424,7 @@ export class Dialer {
     const target = this.#targets.get(key);
     if (target !== undefined) {
       target.lastAddress = address;
-      this.#counters['dial-failures'] += 1;
+      this.counters['dial-failures'] += 1;
       const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
       const usualMs = isSpeculative(key) ? MAX_SPECULATIVE_BACKOFF_MS : MAX_UNREACHABLE_BACKOFF_MS;
       const longestMs = Math.max(
@@ -625,7 +621,7 @@ export class Dialer {
   }
 
   #startAttempt(key: string, target: DialTarget, direct: boolean): void {
-    this.#counters['dial-attempts'] += 1;
+    this.counters['dial-attempts'] += 1;
     target.state = 'attempting';
     let addresses = this.#usableAddresses(key, target);
     if (addresses.length === 0) {
@@ -858,7 +854,7 @@ export class Dialer {
         }
         if (!isWanted || (address !== null && isAtOtherSite(address, name, view))) continue;
         if (key === null || found.size >= MAX_DISCOVERED_TARGETS) {
-          this.#counters['dial-addresses-refused'] += 1;
+          this.counters['dial-addresses-refused'] += 1;
         } else found.set(key, remotePeer);
       }
     }

@@ -118,14 +118,10 @@ export function parseEncryptionFlag(flag: number | undefined): boolean {
   throw new ProtocolError('encryption-flag', `peer sent an invalid encryption flag: ${flag}`);
 }
 
-export function buildLocalFeatureMap(
-  options: HandshakeOptions,
-  connectionId: bigint,
-): HandshakeFeatureMap {
+export function buildLocalFeatureMap(options: HandshakeOptions): HandshakeFeatureMap {
   return buildHandshakeFeatureMap({
     ...options,
     supportsDigestSync: options.maxVersion >= 3,
-    connectionId,
     extraFeatures: { ...options.extraFeatures, ...options.latestFeatures?.() },
   });
 }

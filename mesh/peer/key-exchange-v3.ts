@@ -200,9 +200,7 @@ export class V3KeyExchange implements KeyExchange {
   }
 
   #encodeIntroduction(): Uint8Array {
-    const features = encodeFeatures(
-      buildLocalFeatureMap(this.#options, this.#options.connectionId),
-    );
+    const features = encodeFeatures(buildLocalFeatureMap(this.#options));
     const { publicKey } = this.#options.credentials.hostKey;
     return concatBytes(publicKey.subarray(0, SIGNING_KEY_BYTES), features);
   }

@@ -13,7 +13,7 @@
  * with the new key immediately after it has sent its last message in the diagram. The receiver
  * therefore always has a key before anything encrypted with that key arrives.
  */
-import { ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { ByteWriter, concatBytes, encodeUtf8, viewOf } from '../../lib/core/bytes.js';
 import {
   KeyDerivationLabel,
   NOISE_KK_PATTERN,
@@ -184,7 +184,7 @@ export class SessionRekeyer {
 /** Returns the epoch of a rekey message, or 0 if the payload is too short. */
 function readEpoch(payload: Uint8Array): number {
   if (payload.length < 5) return 0;
-  return new DataView(payload.buffer, payload.byteOffset).getUint32(1);
+  return viewOf(payload).getUint32(1);
 }
 
 function rekeyError(problem: string): ProtocolError {

@@ -11,6 +11,7 @@
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
 import { equalBytes, toHex } from '../../lib/core/bytes.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
@@ -465,20 +466,14 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #getOrCreateOrigin(name: PeerName): OriginRecords {
-    let origin = this.#origins.get(name);
-    if (origin === undefined) {
-      const publicKey = this.#keyOf(name) ?? null;
-      origin = {
-        publicKey,
-        isAdmin: this.#isAdmin(name),
-        slots: new Map(),
-        bytes: 0,
-        isOverLimit: false,
-        absentSinceMs: null,
-      };
-      this.#origins.set(name, origin);
-    }
-    return origin;
+    return getOrInsert(this.#origins, name, () => ({
+      publicKey: this.#keyOf(name) ?? null,
+      isAdmin: this.#isAdmin(name),
+      slots: new Map(),
+      bytes: 0,
+      isOverLimit: false,
+      absentSinceMs: null,
+    }));
   }
 
   #decode(slot: RecordSlot): void {
@@ -612,12 +607,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
-    let checks = this.#signatureLimiters.get(sender);
-    if (checks === undefined) {
-      checks = new TokenBucket(SIGNATURE_CHECK_RATE, nowMs);
-      this.#signatureLimiters.set(sender, checks);
-    }
-    return checks;
+    return getOrInsert(
+      this.#signatureLimiters,
+      sender,
+      () => new TokenBucket(SIGNATURE_CHECK_RATE, nowMs),
+    );
   }
 
   #enqueue(waiting: UnverifiedRecord): void {

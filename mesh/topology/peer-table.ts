@@ -96,17 +96,6 @@ export interface TopologyUpdateResult extends TopologyChangeEffects {
   readonly conflictingOwnEntry: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
-export interface AddPeerResult extends TopologyChangeEffects {
-  readonly entry: PeerEntry;
-  readonly isNew: boolean;
-  /**
-   * Whether the table already had an entry for this peer with a different UID. That entry is either
-   * a placeholder or dates from before the peer restarted. In both cases the peer needs the
-   * complete gossip state.
-   */
-  readonly hasRestarted: boolean;
-}
-
 export interface GarbageCollectionResult extends TopologyChangeEffects {
   readonly removed: readonly PeerName[];
 }
@@ -171,7 +160,7 @@ export class PeerTable {
    * entry.
    */
   readonly #unlinkedEntries = new Map<PeerName, DecodedPeer>();
-  readonly #counters = {
+  readonly counters = {
     'topology-updates': 0,
     'topology-updates-refused': 0,
     'topology-entries-improved': 0,
@@ -217,27 +206,17 @@ export class PeerTable {
     return this.#peers.size >= MAX_PEERS;
   }
 
-  /** Event counters, keyed by stable name. */
-  get counters(): Readonly<Record<string, number>> {
-    return this.#counters;
-  }
-
   /**
    * Creates a peer's entry from its handshake, or fills in a placeholder. Any other existing entry
    * is left unchanged, because only topology gossip may modify it (wire-protocol.md C27).
+   * @returns Whether the table had an entry with a different UID: a placeholder, or one from before
+   *   the peer restarted. In both cases the peer needs the complete gossip state.
    * @throws {ProtocolError} With code `too-many-peers`. The table is unchanged in that case.
    */
-  addFromHandshake(
-    name: PeerName,
-    nickname: string,
-    uid: bigint,
-    shortId: number | null,
-  ): AddPeerResult {
+  addFromHandshake(name: PeerName, nickname: string, uid: bigint, shortId: number | null): boolean {
     const known = this.#peers.get(name);
     const hasRestarted = known !== undefined && known.uid !== uid;
-    if (known !== undefined && !isPlaceholder(known)) {
-      return { entry: known, isNew: false, hasRestarted, hasOwnEntryChanged: false };
-    }
+    if (known !== undefined && !isPlaceholder(known)) return hasRestarted;
     if (known === undefined && this.isFull) {
       throw new ProtocolError('too-many-peers', `the topology is full (limit: ${MAX_PEERS} peers)`);
     }
@@ -247,8 +226,8 @@ export class PeerTable {
     entry.nickname = this.#displayName(entry.name, toSafeNickname(nickname));
     entry.uid = uid;
     this.#setShortId(entry, shortId);
-    const hasOwnEntryChanged = this.#claimShortId();
-    return { entry, isNew: known === undefined, hasRestarted, hasOwnEntryChanged };
+    this.#claimShortId();
+    return hasRestarted;
   }
 
   /**
@@ -316,11 +295,11 @@ export class PeerTable {
       if (refused.size > 0) update = update.filter(({ name }) => !refused.has(name));
       this.#checkLimits(update, refused);
     } catch (error) {
-      if (error instanceof DecodeError) this.#counters['topology-updates-refused'] += 1;
+      if (error instanceof DecodeError) this.counters['topology-updates-refused'] += 1;
       throw error;
     }
-    this.#counters['topology-updates'] += 1;
-    this.#counters['topology-entries-stale'] += stale;
+    this.counters['topology-updates'] += 1;
+    this.counters['topology-entries-stale'] += stale;
     let hasOwnEntryChanged = false;
     let conflictingOwnEntry: DecodedPeer | null = null;
     const receivedPeers = new Set<PeerName>();
@@ -335,7 +314,7 @@ export class PeerTable {
     }
     const peersKnownOnlyFromLinks = this.#addMissingTargets(update, refused);
     if (this.#claimShortId()) hasOwnEntryChanged = true;
-    this.#counters['topology-entries-improved'] += updatedPeers.size;
+    this.counters['topology-entries-improved'] += updatedPeers.size;
     for (const { name, uid, version } of update) {
       const entry = this.#peers.get(name);
       if (entry?.version === version && entry.uid === uid) peersWithSameVersion.add(name);
@@ -471,7 +450,7 @@ export class PeerTable {
       this.#setShortId(entry, null);
     }
     this.#recentlyAdded.clear();
-    this.#counters['topology-peers-collected'] += removed.length;
+    this.counters['topology-peers-collected'] += removed.length;
     if (removed.length === 0) return { removed, hasOwnEntryChanged: false };
     this.#revision += 1;
     return { removed, hasOwnEntryChanged: this.#claimShortId() };
@@ -531,7 +510,7 @@ export class PeerTable {
           : applyTopologyDelta(known, update);
       if (peer === null) missing.add(name);
       else if (this.#isVersionAllowed(peer)) peers.push(peer);
-      else this.#counters['topology-entries-forged'] += 1;
+      else this.counters['topology-entries-forged'] += 1;
     }
     return peers;
   }
@@ -562,7 +541,7 @@ export class PeerTable {
       return new Set();
     const known = [...this.#peers.keys()].filter(isKeyless).length;
     const refused = [...fresh].slice(Math.max(0, MAX_PEERS_WITHOUT_HOST_KEY - known));
-    this.#counters['topology-keyless-peers-refused'] += refused.length;
+    this.counters['topology-keyless-peers-refused'] += refused.length;
     return new Set(refused);
   }
 
@@ -608,9 +587,9 @@ export class PeerTable {
     const isForged = peer.uid === self.uid;
     if (isForged) {
       if (peer.version <= self.version) return 'stale';
-      this.#counters['topology-own-entry-forged'] += 1;
+      this.counters['topology-own-entry-forged'] += 1;
     } else {
-      this.#counters['topology-own-incarnations'] += 1;
+      this.counters['topology-own-incarnations'] += 1;
       const isLast = self.version === MAX_VERSION;
       if (peer.version < self.version || (isLast && peer.uid < self.uid)) return 'stale';
     }
@@ -656,7 +635,7 @@ export class PeerTable {
   #store(peer: DecodedPeer): boolean {
     const known = this.#peers.get(peer.name);
     if (known !== undefined && !isNewer(peer, known) && this.#isVersionAllowed(known)) {
-      this.#counters['topology-entries-stale'] += 1;
+      this.counters['topology-entries-stale'] += 1;
       return false;
     }
     const entry = known ?? this.#addPlaceholder(peer.name);
@@ -725,7 +704,7 @@ export class PeerTable {
     if (chosen === null) return false;
     this.#setShortId(this.#self, chosen);
     this.#raiseVersion([]);
-    this.#counters['topology-short-id-moves'] += 1;
+    this.counters['topology-short-id-moves'] += 1;
     return true;
   }
 

@@ -83,11 +83,11 @@ export class RouteScheduler {
   #walkBudgetAtMs = Number.NEGATIVE_INFINITY;
   #skippedBroadcastCount = 0;
 
-  constructor(options: { readonly localPeer: PeerName }, deps: RouteSchedulerDeps) {
-    this.#localPeer = options.localPeer;
+  constructor(localPeer: PeerName, deps: RouteSchedulerDeps) {
+    this.#localPeer = localPeer;
     this.#deps = deps;
-    this.#graphs = this.#graphBuilder.read(deps.topology, options.localPeer);
-    this.#routes = new Routes(this.#graphs, options.localPeer);
+    this.#graphs = this.#graphBuilder.read(deps.topology, localPeer);
+    this.#routes = new Routes(this.#graphs, localPeer);
   }
 
   /** The most recently calculated routes. */

@@ -160,7 +160,8 @@ export class Routes {
   /** Returns the number of neighbours that `randomNeighbours` selects. */
   randomNeighbourCount(except: PeerName | null): number {
     const { names } = this.#weightedNeighbours();
-    return this.#gossipFanout(names.length - (except !== null && names.includes(except) ? 1 : 0));
+    const candidates = names.length - (except !== null && names.includes(except) ? 1 : 0);
+    return Math.floor(Math.min(2 * Math.log2(this.gossipUnicast.size + 1), candidates));
   }
 
   /**
@@ -184,10 +185,6 @@ export class Routes {
       left[at] = 0;
     }
     return picked;
-  }
-
-  #gossipFanout(candidates: number): number {
-    return Math.floor(Math.min(2 * Math.log2(this.gossipUnicast.size + 1), candidates));
   }
 
   /** Returns all next hops, each with the number of destinations that are routed through it. */

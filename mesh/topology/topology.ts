@@ -10,7 +10,7 @@
  */
 import type { Clock } from '../../lib/core/clock.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
+import type { TopologyGossipSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay-transport.js';
 import { toLinkAddress } from './link-address.js';
 import type { PeerIdentity } from './peer-entry.js';
@@ -116,9 +116,8 @@ export class Topology {
   readonly table: PeerTable;
   readonly routes: RouteScheduler;
   /** The topology's gossip channel, which the mesh must register. */
-  readonly channel: GossipChannel;
+  readonly channel: TopologyChannel;
   readonly #deps: TopologyDeps;
-  readonly #channel: TopologyChannel;
   #sender: TopologyGossipSender | null = null;
   /**
    * The peers whose topology entries must be sent to neighbours. Each value lists the neighbours
@@ -185,14 +184,13 @@ export class Topology {
       onEvent({ type: 'forwarding-changed', tables: sent });
     };
     this.routes = new RouteScheduler(
-      { localPeer: options.localPeer.name },
+      options.localPeer.name,
       { topology: table, random, clock, onRecalculated },
     );
-    this.#channel = new TopologyChannel({
+    this.channel = new TopologyChannel({
       topology: this.table,
       onUpdate: (result, sender, nowMs) => this.#handleUpdate(result, sender, nowMs),
     });
-    this.channel = this.#channel;
   }
 
   /**
@@ -219,7 +217,7 @@ export class Topology {
     // are not available, assume that it had no route.
     const routes = comparesDigests ? this.routes.routes : this.routes.upToDateRoutes(nowMs);
     const hadRoute = !replaces && routes?.unicast.has(name) === true;
-    const { hasRestarted } = this.table.addFromHandshake(name, nickname, uid, shortId);
+    const hasRestarted = this.table.addFromHandshake(name, nickname, uid, shortId);
     const address = toLinkAddress(link.remoteTcpAddr, outbound);
     this.table.addConnection({ remotePeer: name, ...address });
     this.#handleLinksChanged([name], nowMs);
@@ -238,7 +236,7 @@ export class Topology {
     if (!this.table.setEstablished(name, works)) return;
     this.#handleLinksChanged([], nowMs);
     // A link is only used once both ends report it, so notify the neighbour immediately.
-    if (works) this.#sender?.sendToNeighbour(name, this.#channel.earlyUpdate());
+    if (works) this.#sender?.sendToNeighbour(name, this.channel.earlyUpdate());
     else {
       // Announce the loss quickly. The neighbour may keep sending on the dead link until the update
       // reaches it.
@@ -360,7 +358,7 @@ export class Topology {
     const names = new Set(known);
     if (!isOwnDue) names.delete(self);
     this.table.noteAnnounced(names, nowMs);
-    const updates = this.#channel.deltaUpdate(names, this.#entriesToAnnounce);
+    const updates = this.channel.deltaUpdate(names, this.#entriesToAnnounce);
     this.#entriesToAnnounce = isOwnDue ? new Map() : new Map([[self, new Set()]]);
     if (updates === null) return;
     if (updates.isBulk === true) this.scheduleDigestSync(nowMs);

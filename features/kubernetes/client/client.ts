@@ -14,6 +14,7 @@ import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { joinHostPort } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import {
+  fdOf,
   IPPROTO_TCP,
   setIntSocketOption,
   TCP_USER_TIMEOUT,
@@ -272,7 +273,7 @@ function limitHandshake(socket: Socket): void {
 /** Makes the kernel end a connection whose packets are lost, which would otherwise take minutes. */
 function limitSilence(socket: Socket): void {
   socket.setKeepAlive(true, KEEPALIVE_IDLE_MS);
-  const fd = (socket as { _handle?: { fd?: number } | null })._handle?.fd ?? -1;
+  const fd = fdOf(socket);
   if (fd >= 0) setIntSocketOption(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, SILENCE_TIMEOUT_MS);
 }
 

@@ -133,11 +133,8 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   #features(): HandshakeFeatureMap {
-    const { connectionId, identity } = this.#options;
-    return buildLocalFeatureMap(
-      { ...this.#options, identity: this.#probedPeerIdentity ?? identity },
-      connectionId,
-    );
+    const identity = this.#probedPeerIdentity ?? this.#options.identity;
+    return buildLocalFeatureMap({ ...this.#options, identity });
   }
 
   #sendFeatures(frames: FrameCodec): void {

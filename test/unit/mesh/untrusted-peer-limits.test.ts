@@ -238,7 +238,7 @@ test('the list of recently refused addresses is limited in size and its entries 
 
 test('a router relays only a limited number of unknown gossip channels', () => {
   const gossip = new Gossip(
-    { localPeer: 1 as PeerName },
+    1 as PeerName,
     {
       routes: () => ({
         unicastHop: () => undefined,
@@ -268,7 +268,7 @@ test('a router forgets unknown gossip channels once they are idle, and never rel
     [3, 30],
   ] as [PeerName, number][]);
   const gossip = new Gossip(
-    { localPeer: 1 as PeerName },
+    1 as PeerName,
     {
       routes: () => ({
         unicastHop: (peer) => peer,

@@ -16,7 +16,7 @@ function startDownload() {
     randomNeighbours: () => [OTHER, LEGACY],
   };
   const gossip = new Gossip(
-    { localPeer: 1 as PeerName },
+    1 as PeerName,
     {
       routes: () => routes,
       poorlyConnectedNeighbours: () => [],

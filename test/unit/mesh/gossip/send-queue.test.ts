@@ -14,7 +14,7 @@ import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/se
 import { WordSetGossip } from '../../../sim/world/sim-channel.js';
 
 const name = (value: number): PeerName => value as PeerName;
-const newSlots = (): GossipSendQueue => new GossipSendQueue({ localPeer: name(1) });
+const newSlots = (): GossipSendQueue => new GossipSendQueue(name(1));
 
 function drain(slots: GossipSendQueue): string[] {
   const messages: string[] = [];

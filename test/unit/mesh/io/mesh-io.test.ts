@@ -275,7 +275,7 @@ const UNRESPONSIVE_LISTENER = `
 `;
 
 test('dialling an invalid or unresponsive address reports the cause of the failure', async (t) => {
-  const options = { localAddresses: [LOCAL], listenPort: 0, connectTimeoutMs: 200 };
+  const options = { localAddresses: [LOCAL], listenPort: 0 };
   const tcp = new TcpTransport(options, { log: silentLogger });
   const failures: string[] = [];
   await tcp.listen({
@@ -292,7 +292,7 @@ test('dialling an invalid or unresponsive address reports the cause of the failu
   });
   t.after(() => child.kill('SIGKILL'));
   const port = await new Promise((resolve) => child.stdout.once('data', resolve));
-  for (let i = 0; i < 8; i++) tcp.dial(dialTo(`127.0.0.1:${port}`));
+  for (let i = 0; i < 8; i++) tcp.dial({ ...dialTo(`127.0.0.1:${port}`), timeoutMs: 200 });
   await until(() => failures.length > 1, 'a timeout');
   assert.match(failures[1] ?? '', /dial tcp 127.0.0.1:0->127.0.0.1:\d+: connect: connection timed/);
 });

@@ -291,7 +291,7 @@ test('a refused connection reports the refusal reason when it closes', () => {
     text: 'cannot connect to ourself',
     byUs: true,
   } as const;
-  a.connection.refuse(reason, 0);
+  a.connection.refuse(reason);
   a.collect();
   assert.equal(a.reason, reason);
   a.connection.admit(0);
@@ -303,8 +303,8 @@ test('closing a connection still sends queued output but discards unprocessed in
   exchange(a, b);
   a.connection.handleBytes(fromHex('0000000204aa'), 0);
   a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1));
-  a.connection.close(createLocalCloseReason('test', 'test'), 0);
-  a.connection.close(createLocalCloseReason('again', 'again'), 0);
+  a.connection.close(createLocalCloseReason('test', 'test'));
+  a.connection.close(createLocalCloseReason('again', 'again'));
   a.collect();
   assert.equal(a.messages.length, 0);
   assert.equal(a.writes.length, 1);
@@ -324,19 +324,19 @@ test('valid messages that precede an invalid one are still delivered', () => {
 test('the error for a closed socket says which phase the session was in', () => {
   const reset = Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' });
   const early = new ConnectionRig().start();
-  early.connection.handleSocketClosed(reset, 0);
+  early.connection.handleSocketClosed(reset);
   assert.match(early.collect().reason!.text, /read: connection reset by peer \(closed before/);
 
   const middle = new ConnectionRig().start().feed(encodeUtf8('weave\x01\x02'));
-  middle.connection.handleSocketClosed(null, 0);
+  middle.connection.handleSocketClosed(null);
   assert.match(middle.collect().reason!.text, /EOF \(closed during the handshake/);
 
   const [a, b] = pair();
   exchange(a, b);
-  a.connection.handleSocketClosed(new Error('strange'), 0);
+  a.connection.handleSocketClosed(new Error('strange'));
   assert.equal(a.collect().reason!.code, 'socket-internal-error');
   b.feed(fromHex('0000000100'));
-  b.connection.handleSocketClosed(reset, 0);
+  b.connection.handleSocketClosed(reset);
   assert.equal(b.collect().reason!.code, 'socket-econnreset');
   assert.equal(b.reason!.byUs, false);
 });

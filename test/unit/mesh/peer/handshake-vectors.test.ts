@@ -102,7 +102,7 @@ function replay(self: End, other: End, outbound: boolean, chunkBytes: number): v
     rig.feed(input.subarray(at, at + chunkBytes));
   }
   if (self.features_seen === null) {
-    rig.connection.handleSocketClosed(null, 0);
+    rig.connection.handleSocketClosed(null);
     rig.collect();
     checkFailure(rig, self);
     return;

@@ -83,7 +83,6 @@ function replay(transcript: Transcript, side: Side, maxVersion: 2 | 3): void {
 
   rig.connection.handleSocketClosed(
     Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' }),
-    rig.nowMs,
   );
   rig.collect();
   assert.match(rig.reason!.text, /^read tcp .*: read: connection reset by peer$/);

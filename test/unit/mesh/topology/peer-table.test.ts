@@ -148,34 +148,29 @@ test('the version of the local topology entry is incremented when a connection i
 test('a handshake adds a peer to the topology but does not overwrite an existing complete entry', () => {
   const topology = newTopology();
   const created = topology.addFromHandshake(2 as PeerName, 'two', 7n, 9);
-  assert.deepEqual([created.isNew, created.hasRestarted], [true, false]);
-  assert.equal(created.entry.version, 0n);
+  assert.equal(created, false, 'whether the UID has changed');
+  assert.equal(topology.peers.get(2 as PeerName)?.version, 0n);
   const again = topology.addFromHandshake(2 as PeerName, 'renamed', 8n, 10);
-  assert.deepEqual([again.isNew, again.hasRestarted], [false, true]);
-  assert.equal(again.entry.nickname, 'two');
+  assert.equal(again, true, 'whether the UID has changed');
+  assert.equal(topology.peers.get(2 as PeerName)?.nickname, 'two');
 
   topology.applyUpdate(encodeTopology([entry(2, { connections: linkMap([link(3)]) })]));
   assert.equal(topology.peers.get(3 as PeerName)?.uid, 0n);
   const filled = topology.addFromHandshake(3 as PeerName, 'three', 5n, 11);
-  assert.deepEqual([filled.isNew, filled.hasRestarted], [false, true]);
-  assert.equal(filled.entry.nickname, 'three');
+  assert.equal(filled, true, 'whether the UID has changed');
+  assert.equal(topology.peers.get(3 as PeerName)?.nickname, 'three');
   assert.equal(topology.shortIds.ownerOf(11), 3);
 });
 
 test('a nickname from a handshake is truncated to the maximum length', () => {
-  const { entry: introduced } = newTopology().addFromHandshake(
-    2 as PeerName,
-    'n'.repeat(60_000),
-    7n,
-    null,
-  );
-  assert.equal(introduced.nickname.length, 253);
+  const topology = newTopology();
+  topology.addFromHandshake(2 as PeerName, 'n'.repeat(60_000), 7n, null);
+  assert.equal(topology.peers.get(2 as PeerName)?.nickname.length, 253);
 });
 
 test('the local peer picks a new short ID when a peer with a lower name uses the same ID', () => {
   const topology = newTopology({ name: 5 as PeerName, shortId: 70 });
-  const result = topology.addFromHandshake(2 as PeerName, 'two', 7n, 70);
-  assert.ok(result.hasOwnEntryChanged);
+  topology.addFromHandshake(2 as PeerName, 'two', 7n, 70);
   assert.notEqual(topology.self.shortId, 70);
   assert.equal(topology.self.version, 1n);
   assert.equal(topology.shortIds.ownerOf(topology.self.shortId!), 5);

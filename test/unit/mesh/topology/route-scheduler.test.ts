@@ -27,7 +27,7 @@ function createScheduler(count: number, width: number, clock?: Clock) {
   }
   let tables = 0;
   const scheduler = new RouteScheduler(
-    { localPeer: 1 as PeerName },
+    1 as PeerName,
     { topology: { peers }, random: seededRandom(1), clock, onRecalculated: () => tables++ },
   );
   return { scheduler, tables: () => tables };
