@@ -195,7 +195,8 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
     for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
     await cluster.apply([legacy]);
     for (const node of cluster.nodes) await replace(node, 'Weave Net 2');
-    const [command = ''] = /nft '[^']+'/.exec(MIGRATION_GUIDE) ?? [];
+    const [, command = assert.fail('the guide has no nft command for a node')] =
+      /kubectl debug .*\n +(nft '[^']+')/.exec(MIGRATION_GUIDE) ?? [];
     for (const node of cluster.nodes) {
       assert.equal((await node.exec(['sh', '-c', command])).code, 0, command);
       const { stdout } = await node.exec(['nft', 'list', 'tables']);
