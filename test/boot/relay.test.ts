@@ -84,7 +84,8 @@ test('a relay runs as an unprivileged user with only NET_ADMIN and NET_RAW', asy
     async () => {
       assert.match(await relay.ok('weave status'), /Encryption: enabled/);
       // The manual says that doctor cannot test this host's firewall. Every other check passes.
-      const onlyUnknown = /^(ok .*\n)+UNKNOWN +packet filter: .*CAP_BPF.*\n\n1 check could not/;
+      const onlyUnknown =
+        /^(ok .*\n( +-> .*\n)?)+UNKNOWN +packet filter: .*CAP_BPF.*\n\n1 check could not/;
       await expectOutput(relay, 'weave doctor', onlyUnknown);
       const { stderr } = await relay.sh('ip netns add web; weave attach web');
       assert.match(stderr, /is an unprivileged relay/);
