@@ -34,6 +34,8 @@ export interface Fault {
   readonly kind: 'off' | 'unplugged' | 'frozen' | 'blocked' | 'revoked' | 'api-down' | 'upgrading';
   /** The affected node. For `revoked`, it is the one whose watches have been broken. */
   readonly node: string;
+  /** The nodes whose routers have been killed since the fault began. */
+  readonly restartedNodes?: readonly string[];
 }
 
 export interface Model {

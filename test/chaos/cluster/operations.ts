@@ -309,12 +309,14 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = {
     };
   }),
 
-  'kill-router': onNode(4, (node) => ({
-    title: node,
-    timers: RECONNECT,
-    interrupts: [node],
-    run: async (testbed) => signalRouters(testbed, node, 'SIGKILL'),
-  })),
+  'kill-router': onNode(4, (node, model) => {
+    model.faults = model.faults.map((current) => ({
+      ...current,
+      restartedNodes: [...(current.restartedNodes ?? []), node],
+    }));
+    const run = async (testbed: Testbed) => signalRouters(testbed, node, 'SIGKILL');
+    return { title: node, timers: RECONNECT, interrupts: [node], run };
+  }),
   'pause-router': onNode(2, (node) => ({
     title: `${node} for 7 s`,
     timers: RECONNECT,

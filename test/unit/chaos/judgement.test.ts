@@ -67,6 +67,15 @@ test('only the node that cannot reach the API server reports a failed watch', ()
   assert.deepEqual(judge(other, 'watch-failed'), ['status-false-alarm']);
 });
 
+test('without the API server, only a router that has restarted may be unready', () => {
+  const model = createCluster();
+  model.faults.push({ kind: 'api-down', node: 'node-1', restartedNodes: ['node-2'] });
+  const judgeOn = (node: string): string[] =>
+    judge(expectNodeHealth(model, node), 'watch-failed', 'not-ready');
+  assert.deepEqual(judgeOn('node-1'), ['status-false-alarm']);
+  assert.deepEqual(judgeOn('node-2'), []);
+});
+
 test('output without a list of problems is not read as healthy', () => {
   const outputs = ['no router', '{}', '{"problems":[]}', '{"WeaveNet":{"problems":[]}}'];
   assert.deepEqual(outputs.map(parseProblems), [null, null, [], []]);
