@@ -50,10 +50,7 @@ class SharedGossip extends Gossip {
       // for each periodic digest comparison.
       randomNeighbours: () => (Math.random() < 0.5 ? [deps.router] : []),
     };
-    super(
-      localPeer,
-      { ...gossipDeps, routes: () => routes, poorlyConnectedNeighbours: () => [] },
-    );
+    super(localPeer, { ...gossipDeps, routes: () => routes, poorlyConnectedNeighbours: () => [] });
     this.#deps = deps;
     for (const channel of deps.channels) this.senders.set(channel.name, super.register(channel));
   }

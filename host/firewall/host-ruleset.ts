@@ -12,10 +12,10 @@ import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-vali
 import {
   type Cidr,
   type Family,
-  toHostCidr,
   type Ip,
   isIpv6,
   parseCidr,
+  toHostCidr,
 } from '../../lib/core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import {

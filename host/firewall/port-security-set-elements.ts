@@ -129,7 +129,8 @@ export function deriveLinkLocalAddress(mac: Mac): Buffer {
   return bytes;
 }
 
-const nameIn = ({ key }: NftSetElementInfo): string => key.toString('latin1', 0, NAME_BYTES).replace(/\0+$/, '');
+const nameIn = ({ key }: NftSetElementInfo): string =>
+  key.toString('latin1', 0, NAME_BYTES).replace(/\0+$/, '');
 
 /**
  * Reads the pods' bridge ports back from the nftables sets in the kernel, for example after a

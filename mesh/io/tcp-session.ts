@@ -6,8 +6,8 @@
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../lib/core/errors.js';
 import {
-  getUnacknowledgedBytes,
   fdOf,
+  getUnacknowledgedBytes,
   IPPROTO_TCP,
   limitUnsentBytes,
   readTcpAckState,

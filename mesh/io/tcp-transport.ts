@@ -19,7 +19,12 @@ import {
   parseIpOrNull,
 } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
-import { fdOf, IPPROTO_TCP, TCP_MAXSEG, trySetIntSocketOption } from '../../lib/sys/socket-options.js';
+import {
+  fdOf,
+  IPPROTO_TCP,
+  TCP_MAXSEG,
+  trySetIntSocketOption,
+} from '../../lib/sys/socket-options.js';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { NewTcpConnection } from '../peer/connection.js';
 import type { DialError } from '../peer/dial-target.js';

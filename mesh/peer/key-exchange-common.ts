@@ -118,7 +118,9 @@ export function parseEncryptionFlag(flag: number | undefined): boolean {
   throw new ProtocolError('encryption-flag', `peer sent an invalid encryption flag: ${flag}`);
 }
 
-export function buildLocalFeatureMap(options: HandshakeOptions): HandshakeFeatureMap {
+export function buildLocalFeatureMap(
+  options: HandshakeOptions & { readonly connectionId: bigint },
+): HandshakeFeatureMap {
   return buildHandshakeFeatureMap({
     ...options,
     supportsDigestSync: options.maxVersion >= 3,

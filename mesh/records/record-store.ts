@@ -607,7 +607,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
-    return getOrInsert(
+    return getOrInsert<PeerName, TokenBucket>(
       this.#signatureLimiters,
       sender,
       () => new TokenBucket(SIGNATURE_CHECK_RATE, nowMs),

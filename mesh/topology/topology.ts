@@ -183,10 +183,12 @@ export class Topology {
       sent = { ...tables, shortIds };
       onEvent({ type: 'forwarding-changed', tables: sent });
     };
-    this.routes = new RouteScheduler(
-      options.localPeer.name,
-      { topology: table, random, clock, onRecalculated },
-    );
+    this.routes = new RouteScheduler(options.localPeer.name, {
+      topology: table,
+      random,
+      clock,
+      onRecalculated,
+    });
     this.channel = new TopologyChannel({
       topology: this.table,
       onUpdate: (result, sender, nowMs) => this.#handleUpdate(result, sender, nowMs),

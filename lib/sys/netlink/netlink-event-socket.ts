@@ -4,7 +4,15 @@
  * the thread pool.
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
-import { checkSyscall, declareAsyncCFunction, Errno, errno, libc, type Pointer, sysError } from '../libc.js';
+import {
+  checkSyscall,
+  declareAsyncCFunction,
+  Errno,
+  errno,
+  libc,
+  type Pointer,
+  sysError,
+} from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
 import { POLL_ENTRY_BYTES, POLLIN } from '../poll.js';
 import {

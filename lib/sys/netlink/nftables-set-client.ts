@@ -116,15 +116,13 @@ export class NftablesSetClient {
     const message = isNew
       ? batch.addMessage(NFT_MESSAGES.newElements, table, NLM_F_CREATE)
       : batch.addMessage(NFT_MESSAGES.deleteElements, table);
-    message
-      .attributeText(ATTRIBUTE.set, set)
-      .nest(ATTRIBUTE.elements, (list) => {
-        list.nest(NFTA_LIST_ELEM, (writer) => {
-          writer.nest(ELEMENT.key, dataValue(key));
-          if (comment !== undefined && isNew) writer.attribute(ELEMENT.userdata, tlv(comment));
-          if (timeoutMs !== undefined && isNew) writer.attribute(ELEMENT.timeout, u64(timeoutMs));
-        });
+    message.attributeText(ATTRIBUTE.set, set).nest(ATTRIBUTE.elements, (list) => {
+      list.nest(NFTA_LIST_ELEM, (writer) => {
+        writer.nest(ELEMENT.key, dataValue(key));
+        if (comment !== undefined && isNew) writer.attribute(ELEMENT.userdata, tlv(comment));
+        if (timeoutMs !== undefined && isNew) writer.attribute(ELEMENT.timeout, u64(timeoutMs));
       });
+    });
   }
 }
 

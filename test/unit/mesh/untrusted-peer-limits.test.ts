@@ -237,19 +237,16 @@ test('the list of recently refused addresses is limited in size and its entries 
 });
 
 test('a router relays only a limited number of unknown gossip channels', () => {
-  const gossip = new Gossip(
-    1 as PeerName,
-    {
-      routes: () => ({
-        unicastHop: () => undefined,
-        broadcastHops: () => [],
-        randomNeighbours: () => [],
-      }),
-      poorlyConnectedNeighbours: () => [],
-      connIdOf: () => undefined,
-      onError: () => assert.fail(),
-    },
-  );
+  const gossip = new Gossip(1 as PeerName, {
+    routes: () => ({
+      unicastHop: () => undefined,
+      broadcastHops: () => [],
+      randomNeighbours: () => [],
+    }),
+    poorlyConnectedNeighbours: () => [],
+    connIdOf: () => undefined,
+    onError: () => assert.fail(),
+  });
   const sendGossip = (channel: string) =>
     gossip.handleMessage(
       1,
@@ -267,19 +264,16 @@ test('a router forgets unknown gossip channels once they are idle, and never rel
     [2, 20],
     [3, 30],
   ] as [PeerName, number][]);
-  const gossip = new Gossip(
-    1 as PeerName,
-    {
-      routes: () => ({
-        unicastHop: (peer) => peer,
-        broadcastHops: () => [3 as PeerName],
-        randomNeighbours: (except) => [...ends.keys()].filter((peer) => peer !== except),
-      }),
-      poorlyConnectedNeighbours: () => [],
-      connIdOf: (peer) => ends.get(peer),
-      onError: () => assert.fail(),
-    },
-  );
+  const gossip = new Gossip(1 as PeerName, {
+    routes: () => ({
+      unicastHop: (peer) => peer,
+      broadcastHops: () => [3 as PeerName],
+      randomNeighbours: (except) => [...ends.keys()].filter((peer) => peer !== except),
+    }),
+    poorlyConnectedNeighbours: () => [],
+    connIdOf: (peer) => ends.get(peer),
+    onError: () => assert.fail(),
+  });
   const digestSync = { digests: () => new Map([[1, 1n]]), stateOf: () => null };
   const words = { name: 'words', digestSync, completeState: () => null };
   const take = (): null => null;

@@ -15,15 +15,12 @@ function startDownload() {
     broadcastHops: () => [],
     randomNeighbours: () => [OTHER, LEGACY],
   };
-  const gossip = new Gossip(
-    1 as PeerName,
-    {
-      routes: () => routes,
-      poorlyConnectedNeighbours: () => [],
-      connIdOf: (peer) => peer,
-      onError: () => assert.fail(),
-    },
-  );
+  const gossip = new Gossip(1 as PeerName, {
+    routes: () => routes,
+    poorlyConnectedNeighbours: () => [],
+    connIdOf: (peer) => peer,
+    onError: () => assert.fail(),
+  });
   let size = 0;
   const digestSync = {
     partCount: () => size,

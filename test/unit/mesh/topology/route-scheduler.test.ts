@@ -26,10 +26,12 @@ function createScheduler(count: number, width: number, clock?: Clock) {
     peers.set(name as PeerName, { connections: new Map(links) });
   }
   let tables = 0;
-  const scheduler = new RouteScheduler(
-    1 as PeerName,
-    { topology: { peers }, random: seededRandom(1), clock, onRecalculated: () => tables++ },
-  );
+  const scheduler = new RouteScheduler(1 as PeerName, {
+    topology: { peers },
+    random: seededRandom(1),
+    clock,
+    onRecalculated: () => tables++,
+  });
   return { scheduler, tables: () => tables };
 }
 
