@@ -132,6 +132,8 @@ export function readTcpAckState(fd: number): TcpAckState {
   };
 }
 
-/** Returns the descriptor of a socket or server, or -1 if it is closed. Node.js has no API for it. */
+/**
+ * Returns the descriptor of a socket or server, or -1 if it is closed. Node.js has no API for it.
+ */
 export const fdOf = (socket: object): number =>
   (socket as { _handle?: { fd?: number } | null })._handle?.fd ?? -1;
