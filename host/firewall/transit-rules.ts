@@ -51,6 +51,9 @@ export const TRANSIT_TABLES: readonly NftTableName[] = (['bridge', 'ip', 'ip6'] 
 export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
 const TRANSIT_MARK = '0x574e5452';
+/** A bit number in the conntrack label. features/rules uses the next ones. */
+const FOREIGN_SOURCE_LABEL = 117;
+const FOREIGN_SOURCE_MARK = 0x80;
 
 /**
  * Returns expressions that flag a connection that began on the bridge with a source address from
@@ -58,7 +61,9 @@ const TRANSIT_MARK = '0x574e5452';
  * flag is a conntrack label if possible, because `CONNMARK --save-mark` overwrites the whole mark.
  */
 function renderForeignSource({ hasConntrackLabels }: TransitRulesInput) {
-  const [key, bit] = hasConntrackLabels ? ['ct label', 117] : ['ct mark', 0x80];
+  const [key, bit] = hasConntrackLabels
+    ? ['ct label', FOREIGN_SOURCE_LABEL]
+    : ['ct mark', FOREIGN_SOURCE_MARK];
   return {
     setFlag: hasConntrackLabels ? `ct label set ${bit}` : `ct mark set ct mark | ${bit}`,
     isGenuineReply: `ct direction reply ${key} & ${bit} != ${bit}`,
