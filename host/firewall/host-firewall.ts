@@ -10,6 +10,7 @@ import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/error
 import { type Cidr, cidrContains, parseCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
+import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
 import type { Bridge } from '../bridge/bridge.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
@@ -135,6 +136,7 @@ export class HostFirewall {
     const what = 'the bridge rules that stop other hosts from routing through this host';
     context.env.health.watch(() => this.#transitTables.findFailure('firewall/transit', what));
     context.env.health.watch(() => this.#findDnsRedirectProblem());
+    context.env.health.watch(() => this.#findConntrackLabelProblem());
   }
 
   /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
@@ -236,6 +238,15 @@ export class HostFirewall {
     const shouldFallBack = this.#hasConntrackLabels && /not supported/i.test(errorText(error));
     this.#hasConntrackLabels = !shouldFallBack;
     return shouldFallBack;
+  }
+
+  #findConntrackLabelProblem(): Problem | null {
+    if (this.#hasConntrackLabels) return null;
+    return RULES_NOT_ENFORCED.create(
+      'firewall/conntrack-labels',
+      "the kernel lacks conntrack labels, so a firewall rule that overwrites the conntrack mark would let forged replies reach this host's LAN",
+      'boot a kernel that has CONFIG_NF_CONNTRACK_LABELS',
+    );
   }
 
   /** A failure is reported as a fault, and is retried. */

@@ -162,7 +162,7 @@ test('a peer on port 65535 does not prevent the underlay routing rules', async (
   assert.doesNotMatch(problemLines(health).join(), /failed to install routing rules/);
 });
 
-test('the transit rules use the conntrack mark on a kernel without labels', async (t) => {
+test('the transit rules use the conntrack mark on a kernel without labels, and warn', async (t) => {
   if (!requireNetns(t)) return;
   const { real, deps, health, network } = createHost(t);
   let applied = '';
@@ -174,5 +174,6 @@ test('the transit rules use the conntrack mark on a kernel without labels', asyn
   await network.setUp();
   await network.expose(EXPOSED, { masquerade: true });
   assert.match(applied, /ct mark set ct mark \| 128/);
-  assert.deepEqual(problemLines(health), []);
+  assert.equal(problemLines(health).length, 1);
+  assert.match(problemLines(health).join(), /forged replies.*CONFIG_NF_CONNTRACK_LABELS/);
 });
