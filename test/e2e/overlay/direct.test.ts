@@ -149,6 +149,7 @@ e2e(
     await holdFor(7_000);
     for (const { netns } of [web, db]) lab.ip(netns, ['neigh flush all']);
     assert.ok(await resolves('db'));
+    assert.equal((await a.api('GET', '/readyz')).status, 200);
     await waitForProtection('the rule without the public host', 3_000, isEnforced);
     assert.match(await lineAbout(a, b), /direct through NAT/);
     assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);

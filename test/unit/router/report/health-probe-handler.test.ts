@@ -19,6 +19,8 @@ interface Scenario {
   started?: boolean;
   peers?: readonly PeerName[];
   states?: readonly ReportedConnectionState[];
+  /** Whether a direct link through NAT has outlived its relay. */
+  hasOnlyDirectLink?: boolean;
   loopAgeMs?: number;
   /** The last error code reported for every connection. */
   error?: string;
@@ -42,6 +44,7 @@ function readiness(scenario: Scenario): {
   const context = testContext({
     isReady: () => scenario.started ?? true,
     runner: { status: () => ({ name: SELF, peers, connections }) },
+    mesh: { hasPeerWithoutGossip: () => scenario.hasOnlyDirectLink ?? false },
     ipam: { client: { localConflicts: () => ({ conflict: scenario.addressFault ?? null }) } },
   });
   const sources = fake<HealthSources>({
@@ -72,6 +75,12 @@ test('a router with configured peers is ready only once it has an established co
   for (const state of ['waiting', 'connecting', 'pending'] as const) {
     assert.equal(await isReady({ states: [state] }), false, state);
   }
+});
+
+test('a router is ready while only a direct link through NAT carries its traffic', async () => {
+  const peers = [SELF, OTHER];
+  for (const state of ['failed', 'connecting'] as const)
+    assert.equal(await isReady({ peers, states: [state], hasOnlyDirectLink: true }), true, state);
 });
 
 test('the router is not ready while network policies cannot be enforced', async () => {
