@@ -137,6 +137,9 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     // `explainPause` already reports this.
     if (status.pauseReason === 'isolated') return [];
     const names = absent.map(({ peer }) => peer);
+    // These peers are running. The mesh reports the missing relay, and `explainSubnets` reports
+    // any shortage of addresses that follows.
+    if (names.every((peer) => peers.hasOnlyDirectLink(peer))) return [];
     const advice = adviseOnRelay(inputs, names);
     const verb = advice === undefined ? 'reach' : 'get addresses from';
     const text = `this host cannot ${verb} any other range owner (${listPeers(inputs, names)}). Addresses already in use are not affected`;

@@ -133,3 +133,14 @@ test('the advice for an owner with only a direct link is to restore the relay', 
   rig.pass(11 * 60_000);
   assert.doesNotMatch(problemsOf(rig, 3), /rmpeer/);
 });
+
+test('owners that all have a direct link are no fault while this host has free addresses', () => {
+  const rig = new IpamRig(ADMINS);
+  rig.gossip();
+  rig.linked.add(2 as PeerName);
+  setDown(rig, [2 as PeerName]);
+  rig.pass(20_000);
+  rig.allocate(1, 'new');
+  assert.equal(rig.addressesOf(1).length, 1);
+  assert.equal(problemsOf(rig, 1), '');
+});
