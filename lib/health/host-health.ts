@@ -397,7 +397,8 @@ function assessEstablished(
     return lossy(`${lossPercentOf(connection)} % packet loss`, adviseMeasuringLoss(host));
   if (ms !== null && ms >= SLOW_MS) {
     const text = `${Math.round(ms)} ms round-trip time`;
-    return { state: 'slow', problem: POOR_LINK.create(subject, text, `weave ping ${host}`) };
+    const fix = `measure it with 'weave ping ${host}'; if it is high only during uploads, limit their rate, or enable smart queue management (SQM) on the sender's home router`;
+    return { state: 'slow', problem: POOR_LINK.create(subject, text, fix) };
   }
   return ok(
     isUnencryptedConnection(attributes, report.Router.Encryption) ? 'unencrypted' : 'connected',

@@ -181,6 +181,13 @@ test('a host with only a direct link is a warning, and one without says that it 
   );
 });
 
+test('the advice for a high round-trip time covers an upload that fills a modem', () => {
+  const [host] = assessHostHealth(
+    reportOf([{ nickname: 'far', ...established, milliseconds: 450 }]),
+  ).slice(-1);
+  assert.match(host?.problem?.fix?.text ?? '', /'weave ping [\d.]+'.* uploads.*\(SQM\)/);
+});
+
 test('the host health report derives a state, a severity and a reason from each connection state', () => {
   const cases: readonly [Omit<Neighbour, 'nickname'>, state: string, level: string, RegExp][] = [
     [established, 'connected', 'ok', /^$/],
