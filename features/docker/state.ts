@@ -1,7 +1,10 @@
 /** Defines the Docker section of `workloads.json`. */
 import * as z from 'zod';
 import { parseIp } from '../../lib/core/ip.js';
-import type { WorkloadStoreSectionSpec } from '../../workloads/registry/workload-store.js';
+import {
+  storedReplicaSchema,
+  type WorkloadStoreSectionSpec,
+} from '../../workloads/registry/workload-store.js';
 
 /** The part of a container's settings on one network that decides names. All are in lower case. */
 const dns = z.object({
@@ -39,9 +42,7 @@ const container = z.object({
   /** The socket path of the container's engine. */
   engine: z.string(),
   /** Absent if Compose did not create the container. */
-  replica: z
-    .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
-    .optional(),
+  replica: storedReplicaSchema.optional(),
 });
 
 const lease = z.object({

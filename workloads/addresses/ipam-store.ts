@@ -20,23 +20,15 @@
  *    CHECKSUM {"snapshotHeader":{ring, …},"updated":[allocations],"deleted":[owner IDs]}
  */
 import { createHash, randomUUID } from 'node:crypto';
-import {
-  constants,
-  existsSync,
-  linkSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  statSync,
-} from 'node:fs';
+import { constants, existsSync, linkSync, renameSync, rmSync, statSync } from 'node:fs';
 import { type FileHandle, open } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import * as z from 'zod';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
 import type { IpamStore } from '../../ipam/io/ipam-runner.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
-import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
+import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { DurableFile, readStateFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
 import {
   createBackupHardLink,
   renameToBackup,
@@ -103,7 +95,7 @@ export class IpamFileStore implements IpamStore {
     }
     const { id, ...snapshot } = stored;
     this.#snapshotId = id;
-    const text = readText(this.#journalPath);
+    const text = readStateFile(this.#journalPath);
     if (text === null) return snapshot;
     const reading = replayIpamJournal(text, id, snapshot);
     const { error: fault, errorDetail, changeCount } = reading;
@@ -215,9 +207,9 @@ export class IpamFileStore implements IpamStore {
     if (stored === null) return null;
     const { id, ...snapshot } = stored;
     let reading = { snapshot, changeCount: 0 };
-    const older = readText(previous(this.#journalPath));
+    const older = readStateFile(previous(this.#journalPath));
     if (older !== null) reading = replayIpamJournal(older, id, snapshot);
-    const newer = readText(this.#journalPath);
+    const newer = readStateFile(this.#journalPath);
     if (newer !== null) {
       const { snapshot: last, changeCount } = replayIpamJournal(
         newer,
@@ -254,19 +246,6 @@ export class IpamFileStore implements IpamStore {
 }
 
 const previous = (path: string): string => `${path}.previous`;
-
-/**
- * Returns a file's contents, or null if it does not exist.
- * @throws {WeaveError} `state-unreadable` on any other error.
- */
-function readText(path: string): string | null {
-  try {
-    return readFileSync(path, 'utf8');
-  } catch (error) {
-    if (errorCode(error) === 'ENOENT') return null;
-    throw new WeaveError('state-unreadable', `${path}: ${errorText(error)}`);
-  }
-}
 
 // Schemas of the allocator's stored state. Source: `IpamSnapshot` in ipam/allocator-types.ts.
 

@@ -58,13 +58,17 @@ const name = z.object({
   /** Whether the router derived the name from a container. */
   isAutomatic: z.optional(z.boolean()),
 });
+/** A container's place in its Compose project. */
+export const storedReplicaSchema = z.object({
+  project: z.string(),
+  service: z.string(),
+  number: z.number().nullable(),
+});
 /** The schema of a local container's `ContainerSummary`, without the addresses. */
 const container = z.object({
   id: z.string().refine(isContainerId),
   name: z.string(),
-  replica: z
-    .object({ project: z.string(), service: z.string(), number: z.number().nullable() })
-    .nullable(),
+  replica: storedReplicaSchema.nullable(),
   health: z.enum(CONTAINER_HEALTH_STATES),
   /** A label that would name the container, but is ignored because its image may have set it. */
   ambiguousLabel: z.optional(z.string()),

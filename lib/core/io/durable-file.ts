@@ -58,13 +58,8 @@ export class DurableFile<T> {
    * @throws {WeaveError} `state-newer` if a newer version wrote the file, or `state-unreadable`.
    */
   load(): T | null {
-    let text: string;
-    try {
-      text = readFileSync(this.path, 'utf8');
-    } catch (error) {
-      if (errorCode(error) === 'ENOENT') return null;
-      throw new WeaveError('state-unreadable', `${this.path}: ${errorText(error)}`);
-    }
+    const text = readStateFile(this.path);
+    if (text === null) return null;
     try {
       return this.#parse(text);
     } catch (error) {
@@ -145,5 +140,18 @@ export class DurableFile<T> {
       kept: this.moveAside('damaged'),
       why: why.replaceAll('\n', ' '),
     });
+  }
+}
+
+/**
+ * Returns a file's contents, or null if it does not exist.
+ * @throws {WeaveError} `state-unreadable` on any other error.
+ */
+export function readStateFile(path: string): string | null {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    if (errorCode(error) === 'ENOENT') return null;
+    throw new WeaveError('state-unreadable', `${path}: ${errorText(error)}`);
   }
 }
