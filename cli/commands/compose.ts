@@ -170,7 +170,8 @@ function planMove(project: ComposeProject, keys: string[], compose: string[]): s
       ['docker', 'network', 'create', ...GATEWAY_OPTIONS],
       needsGateway ? [GATEWAY_BRIDGE] : [],
     ),
-    ...step([...compose, 'stop'], bridges.length > 0 ? running : []),
+    // This names no service, because one that the user leaves out must still release its bridge.
+    ...step([...compose, '--profile=*'], bridges.length > 0 ? ['stop'] : []),
     ...step(['docker', 'network', 'rm'], bridges),
     // A stopped container refers to its network by ID, so it could never start again.
     ...step([...up, '--no-start'], stopped.filter((each) => !started.has(each)).flatMap(withScale)),
