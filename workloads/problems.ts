@@ -26,7 +26,7 @@ export const WORKLOAD_SETTINGS_LOST = defineWarning('workload-settings-lost', {
 export const COMPOSE_SERVICE_SPLIT = defineWarning('compose-service-split', {
   meaning:
     'A Compose service with a volume runs on several hosts, so its name may resolve to containers with different data.',
-  advice: "find its containers with 'weave ps', and stop any that are not intended",
+  advice: "find its containers with 'weave ps', and remove any that are not intended",
 });
 
 export const CONTAINER_LABEL_AMBIGUOUS = defineWarning('container-label-ambiguous', {

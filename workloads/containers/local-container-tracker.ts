@@ -159,6 +159,7 @@ export class LocalContainerTracker implements WorkloadListener {
   /**
    * Warns about services that have separate data on several hosts under one name. Compose causes
    * this whenever it starts a database as a dependency, because it sees only its own host.
+   * Stopping the extra container is not enough: `restart: always` starts it again at the next boot.
    */
   #findSplitServices(): Problem[] {
     return [...this.#summaries.values()].flatMap(({ id, name, replica }) => {
@@ -168,7 +169,7 @@ export class LocalContainerTracker implements WorkloadListener {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
-        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name}' on the wrong host, and always pass --no-deps to Compose`,
+        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name} && docker rm ${name}' on the wrong host, which keeps its volumes, and always pass --no-deps to Compose`,
       );
     });
   }
