@@ -115,6 +115,7 @@ export class DockerService implements WorkloadListener {
       this.#coordinator.updateHostAccess(),
     );
     every(MONITOR_INTERVAL_MS, 'check Docker engines', () => outageMonitor.check());
+    every(RETRY_INTERVAL_MS, 'check Docker bridges', () => this.#coordinator.checkBridges());
     every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () => this.#reconnector.retry());
     every(RETRY_INTERVAL_MS, 'start Docker containers', () => this.#deferredStarts.retry());
     every(RETRY_INTERVAL_MS, 'expire Docker reservations', () =>

@@ -30,6 +30,7 @@ import {
   NetworkDirectory,
   type NetworkEntry,
 } from '../network-directory.js';
+import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
 import {
@@ -51,6 +52,8 @@ export class NetworkCoordinator {
   /** It is started by the first closed network, so other hosts pay nothing for it. */
   readonly #table: ManagedNftTables<readonly NftTableSpec[]>;
   #isStopped = false;
+  /** The result of the last `checkBridges`. */
+  #bridgeConflicts: Problem[] = [];
 
   constructor(context: DockerContext) {
     this.#context = context;
@@ -69,7 +72,7 @@ export class NetworkCoordinator {
     });
     const what = 'the rules that close Docker networks to each other';
     context.env.health.watch(() => this.#table.findFailure('firewall/Docker', what));
-    context.env.health.watch(() => this.#explainConflicts());
+    context.env.health.watch(() => [...this.#explainConflicts(), ...this.#bridgeConflicts]);
     if (this.#table.tablesExist()) this.#table.start();
     this.handleLocalChange();
     this.directory.start();
@@ -118,6 +121,35 @@ export class NetworkCoordinator {
       access?.containers ?? [],
     );
     this.#table.handleChange();
+  }
+
+  /**
+   * Reports the local bridges that have containers and the name of another host's network. Compose
+   * silently moves a project back to bridges if it does not read the override, for example after a
+   * deployment has replaced `.env`. Call this periodically, because the plugin is not notified.
+   */
+  async checkBridges(): Promise<void> {
+    const { engines, mesh } = this.#context;
+    const used = this.directory.claims.filter(
+      ({ isInUse, origin }) => isInUse && mesh.findPeer(origin),
+    );
+    const problems: Problem[] = [];
+    for (const socket of used.length > 0 ? await engines.responsiveSockets() : []) {
+      for (const { Name, Driver } of await engines.networks(socket)) {
+        const other = used.find(({ network }) => network === Name);
+        if (Driver !== 'bridge' || other === undefined) continue;
+        if (Object.keys((await engines.network(socket, Name))?.Containers ?? {}).length === 0)
+          continue;
+        problems.push(
+          DOCKER_NETWORK_CONFLICT.create(
+            `Docker/${Name}`,
+            `the Docker network ${Name} is a local bridge, so its containers cannot reach those on ${this.#describeHost(other.origin)}`,
+            "run 'weave compose' in its project's directory, or rename the network if it is unrelated",
+          ),
+        );
+      }
+    }
+    this.#bridgeConflicts = problems;
   }
 
   /** Whether `updateRules` must be called again once the other hosts' records have arrived. */

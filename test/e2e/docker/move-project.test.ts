@@ -74,6 +74,9 @@ const listMoved = async (shell: Shell, project: string): Promise<string[]> =>
     .trim()
     .split('\n');
 
+const waitForProblem = (host: WholeHost) =>
+  waitFor('a problem', 40_000, async () => (await problemsOn(host))[0]);
+
 /** Returns which services run, which names each one reaches, and the database's data and settings. */
 const observe = (shop: Shell): Promise<string> =>
   shop(`docker ps -a --format '{{.Names}} {{eq .State "running"}}' | sort
@@ -148,6 +151,48 @@ e2e('weave compose', [], async (lab, t) => {
       byStart,
       /cache-1 created\n.*db-1 running\n.*init-1 exited(\n.*worker-\d running){2}/,
     );
+  });
+
+  await t.test('a service can be left out of the command, and stays stopped', async () => {
+    const split = createProject(host2, 'split', {
+      'compose.yaml': `services: { db: { ${IDLE} }, web: { ${IDLE} } }`,
+    });
+    const { next } = JSON.parse(await split('docker compose up -d; weave compose --output=json'));
+    await split(next.replaceAll(' web', ''));
+    assert.deepEqual(await listMoved(split, 'split'), ['split_default']);
+    assert.equal((await split('docker compose ps --services')).trim(), 'db');
+  });
+
+  await t.test(
+    'doctor reports a project that has fallen back to a bridge on one host',
+    async () => {
+      const files = { 'compose.yaml': SMALL };
+      const [moved, lost] = [
+        createProject(host1, 'crm', files),
+        createProject(host2, 'crm', files),
+      ];
+      await move(moved);
+      await lost('docker compose up -d');
+      const { code, message } = await waitForProblem(host2);
+      assert.equal(code, 'docker-network-conflict');
+      assert.match(message, /crm_default is a local bridge/);
+      await move(lost);
+      await waitNoProblems(hosts);
+    },
+  );
+
+  await t.test('the advice for a second database outlasts a restart of the project', async () => {
+    const files = {
+      'compose.yaml': `services: { db: { ${IDLE}, restart: always, volumes: [data:/data] } }
+volumes: { data: {} }`,
+    };
+    const [kept, extra] = [createProject(host1, 'erp', files), createProject(host2, 'erp', files)];
+    for (const project of [kept, extra]) await move(project);
+    const advice = JSON.stringify(await waitForProblem(host2));
+    await extra(/'(docker .*?)'/.exec(advice)?.[1] ?? assert.fail(advice));
+    await extra('docker compose restart; docker volume inspect erp_data');
+    assert.equal(await extra('docker compose ps -aq'), '');
+    await waitNoProblems(hosts);
   });
 
   await t.test('the advice for an external network moves the projects that share it', async () => {
