@@ -81,10 +81,7 @@ export class ContainerNetworkConfigurator {
         if (lease === undefined || !isContainerId(id) || workloads.containerState(id) === 'stopped')
           return;
         const replica = parseComposeReplica(await engines.labels(engine, id)) ?? undefined;
-        // A one-off container has no alias, nor has one that the user connects to another network.
-        const needsAlias =
-          replica?.number != null && replica.project === parseComposeProject(network.Labels ?? {});
-        await this.#setUp(lease, { id, name, engine, replica }, attachments, needsAlias);
+        await this.#setUp(lease, { id, name, engine, replica }, attachments, network);
       }),
     );
   }
@@ -110,7 +107,7 @@ export class ContainerNetworkConfigurator {
     lease: DockerLease,
     container: LeaseOwnerContainer,
     attachments: readonly AttachedWorkload[],
-    needsAlias: boolean,
+    network: DockerNetwork,
   ): Promise<void> {
     const { engines, leases, veths, names } = this.#context;
     const { cidr, endpoint, container: before } = lease;
@@ -150,8 +147,7 @@ export class ContainerNetworkConfigurator {
       // The container can resolve other names even if its own could not be registered.
       const { sandbox } = endpoint;
       const dns = toDnsSettings([container.name, ...chosen, shortId], config);
-      const service = container.replica?.service ?? '';
-      const lostAlias = needsAlias && !chosen.includes(service) ? service : undefined;
+      const lostAlias = config && findLostAlias(container, network, config);
       if (leases.findByEndpoint(endpoint.id)?.endpoint?.sandbox === sandbox)
         leases.update(cidr.address, { endpoint: { ...endpoint, dns, lostAlias } });
       this.#resolvers.handleConfigured(container, sandbox, attachment.netnsPath);
@@ -202,9 +198,23 @@ export class ContainerNetworkConfigurator {
   }
 }
 
+/**
+ * Returns the name of a container's service if Compose has dropped that alias. It does so when it
+ * recreates a network for containers that already exist. A one-off container never had the alias,
+ * nor had one that the user connects to an existing network or to another project's.
+ */
+function findLostAlias(
+  { replica }: LeaseOwnerContainer,
+  { Labels, Created }: DockerNetwork,
+  { aliases, createdMs }: DockerEndpointConfig,
+): string | undefined {
+  if (replica?.number == null || replica.project !== parseComposeProject(Labels ?? {})) return;
+  return Created > createdMs && !aliases.includes(replica.service) ? replica.service : undefined;
+}
+
 function toDnsSettings(
   names: readonly string[],
-  { hostname, links, priority }: Omit<DockerEndpointConfig, 'aliases'> = {
+  { hostname, links, priority }: Omit<DockerEndpointConfig, 'aliases' | 'createdMs'> = {
     hostname: '',
     links: [],
     priority: 0,

@@ -44,10 +44,13 @@ const standalone = z.object({
   Swarm: z.object({ LocalNodeState: z.literal('inactive') }),
   ClusterStore: z.literal('').optional(),
 });
+/** An RFC 3339 time, as Unix milliseconds. It is NaN if the engine omits it. */
+const creationTime = z.string().default('').transform(Date.parse);
 const network = z.object({
   Id: z.string(),
   Name: z.string(),
   Driver: z.string(),
+  Created: creationTime,
   Options: z.record(z.string(), z.string()).nullish(),
   Labels: z.record(z.string(), z.string()).nullish(),
   Internal: z.boolean().optional(),
@@ -97,6 +100,7 @@ const creation = z.object({
   }),
 });
 const inspection = z.object({
+  Created: creationTime,
   Config: z.object({ Hostname: z.string().optional() }).optional(),
   NetworkSettings: z.object({
     Networks: z
@@ -122,6 +126,8 @@ export interface DockerEndpointConfig {
   /** Each link has the form `TARGET` or `TARGET:ALIAS`. */
   readonly links: readonly string[];
   readonly priority: number;
+  /** When the container was created, in Unix milliseconds. */
+  readonly createdMs: number;
 }
 
 export interface ListedContainer extends LeaseOwnerContainer {
@@ -346,17 +352,15 @@ export class DockerEngineClient {
   }
 
   /** Returns a container's settings on each of its networks, keyed by network ID. */
-  async endpoints(
-    socket: string,
-    container: string,
-  ): Promise<ReadonlyMap<string, DockerEndpointConfig>> {
-    const { data } = inspection.safeParse(await get(socket, `/containers/${container}/json`));
-    const hostname = data?.Config?.Hostname ?? '';
+  async endpoints(socket: string, id: string): Promise<ReadonlyMap<string, DockerEndpointConfig>> {
+    const { data } = inspection.safeParse(await get(socket, `/containers/${id}/json`));
+    if (data === undefined) return new Map();
+    const container = { hostname: data.Config?.Hostname ?? '', createdMs: data.Created };
     return new Map(
-      Object.values(data?.NetworkSettings.Networks ?? {}).map(
+      Object.values(data.NetworkSettings.Networks ?? {}).map(
         ({ NetworkID, Aliases, Links, GwPriority = 0 }) => [
           NetworkID,
-          { aliases: Aliases ?? [], hostname, links: Links ?? [], priority: GwPriority },
+          { ...container, aliases: Aliases ?? [], links: Links ?? [], priority: GwPriority },
         ],
       ),
     );

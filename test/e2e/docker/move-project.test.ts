@@ -219,6 +219,17 @@ volumes: { data: {} }`,
     await waitNoProblems([host1]);
   });
 
+  await t.test("connecting a container to its project's other network loses no alias", async () => {
+    const chat = createProject(host1, 'chat', {
+      'compose.yaml': `services: { web: { ${IDLE} }, db: { ${IDLE}, networks: [back] } }
+networks: { back: {} }`,
+    });
+    await move(chat);
+    await chat('docker network connect --alias=api chat_back chat-web-1');
+    await waitFor('the new alias', 20_000, () => chat('docker exec chat-db-1 ping -c1 api'));
+    await waitNoProblems([host1]);
+  });
+
   await t.test('requires the options with which the project was started', async () => {
     const wiki = createProject(host1, 'wiki', { 'compose.yaml': SMALL, 'my prod.yaml': SMALL });
     const options = "-p live -f compose.yaml -f 'my prod.yaml'";
