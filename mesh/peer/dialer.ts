@@ -588,7 +588,11 @@ export class Dialer {
       const target = this.#targets.get(address);
       if (target === undefined) {
         this.#targets.set(address, new DialTarget(address, nowMs + waitMs));
-      } else if (target.state === 'suspended') target.state = 'waiting';
+      } else if (target.state === 'suspended') {
+        target.state = 'waiting';
+        // An error whose backoff ended during the suspension does not explain a new outage.
+        if (nowMs > target.nextAttemptAtMs) target.lastError = null;
+      }
     }
     let discoveredAttempts = 0;
     for (const [address, { state }] of this.#targets) {

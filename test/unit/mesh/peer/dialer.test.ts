@@ -366,6 +366,21 @@ test('when a connection is not needed, the dialer suspends retries to a configur
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
+test('a dial error from before an inbound connection is not blamed when that connection ends', () => {
+  const { dialer, world } = setup();
+  dialer.connect([item('a', '10.0.0.1')], false, 0);
+  dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, 0);
+  const errorAfterConnection = (endMs: number) => {
+    world.connections.push({ remoteAddr: '10.0.0.1:41000', outbound: false });
+    dialer.refreshTargets(endMs - 1);
+    world.connections.pop();
+    dialer.refreshTargets(endMs);
+    return stateOf(dialer, '10.0.0.1:6783')?.lastError;
+  };
+  assert.deepEqual(errorAfterConnection(2), REFUSED, 'the error still explains the backoff');
+  assert.equal(errorAfterConnection(60_000), null);
+});
+
 test('replacing or forgetting configured peers stops retries but keeps existing sessions', () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
