@@ -24,6 +24,8 @@ const POLL_MS = 50;
 const LEAVE_DELAY_MS = 500;
 const LEFT_SILENTLY =
   "Note: no router was running to announce that this host has left. If its network has other hosts, free its addresses by running 'weave rmpeer HOST' on an admin, five minutes after this host was last seen.";
+const SERVES_PODS =
+  "A reset would disconnect this Kubernetes node's pods, so it needs --force. To uninstall, see docs/guides/kubernetes.md.";
 
 export const stop = defineChangeCommand({
   command: 'stop',
@@ -46,13 +48,16 @@ export const stop = defineChangeCommand({
 export const reset = defineChangeCommand({
   command: 'reset',
   describe: 'stop the router and remove everything it created on this host',
-  builder: (yargs) => yargs.option('force', flag('clean up even if no router is running')),
+  builder: (yargs) =>
+    yargs.option('force', flag('clean up even if no router is running, or on Kubernetes')),
   resultFields: [],
   async handler({ context, force }) {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     let changed = router !== null;
     if (router !== null) {
+      if (!force && (await context.router.report()).WeaveNet?.podNetwork)
+        throw new CliCommandError(SERVES_PODS);
       await warnAboutJoinTokens(context);
       // Transfer this host's IP address ranges to another peer first, while the connections are
       // still open.

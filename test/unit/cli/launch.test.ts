@@ -429,6 +429,22 @@ test('weave reset requires --force when the router is not running', async (t) =>
   assert.deepEqual([host.cleanUps, host.forgotten], [1, 1]);
 });
 
+test('weave reset requires --force on a Kubernetes node', async (t) => {
+  const { control, weave } = await fixture(t);
+  setRouterPid(control, 42);
+  const { WeaveNet: own, ...report } = control.reporter.base;
+  const podNetwork = { role: 'only', pods: 3, waiting: 0 };
+  control.reporter.base = {
+    ...report,
+    WeaveNet: { ...own, podNetwork },
+  } as typeof control.reporter.base;
+  const { code, stderr } = await weave(['reset']);
+  assert.match(stderr, /^A reset would disconnect this Kubernetes node's pods/);
+  assert.deepEqual([code, control.calls], [1, []]);
+  assert.equal((await weave(['reset', '--force'])).code, 0);
+  assert.deepEqual(control.calls, ['reset', 'stop']);
+});
+
 test('weave reset stops the router and then fails if a Docker network was left behind', async (t) => {
   const { control, weave } = await fixture(t);
   setRouterPid(control, 42);
