@@ -199,7 +199,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   },
   hosts: async (_sources, report) => describeHealthyHosts(report),
   redundancy: async (_sources, report) => describeSinglePublicHost(report),
-  async forwarding(sources) {
+  async forwarding(sources, report) {
+    if (problemsOf(report).some((problem) => areaOf(problem) === 'forwarding')) return [];
     const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
     if (off === null) return [];
     const text =

@@ -11,11 +11,6 @@ export const SELF_TEST_FAILED = defineFault('self-test-failed', {
   advice: "if this persists, see the router's log",
 });
 
-export const FIREWALL_BLOCKS = defineFault('firewall-blocks', {
-  meaning: 'A probe showed that this host drops traffic that Weave Net needs.',
-  advice: "check this host's firewall and routes for the traffic in the message",
-});
-
 export const FIREWALL_RESTRICTS = defineWarning('firewall-restricts', {
   meaning: 'A probe showed that this host drops optional traffic, possibly on purpose.',
   advice: "if that is not intended, check this host's firewall and routes",

@@ -15,6 +15,11 @@ export const PROTECTION_FAILED = defineFault('protection-failed', {
   advice: "the router keeps trying; check that 'nft list tables' works, and see the router's log",
 });
 
+export const FIREWALL_BLOCKS = defineFault('firewall-blocks', {
+  meaning: 'This host drops traffic that Weave Net needs.',
+  advice: "check this host's firewall and routes for the traffic in the message",
+});
+
 export const CONFIG_INVALID = defineFault('config-invalid', {
   meaning: 'The settings are invalid, so the next start of the router will fail.',
   advice: "correct weave.yaml, and test it with 'weaver --check-config'",

@@ -12,6 +12,7 @@ import { nextBackoffMs } from '../../../lib/core/backoff.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { formatProblem } from '../../../lib/core/problem.js';
+import { FIREWALL_BLOCKS } from '../../../lib/core/problems.js';
 import { PODS_BLOCKED } from '../problems.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { type RunContext, watchCheck } from './context.js';
@@ -126,6 +127,7 @@ export class NodeSetup {
     const context = this.#context;
     const { config, cni, signal } = context;
     const { health, scheduler } = context.env;
+    health.watch(() => findForwardingProblem(context));
     this.#wait = 'waiting for the container runtime to name its CNI directories';
     const files = await context.nodeFiles;
     this.#wait = null;
@@ -159,6 +161,17 @@ export class NodeSetup {
       if (checked !== previous) await Promise.all(runs.map((run) => run()));
     });
   }
+}
+
+/** Reports disabled IPv4 forwarding. kubeadm checks it only once, and a reboot can reset it. */
+function findForwardingProblem({ hostDeps: { sysctl, netns }, membership }: RunContext) {
+  if (!membership.ownNode()?.families.includes(4)) return null;
+  if (sysctl.read(netns.host, 'net/ipv4/ip_forward') !== '0') return null;
+  return FIREWALL_BLOCKS.create(
+    'forwarding',
+    'IP forwarding is disabled, so node ports and pod egress fail',
+    "on the node, run 'sysctl -w net.ipv4.ip_forward=1 | tee -a /etc/sysctl.d/90-forwarding.conf'",
+  );
 }
 
 /** Runs all setup steps, and returns the bridge's addresses in CIDR notation. */

@@ -162,3 +162,26 @@ e2e(
     }
   },
 );
+
+e2e(
+  'a node without IP forwarding reports a fault, and its fix works',
+  ['sysctl'],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    api.put('nodes', nodeObject('node-a', h1.address));
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '0');
+    const node = new KubeNode(h1, 'node-a', api.url);
+    node.start({});
+    await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
+    const status = await h1.weaveOk('status');
+    assert.match(status, /^FAULT: .*\n.*IP forwarding is disabled/);
+    // Omit the second half of the pipeline, which would write to the test machine's /etc.
+    const [, command = ''] = /run '(sysctl [^|]+) \|/.exec(status) ?? assert.fail(status);
+    await lab.exec(h1.netns, command.split(' '));
+    await waitFor('the fault to clear', LIMIT_MS, async () =>
+      (await h1.weaveOk('status')).startsWith('OK'),
+    );
+  },
+);
