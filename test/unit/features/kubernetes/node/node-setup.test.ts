@@ -40,10 +40,11 @@ async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
     membership: {
       notListedReason: () => null,
       nameConflict: () => null,
-      ownNode: () => ({}),
+      ownNode: () => ({ families: [4] }),
       markNetworkAvailable: async () => {},
     },
     config: { ipam: null },
+    hostDeps: { sysctl: { read: () => '1' }, netns: {} },
     client: {},
     readinessFile: { write: (reason: string | null) => void started.push(reason ?? 'ready') },
     env: { ...env, scheduler: { every } },
