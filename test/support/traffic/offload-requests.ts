@@ -122,7 +122,9 @@ export function listOffloadRequests(from: Station, to: Station): OffloadRequest[
   const macs = { from: from.mac, to: to.mac };
   const ips = { from: from.ip, to: to.ip };
   const ips6 = { from: from.ipv6, to: to.ipv6 };
-  const options = (next: number): Buffer => Buffer.from([next, 0, 1, 4, 0, 0, 0, 0]);
+  // After br_netfilter, Linux 7.3 takes these headers for TCP's, and drops a GSO frame on any bridge
+  // unless it finds a valid data offset (0x50). Option 0x1e is for experiments (RFC 4727).
+  const options = (next: number): Buffer => Buffer.from([next, 0, 0x1e, 4, 0x50, 0, 0, 0]);
   const datagram = udp(ips, PORTS, PLACEHOLDER);
   const claim = Buffer.concat([advertisement(ips6, from.ipv6, from.mac), PLACEHOLDER]);
   const packets: Packet[] = [
