@@ -482,8 +482,17 @@ e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (la
     );
   };
 
+  const links = query<Link>('ip', h1.netns, 'address show');
+  const uplink =
+    links.find((link) => link.addr_info.some(({ local }) => local === h1.address))?.ifname ?? '';
+  const disableOffload = (device: string, feature: string): string =>
+    runSync(['ip', 'netns', 'exec', h1.netns, 'ethtool', '-K', device, feature, 'off']);
+
   await t.test('only harmless offload requests reach other workloads', async (t) => {
     if (!requireBpf(t)) return;
+    // Send segments, as a NIC does. Linux 7.3 drops a tagged GSO frame that crosses any VXLAN whole.
+    for (const feature of ['tx-udp_tnl-segmentation', 'tx-udp_tnl-csum-segmentation'])
+      disableOffload(uplink, feature);
     await waitForOffloadGuard();
     const violations: string[] = [];
     for (const receiver of [near, far]) {
@@ -510,11 +519,8 @@ e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (la
   await t.test('no device changes a port number after the filters', async (t) => {
     if (!requireBpf(t)) return;
     // Without checksum offload, the kernel does what a NIC would do.
-    const links = query<Link>('ip', h1.netns, 'address show');
-    const uplink = links.find((link) => link.addr_info.some(({ local }) => local === h1.address));
     const vm = attackers.at(-1) as Attacker;
-    for (const device of [uplink?.ifname ?? '', vm.port])
-      runSync(['ip', 'netns', 'exec', h1.netns, 'ethtool', '-K', device, 'tx', 'off']);
+    for (const device of [uplink, vm.port]) disableOffload(device, 'tx');
     lab.sysctl(h1.netns, 'net/ipv4/conf/docker0/forwarding', '1');
     lab.ip(h2.netns, [`route add 172.17.0.0/16 via ${h1.address}`]);
     const outsideVia = (bridge: string): Endpoint => ({
