@@ -490,7 +490,7 @@ e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (la
 
   await t.test('only harmless offload requests reach other workloads', async (t) => {
     if (!requireBpf(t)) return;
-    // Send segments, as a NIC does. Linux 7.3 drops a tagged GSO frame that crosses any VXLAN whole.
+    // Send segments, as a NIC does. Linux 7.3 drops a tagged GSO frame that crosses VXLAN whole.
     for (const feature of ['tx-udp_tnl-segmentation', 'tx-udp_tnl-csum-segmentation'])
       disableOffload(uplink, feature);
     await waitForOffloadGuard();
