@@ -60,7 +60,6 @@ e2e(
     // slow to boot.
     const { stdout: early } = await first.weave('doctor');
     assert.match(early, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
-    // Six routers that start at once on one machine can measure a high RTT, and rightly report it.
-    assert.doesNotMatch(early, /rmpeer|host[2-6](?!: \d+ ms round-trip time)/);
+    assert.doesNotMatch(early, /rmpeer|host[2-6]/);
   },
 );
