@@ -11,10 +11,9 @@ import assert from 'node:assert/strict';
 import { truncateSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Problem } from '../../../lib/core/problem.js';
-import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';
-import { parseDhcp, DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
+import { DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -24,31 +23,15 @@ import { type DhcpRequestFields, dhcpRequest } from '../../support/traffic/dhcp.
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
-let lastTransaction = 0;
 
 function send(netns: string, device: string, fields: DhcpRequestFields): void {
   withNetns(`/run/netns/${netns}`, () => sendFrame(device, dhcpRequest(fields)));
 }
 
-/** Sends a DHCP request from a VM once a second until a reply arrives, and returns the reply. */
-async function ask(vm: VirtualMachine, fields: Omit<DhcpRequestFields, 'mac'>) {
-  const transaction = ++lastTransaction;
-  const socket = withNetns(`/run/netns/${vm.netns}`, () => new DhcpSocket('eth0'));
-  let polls = 0;
-  const poll = async () => {
-    if (polls++ % 10 === 0) send(vm.netns, 'eth0', { ...fields, mac: vm.mac, transaction });
-    return socket
-      .receive()
-      .map((frame) => ({ ...parseDhcp(frame), given: frame.subarray(58, 62).join('.') }))
-      .find((reply) => reply.isReply && reply.transactionId === transaction);
-  };
-  return await waitFor('a DHCP reply', 20_000, poll, 100).finally(() => socket.close());
-}
-
 /** Gets a lease, configures the address in the VM, and returns the address. */
 async function lease(vm: VirtualMachine, name: Pick<DhcpRequestFields, 'hostName' | 'fqdn'>) {
-  const { given } = await ask(vm, { type: Type.discover, ...name });
-  assert.equal((await ask(vm, { type: Type.request, wanted: given, ...name })).type, Type.ack);
+  const { given } = await vm.askDhcp({ type: Type.discover, ...name });
+  assert.equal((await vm.askDhcp({ type: Type.request, wanted: given, ...name })).type, Type.ack);
   vm.host.lab.ip(vm.netns, [`address replace ${given}/24 dev eth0`]);
   return given;
 }
@@ -91,12 +74,12 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
   await t.test('a DHCP request for a lease from another network gets a NAK', async () => {
     const vm = new VirtualMachine(h1, 'roaming', 3);
     for (const wanted of ['192.168.122.7', address, farAddress]) {
-      assert.equal((await ask(vm, { type: Type.request, wanted })).type, Type.nak, wanted);
+      assert.equal((await vm.askDhcp({ type: Type.request, wanted })).type, Type.nak, wanted);
     }
   });
 
   await t.test('DHCPINFORM gets an ACK without an address', async () => {
-    const reply = await ask(near, { type: Type.inform, current: nearAddress });
+    const reply = await near.askDhcp({ type: Type.inform, current: nearAddress });
     assert.deepEqual([reply.type, reply.given], [Type.ack, '0.0.0.0']);
   });
 
@@ -149,7 +132,7 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
       await h1.stopRouter();
       await h1.startRouter({ args, password: PASSWORD, peers: [h2.address] });
       await h1.waitEstablished(h2);
-      await ask(near, { type: Type.discover });
+      await near.askDhcp({ type: Type.discover });
       await waitForName(h2, 'db', address);
       await attack();
     },
@@ -159,7 +142,7 @@ e2e('the DHCP server identifies clients by their bridge port', [], async (lab, t
     'a VM protected by access rules keeps its address and name after releasing its DHCP lease',
     async () => {
       await h1.weaveOk('allow', 'far', 'db');
-      await ask(db, { type: Type.request, wanted: address });
+      await db.askDhcp({ type: Type.request, wanted: address });
       send(db.netns, 'eth0', { type: Type.release, mac: db.mac, current: address });
       await attack();
     },
@@ -312,7 +295,7 @@ e2e('VMs keep working through changes to themselves and to the bridge', [], asyn
 
   await t.test('a protected name passes to a new VM only after weave detach', async () => {
     await h1.weaveOk('allow', 'host2', 'app1');
-    await ask(vm, { type: Type.request, wanted: address });
+    await vm.askDhcp({ type: Type.request, wanted: address });
     vm.switchOff();
     const newAddress = await lease(new VirtualMachine(h1, 'third', 4), { hostName: 'app1' });
     await waitForName(h2, 'app1-0004', newAddress);

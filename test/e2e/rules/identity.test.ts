@@ -13,20 +13,17 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { WorkloadSummary } from '../../../lib/api/network-overview.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
 import { DhcpMessageType } from '../../../workloads/vms/dhcp-message.js';
 import { installFromCondaForge } from '../../support/conda-forge.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { Workload } from '../../support/lab/workload.js';
 import { runOk } from '../../support/shell.js';
-import { type DhcpRequestFields, dhcpRequest } from '../../support/traffic/dhcp.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import type { DhcpRequestFields } from '../../support/traffic/dhcp.js';
+import { waitFor } from '../../support/wait.js';
 
 const SOON_MS = 10_000;
 const ARGS = ['--ipalloc-range=10.36.0.0/16', '--resolv-conf=', '--no-expose=false'];
@@ -330,17 +327,11 @@ e2e('an image cannot choose the identity of its container', ['tar'], async (lab,
 
 type Claims = Pick<DhcpRequestFields, 'hostName' | 'fqdn' | 'options'>;
 
-/** Asks for an address by DHCP until the host has one for the NIC, and configures it. */
-async function lease(lab: Lab, vm: VirtualMachine, claims: Claims, mac = vm.mac): Promise<string> {
-  const request = dhcpRequest({ type: DhcpMessageType.discover, mac, ...claims });
-  const [, address = ''] = await waitFor('a lease', SOON_MS, async () => {
-    withNetns(`/run/netns/${vm.netns}`, () => sendFrame('eth0', request));
-    return new RegExp(`${mac} .*?(10\\.36\\.\\d+\\.\\d+)`).exec(
-      await vm.host.weaveOk('ps', '--legacy'),
-    );
-  });
-  lab.ip(vm.netns, [`address replace ${address}/16 dev eth0`]);
-  return address;
+/** Asks for an address by DHCP, and configures the one that is offered. */
+async function lease(vm: VirtualMachine, claims: Claims, mac = vm.mac): Promise<string> {
+  const { given } = await vm.askDhcp({ type: DhcpMessageType.discover, ...claims }, mac);
+  vm.host.lab.ip(vm.netns, [`address replace ${given}/16 dev eth0`]);
+  return given;
 }
 
 e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (lab, t) => {
@@ -360,7 +351,8 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
         return entries.some((each) => each.Address === address && each.Hostname.startsWith(name));
       });
     }
-    await holdFor(1000);
+    // Repeating a rule changes nothing, but waits until the kernel is up to date.
+    await allow(h1, 'any', 'public');
   };
 
   const inputs: Record<string, (name: string) => Claims> = {
@@ -370,7 +362,7 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
   for (const [option, claim] of Object.entries(inputs)) {
     await t.test(`the ${option} option does not make a VM a rule's source`, async () => {
       const vm = boot();
-      await waitForVmName('backup', await lease(lab, vm, claim('backup')));
+      await waitForVmName('backup', await lease(vm, claim('backup')));
       await waitFor(
         'a reply',
         SOON_MS,
@@ -380,16 +372,16 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
     });
 
     await t.test(`the ${option} option does not join a workload's name`, async () => {
-      await waitForVmName('store', await lease(lab, boot(), claim('store')));
+      await waitForVmName('store', await lease(boot(), claim('store')));
       assert.deepEqual(await resolve(h2, 'store'), [store.address]);
     });
 
     await t.test(`the ${option} option does not widen the rules of a named VM`, async () => {
       const vm = boot();
-      const address = await lease(lab, vm, {});
+      const address = await lease(vm, {});
       await h1.weaveOk('dns-add', address, '-h', 'vault.weave.local');
       await assertProtected(network, address);
-      await lease(lab, vm, claim('public'));
+      await lease(vm, claim('public'));
       await waitForVmName('public', address);
       await assertProtected(network, address);
       await waitForStatus(h1, new RegExp(`the rules for public do not apply to ${address},`));
@@ -397,7 +389,7 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
   }
 
   await t.test("a name yields to a later one from the VM's host", async () => {
-    const address = await lease(lab, boot(), { hostName: 'public' });
+    const address = await lease(boot(), { hostName: 'public' });
     await waitForVmName('public', address);
     await h1.weaveOk('dns-add', address, '-h', 'vault.weave.local');
     await waitForStatus(h1, new RegExp(`the rules for public do not apply to ${address},`));
@@ -407,35 +399,35 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
 
   await t.test('a name does not widen the rules of a VM that another host named', async () => {
     const vm = boot();
-    const address = await lease(lab, vm, {});
+    const address = await lease(vm, {});
     await h2.weaveOk('dns-add', address, '-h', 'vault.weave.local');
     await waitForVmName('vault', address);
     await assertProtected(network, address);
-    await lease(lab, vm, { hostName: 'public' });
+    await lease(vm, { hostName: 'public' });
     await waitForVmName('public', address);
     await assertProtected(network, address);
   });
 
   await t.test("a name cannot be in a project, or be another VM's by client ID", async () => {
     const ledger = boot();
-    const address = await lease(lab, ledger, { hostName: 'ledger' });
+    const address = await lease(ledger, { hostName: 'ledger' });
     await waitForName(h2, 'ledger');
     const mac = Buffer.from(ledger.mac.replaceAll(':', ''), 'hex');
     const options = Uint8Array.of(61, 7, 1, ...mac);
-    await waitForVmName('db', await lease(lab, boot(), { fqdn: 'db.shop.weave.local', options }));
+    await waitForVmName('db', await lease(boot(), { fqdn: 'db.shop.weave.local', options }));
     assert.deepEqual([await resolve(h2, 'db.shop'), await resolve(h2, 'ledger')], [[], [address]]);
   });
 
   await t.test('a protected VM does not escape by giving up its name', async () => {
     const vm = boot();
-    const first = await lease(lab, vm, { hostName: 'ledger' });
+    const first = await lease(vm, { hostName: 'ledger' });
     await waitForVmName('ledger', first);
-    await lease(lab, vm, { hostName: 'public' });
+    await lease(vm, { hostName: 'public' });
     await waitForStatus(h1, /asked to be named public, but keeps the name ledger/);
     await assertProtected(network, first);
     const mac = '52:54:00:00:01:00';
     lab.ip(vm.netns, ['address flush dev eth0', `link set eth0 address ${mac}`]);
-    const address = await lease(lab, vm, { hostName: 'other' }, mac);
+    const address = await lease(vm, { hostName: 'other' }, mac);
     await waitForVmName('other', address);
     await assertProtected(network, address);
   });
@@ -445,13 +437,13 @@ e2e('a guest cannot gain access or a name by what it says in DHCP', [], async (l
     await waitForName(h1, 'queue');
     await h2.weaveOk('detach', queue.netns);
     await waitFor('the name to end', SOON_MS, async () => !(await resolve(h1, 'queue'))[0]);
-    await waitForVmName('queue', await lease(lab, boot(), { hostName: 'queue' }));
+    await waitForVmName('queue', await lease(boot(), { hostName: 'queue' }));
     assert.deepEqual(await resolve(h2, 'queue'), []);
   });
 
   await t.test('a name does not widen the rule for a subnet, until it is confirmed', async () => {
     await allow(h1, 'admin', '10.36.0.0/16');
-    const address = await lease(lab, boot(), { hostName: 'public' });
+    const address = await lease(boot(), { hostName: 'public' });
     await waitForVmName('public', address);
     await assertProtected(network, address);
     const advice = new RegExp(`'weave (dns-add ${address} [^']+)'`);

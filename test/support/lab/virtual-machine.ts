@@ -3,15 +3,19 @@
  * port that the router did not create. The VM can be powered off or live-migrated.
  */
 import { setTimeout as delay } from 'node:timers/promises';
+import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';
+import { parseDhcp } from '../../../workloads/vms/dhcp-message.js';
 import { type RunResult, runSync } from '../shell.js';
+import { type DhcpRequestFields, dhcpRequest } from '../traffic/dhcp.js';
 import { BROADCAST, ethernet } from '../traffic/frames.js';
-import { generousTimeoutMs } from '../wait.js';
+import { generousTimeoutMs, waitFor } from '../wait.js';
 import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.js';
 import type { Host } from './host.js';
 
 const RARP = 0x8035;
+let lastTransaction = 0;
 
 export class VirtualMachine {
   readonly netns: string;
@@ -77,6 +81,24 @@ export class VirtualMachine {
       await delay(20);
     }
     return null;
+  }
+
+  /**
+   * Sends a DHCP message once a second until a reply arrives. Returns the reply, with the address
+   * that it offers or grants as `given`.
+   */
+  async askDhcp(fields: Omit<DhcpRequestFields, 'mac'>, mac = this.mac) {
+    const transaction = ++lastTransaction;
+    const socket = withNetns(`/run/netns/${this.netns}`, () => new DhcpSocket('eth0'));
+    let polls = 0;
+    const poll = async () => {
+      if (polls++ % 10 === 0) socket.send(dhcpRequest({ ...fields, mac, transaction }));
+      return socket
+        .receive()
+        .map((frame) => ({ ...parseDhcp(frame), given: frame.subarray(58, 62).join('.') }))
+        .find((reply) => reply.isReply && reply.transactionId === transaction);
+    };
+    return await waitFor('a DHCP reply', 20_000, poll, 100).finally(() => socket.close());
   }
 
   /** Returns the VM's IPv4 address without the prefix length, or null if it has none. */
