@@ -59,6 +59,8 @@ const PEER_SYNC_TIMEOUT_MS = 30_000;
 export interface WorkloadRules {
   /** Applies a workload's rules. An attach or a DHCP reply waits for this. */
   admitWorkload(id: string): Promise<void>;
+  /** Waits until the kernel has accepted or rejected the rules for the current names. */
+  settle(): Promise<void>;
   /**
    * Is called when an operator removes names, even if no registered name matches the filter.
    * Returns whether the rules have released a name.
@@ -258,7 +260,8 @@ export class NameService {
   }
 
   /**
-   * Registers a DNS record, and returns whether it is new.
+   * Registers a DNS record, and returns whether it is new. The name may be a rule's target, so this
+   * waits until this host enforces the rules for it.
    * @param name A fully qualified name within the domain, or null to derive it from the container.
    * @param options.checkAlive Whether the ID refers to a container. If so, the ID is expanded to
    *   the full container ID, and the name is only added if the container is running.
@@ -303,13 +306,16 @@ export class NameService {
       );
     }
     if (checkAlive && workloads.registry.mayRun(id)) workloads.expectWorkload(id);
-    const saveError = await workloadStore.waitUntilSaved();
+    const [saveError] = await Promise.all([workloadStore.waitUntilSaved(), this.#rules?.settle()]);
     if (saveError === null) return changed;
     const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
     throw new RequestError('names-unsaved', text, 503);
   }
 
-  /** Removes the matching local records, and returns whether there were any. */
+  /**
+   * Removes the matching local records, and returns whether there were any. The name may be a
+   * rule's source, so this waits until this host has withdrawn its access.
+   */
   async remove(filter: DnsEntryFilter): Promise<boolean> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
@@ -317,6 +323,7 @@ export class NameService {
     const isReleased = this.#rules?.releaseNames(resolved);
     const removed = [filter, resolved].flatMap((selected) => this.#names.remove(selected));
     const changed = isReleased || removed.length > 0;
+    await this.#rules?.settle();
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
     // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
     const [, derived] = this.#addressesOf([`${filter.record.data}/32`]);
