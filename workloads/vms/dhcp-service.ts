@@ -103,6 +103,11 @@ export class DhcpService {
   /** The transaction IDs of the port probes that have not arrived yet. */
   readonly #portProbes = new Set<number>();
   readonly #queue = new FairQueue();
+  /**
+   * The clients for which an address is being obtained. The allocator lists that address before it
+   * has been saved and probed with ARP, so a retransmitted request must not be answered with it.
+   */
+  readonly #obtainingClients = new Set<Mac>();
   #isUsed = false;
 
   constructor(context: DhcpContext) {
@@ -326,7 +331,12 @@ export class DhcpService {
     const { message } = action;
     const { clientMac, type } = message;
     if (!(await this.#queue.waitForTurn(vmIdForMac(clientMac)))) return;
-    const address = action.type === 'answer' ? action.address : await this.#obtain(action);
+    if (this.#obtainingClients.has(clientMac)) return;
+    if (action.type === 'obtain') this.#obtainingClients.add(clientMac);
+    const address =
+      action.type === 'answer'
+        ? action.address
+        : await this.#obtain(action).finally(() => this.#obtainingClients.delete(clientMac));
     if (address === 'no reply') return;
     if (address !== null && vms.isRunning(clientMac)) {
       if (type !== DhcpMessageType.inform) vms.handleLeased(clientMac);
