@@ -320,7 +320,8 @@ export class RttProber {
       .filter((ms) => ms !== null)
       .sort((a, b) => a - b);
     return {
-      roundTripMs: recent[recent.length >> 1] ?? null,
+      // Take the lower median, because a new idle link has only two samples for five minutes.
+      roundTripMs: recent[(recent.length - 1) >> 1] ?? null,
       probes: this.#recentResults.length,
       lost: this.#recentResults.filter(({ roundTripMs }) => roundTripMs === null).length,
       totalProbes: this.#totalProbes,

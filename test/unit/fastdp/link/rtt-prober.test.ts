@@ -142,3 +142,16 @@ test('the packet loss statistics count every probe, even when probes are 30 s ap
   for (let probe = 0; probe <= 150; probe++) meter.probe(probe * 30_000);
   assert.equal(meter.status()?.probes, 150);
 });
+
+test("one delayed reply among a new link's two probes does not count as its RTT", () => {
+  const meter = new RttProber(false, new PeerTrafficCounters());
+  for (const [sentMs, answeredMs] of [
+    [0, 964],
+    [1000, 1002],
+  ] as const) {
+    meter.probe(sentMs);
+    // A Weave Net 2 peer acknowledges the size without the Ethernet header.
+    meter.handleMtuProbeAck((meter.pollFrame()?.frameBytes ?? 0) - 14, answeredMs);
+  }
+  assert.deepEqual([meter.status()?.probes, meter.status()?.roundTripMs], [2, 2]);
+});
