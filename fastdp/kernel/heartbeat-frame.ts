@@ -62,8 +62,8 @@ export const FastPathControlMessageType = {
    */
   silent: 2,
   /**
-   * The reply to a `silent` message. It confirms that the sender is still running and has just sent
-   * another heartbeat.
+   * Confirms that the sender is running, has just sent a heartbeat, and needs one in return. It
+   * is the reply to `silent`, and is repeated until a heartbeat arrives.
    */
   alive: 3,
   /**

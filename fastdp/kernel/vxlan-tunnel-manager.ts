@@ -349,7 +349,7 @@ export class VxlanTunnelManager {
       this.#startHeartbeats(path, nowMs);
       if (this.#avoidedPeers.has(peer)) continue;
       if (before.get(peer) !== peer || (unicast.get(peer) ?? peer) === peer) continue;
-      stateMachine.giveUp('the user-space (sleeve) link to the peer is also down', nowMs);
+      stateMachine.giveUp('the route to the peer has moved to a relay', nowMs);
       this.#performActions(path, nowMs);
     }
     this.#syncMaps(nowMs);

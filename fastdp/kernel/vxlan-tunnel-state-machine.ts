@@ -212,7 +212,10 @@ export class VxlanTunnelStateMachine {
     }
     this.#remoteIp = remoteIp;
     if (previous.name === 'missing') {
-      if (this.#heartbeatAttempts > TRIES_BEFORE_BACKOFF) this.#restartProbing(nowMs);
+      // Keep an acknowledged size, because the peer would not acknowledge it again.
+      if (this.#heartbeatAttempts > TRIES_BEFORE_BACKOFF && this.#mtuProber.ackedFrameBytes === 0) {
+        this.#restartProbing(nowMs);
+      }
       // Send a heartbeat in return, because the peer may be waiting for it.
       this.#heartbeatAtMs ??= nowMs;
     }
@@ -270,7 +273,7 @@ export class VxlanTunnelStateMachine {
         // new one. If TCP delayed the message, this host may already consider the path working
         // again, and would not otherwise send a heartbeat while the path is idle.
         if (this.#inboundHeartbeats.name === 'arriving') this.#heartbeatAtMs ??= nowMs;
-        else this.#inboundHeartbeats.leaveAtMs = nowMs + ALIVE_GRACE_MS;
+        else this.#inboundHeartbeats.leaveAtMs ??= nowMs + ALIVE_GRACE_MS;
         return;
       case FastPathControlMessageType.echo:
         this.#sendControl(FastPathControlMessageType.echoed);
@@ -381,6 +384,10 @@ export class VxlanTunnelStateMachine {
       const probeMs = this.#heartbeatAttempts < TRIES_BEFORE_BACKOFF ? PROBE_MS : BACKOFF_MS;
       this.#heartbeatAtMs = nowMs + (FIRST_WAITS_MS[this.#heartbeatAttempts] ?? probeMs);
       this.#heartbeatAttempts += 1;
+      // A peer that already uses an idle path sends one heartbeat per request, which may be lost.
+      if (this.#isV3Peer && this.#mtuProber.ackedFrameBytes > 0) {
+        this.#sendControl(FastPathControlMessageType.alive);
+      }
     } else if (this.#isV3Peer) this.#heartbeatAtMs = null;
     else {
       this.#heartbeatAtMs = nowMs + LEGACY_HEARTBEAT_MS;

@@ -57,3 +57,36 @@ test('a path whose MTU drops while heartbeats are missing is resized, and then t
     { type: 'leave', reason: 'no heartbeat for 5 s' },
   ]);
 });
+
+test('a path keeps asking an idle peer for a heartbeat, because the one in reply may be lost', () => {
+  const remoteIp = parseIp('192.0.2.2');
+  const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1280 });
+  const takeRequests = (): number => {
+    let count = 0;
+    for (let action = path.pollAction(); action !== null; action = path.pollAction()) {
+      if (action.type === 'control' && action.subTag === FastPathControlMessageType.alive) count++;
+    }
+    return count;
+  };
+  path.confirm(0);
+  path.handleHeartbeat(remoteIp, 1280, true, 0);
+  // After a partition, TCP delivers both messages late. The peer already uses the path.
+  path.handleControl(FastPathControlMessageType.silent, new Uint8Array(0), 0);
+  path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 0), 0);
+  takeRequests();
+  path.handleTimeout(1000);
+  assert.equal(takeRequests(), 1);
+  path.handleHeartbeat(remoteIp, 1280, true, 1010);
+  path.handleTimeout(2000);
+  assert.deepEqual([path.state, takeRequests()], ['in-use', 0]);
+});
+
+test('a path whose heartbeats were acknowledged comes up after a long one-way outage', () => {
+  const remoteIp = parseIp('192.0.2.2');
+  const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1280 });
+  path.confirm(0);
+  path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 0), 0);
+  while (path.nextTimeoutMs() < 120_000) path.handleTimeout(path.nextTimeoutMs());
+  path.handleHeartbeat(remoteIp, 1280, true, 120_000);
+  assert.equal(path.state, 'in-use');
+});
