@@ -199,6 +199,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     const { from } = datagram;
     const remote = from === TCP_SOURCE ? from : link.lifecycle.udpPath?.remote;
     if (strictSource && !link.isEncrypted && remote?.hasSameIp(from) !== true) {
+      link.lifecycle.handleRejectedSource(datagram.nowMs);
+      this.#linkMayHaveActions = true;
       return DropReason.foreignSource;
     }
     if (remote?.equals(from) !== true) {

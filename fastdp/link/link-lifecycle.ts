@@ -252,6 +252,12 @@ export class LinkLifecycle {
     this.#collectActions(nowMs);
   }
 
+  handleRejectedSource(nowMs: number): void {
+    if (!this.#isLive()) return;
+    this.#reachability.handleRejectedSource?.(nowMs);
+    this.#collectActions(nowMs);
+  }
+
   /** Acknowledges a fragmentation probe. Returns false if the peer has exceeded the rate limit. */
   handleFragmentationTest(nowMs: number): boolean {
     if (!this.#isLive()) return true;

@@ -94,6 +94,8 @@ export interface ReachabilityMonitor {
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number, token: number): void;
   /** Handles a datagram whose source is not the remote address of the current path. */
   handleUnexpectedAddress(from: SocketAddress, nowMs: number): void;
+  /** Called when an unencrypted frame was dropped, because it came from another IP address. */
+  handleRejectedSource?(nowMs: number): void;
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**

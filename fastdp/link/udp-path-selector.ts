@@ -50,7 +50,7 @@ const FLAP_WINDOW_MS = 60_000;
 const MAX_SUCCESSES_NEEDED = 32;
 /**
  * Both hosts may select different UDP paths at the same time. To resolve the conflict, the host
- * that opened the connection ignores the other host's choice for this long after making its own.
+ * that opened the connection answers the other's choice with its own for this long afterwards.
  */
 const KEEP_MS = 3_000;
 /** Interval between probes of a private address while frames are sent to a public one. */
@@ -187,6 +187,13 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#validate(from, isRepeat && last.isAnnounced, nowMs);
   }
 
+  /** Announces the path again, unless a change is under way, in case the two ends disagree. */
+  handleRejectedSource(nowMs: number): void {
+    const validatingUntilMs = (this.#validation?.probedAtMs ?? -Infinity) + KEEP_MS;
+    if (!this.isReachable || nowMs < Math.max(this.#keepPathUntilMs, validatingUntilMs)) return;
+    this.#selectAndAnnounce((this.#path as UnderlayPath).remote, nowMs);
+  }
+
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (subTag === LinkControlMessageType.wanted) this.#handleProbeRequest(nowMs);
     else this.#addressReporter.handleControl(subTag, data);
@@ -253,6 +260,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     if (!this.#isCurrent(from)) {
       const isKept = this.#options.winsPathConflicts === true && nowMs < this.#keepPathUntilMs;
       if (!this.isReachable || !isKept) this.#validate(from, true, nowMs);
+      else this.#send(ReachabilityFrame.heartbeat, (this.#path as UnderlayPath).remote);
       return;
     }
     this.#usePath(from, nowMs);

@@ -137,3 +137,38 @@ test('a link over IPv6 probes IPv4 and reports probes from it, without moving', 
   selector.handleTimeout(500);
   assert.equal(selector.path?.remote, remote);
 });
+
+/** Returns the selector of a connection's initiator, which chose the path to PEER after 10 ms. */
+function startInitiator(): UdpPathSelector {
+  const traffic = new PeerTrafficCounters();
+  const options = { remote: PEER, source: null, traffic, winsPathConflicts: true };
+  const selector = new UdpPathSelector(options);
+  selector.start(0);
+  selector.handleFrame(ReachabilityFrame.answer, PEER, 10, takeToken(selector, PEER));
+  takeFrames(selector, PEER);
+  return selector;
+}
+
+const countHeartbeats = (selector: UdpPathSelector): number =>
+  takeFrames(selector, PEER).filter(({ frameBytes }) => frameBytes === ReachabilityFrame.heartbeat)
+    .length;
+
+test('the initiator repeats its choice of path when the responder has chosen another', () => {
+  const selector = startInitiator();
+  selector.handleFrame(ReachabilityFrame.moved, OTHER, 100, 0);
+  assert.deepEqual([selector.path?.remote, countHeartbeats(selector)], [PEER, 1]);
+});
+
+test('frames that are rejected for their source cause an announcement every three seconds', () => {
+  const selector = startInitiator();
+  for (let ms = 20; ms < 10_000; ms += 10) selector.handleRejectedSource(ms);
+  assert.deepEqual([selector.path?.remote, countHeartbeats(selector)], [PEER, 3]);
+});
+
+test('a rejected frame does not interrupt the move to a path that the peer has announced', () => {
+  const selector = startInitiator();
+  selector.handleFrame(ReachabilityFrame.moved, OTHER, 5_000, 0);
+  selector.handleRejectedSource(5_001);
+  selector.handleFrame(ReachabilityFrame.answer, OTHER, 5_010, takeToken(selector, OTHER));
+  assert.equal(selector.path?.remote, OTHER);
+});
