@@ -31,7 +31,7 @@ export const OFFLOADS_UNCHECKED = defineWarning('offloads-unchecked', {
 
 export const OVERLAY_SHADOWED = defineWarning('overlay-shadowed', {
   meaning:
-    'Another route or routing rule covers part of the overlay network, so this host cannot reach workloads in it.',
+    'Another route or routing rule covers part of the overlay network, so this host cannot reach either the workloads or the other machines in it.',
   advice:
     "find the route with 'ip route show table all'; narrow it, or use another range for the overlay",
 });

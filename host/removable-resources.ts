@@ -12,7 +12,6 @@ import {
   ALLOW_RULES_NFT_TABLE,
   BRIDGE_PORT_NFT_TABLE,
   BUNDLED_LIBC_DIRECTORY,
-  CANARY_NFT_TABLE,
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
@@ -47,6 +46,7 @@ import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
 import type { NftChainInfo, NftTableName } from '../lib/core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
+import { CANARY_TABLES } from './firewall/flush-guard.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
@@ -93,9 +93,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip6', name: NFT_TABLE },
   { family: 'arp', name: NFT_TABLE },
   ...TRANSIT_TABLES,
-  { family: 'ip', name: CANARY_NFT_TABLE },
-  { family: 'ip6', name: CANARY_NFT_TABLE },
-  { family: 'bridge', name: CANARY_NFT_TABLE },
+  ...CANARY_TABLES,
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.

@@ -52,7 +52,7 @@ export async function lockAndLoadState(
   // The next router process therefore sees complete files.
   scope.add('state lock', async () => {
     // A lingering process outlives its lock, so make sure that no late callback writes the state.
-    if (linger.isEnabled) await Promise.all([store.close(), membershipStore.close()]);
+    if (linger.isHandingOver) await Promise.all([store.close(), membershipStore.close()]);
     await linger.run(() => takeOver.releaseLock());
   });
   scope.add('state removal after reset', () => {

@@ -84,17 +84,18 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   lifecycle.throwIfAborted();
   // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
   // router cannot linger. The kernel keeps forwarding without a router.
-  const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext), {
-    linger: !dataPlane.mayUseKernelForwarding,
-  });
+  const linger = !dataPlane.mayUseKernelForwarding;
+  const oldRouter = await takeOver.finish(createTakeOverChecks(hostContext), { linger });
+  const isTapHandedOver = linger && oldRouter !== null;
+  if (!linger) await oldRouter?.stop();
   // The old router has saved its final state by now.
   store.load();
   await removeStaleTables(hostContext);
-  const hadFirewall = await host.setUpBridge({ isTapHandedOver: oldRouter !== null });
+  const hadFirewall = await host.setUpBridge({ isTapHandedOver });
   await enforcement.start();
   // If no previous router has set up this host, a slow startup does not interrupt any traffic.
   if (!hadFirewall) await Promise.all([host.setUpFirewall(), preload()]);
-  if (oldRouter === null) await dataPlane.open();
+  if (!isTapHandedOver) await dataPlane.open();
 
   // 3. Start everything that exchanges state with peers, so that it misses no message.
   setEd25519Backend(await loadEd25519Backend());
@@ -113,7 +114,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const membership = startMembership(context, { rules });
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
-  if (oldRouter !== null) {
+  if (isTapHandedOver) {
     await oldRouter.stop();
     await dataPlane.open();
   }
@@ -154,6 +155,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   dashboard.start();
   await workloads.serve(previousRange, context.routerInfo);
   await docker?.servePlugin();
+  // Every feature has started its tables by now.
+  await oldRouter?.release(() => host.nftTables.flushGuard.isInEffect);
   startRenumbering(context, { docker, cni });
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
@@ -205,8 +208,13 @@ function createStopRoutes(
       context.exit(null);
     },
     handOver: (mayLinger) => {
-      if (mayLinger && dataPlane.kernelForwarding.transport === null)
-        context.linger.enable(config.socketPath);
+      if (config.socketPath !== null) {
+        context.linger.beginHandOver({
+          controlSocketPath: config.socketPath,
+          keepsForwarding: mayLinger && dataPlane.kernelForwarding.transport === null,
+          removeFlushGuard: host.nftTables.flushGuard.freeze(),
+        });
+      }
       docker?.resolvers.prepareHandOver();
       lifecycle.handOver();
     },

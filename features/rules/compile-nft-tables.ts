@@ -24,6 +24,7 @@ import {
 } from '../../host/filter/filter-rule.js';
 import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
 import {
+  HAS_STACKED_PRIORITY_TAG,
   IIF,
   type NftChains,
   type NftSets,
@@ -609,8 +610,8 @@ function portTable(
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
           // Drop frames that have two VLAN tags if the outer VLAN ID is 0. These rules cannot
           // inspect the packet behind two tags, but the receiver would strip the tags and accept
-          // it. Read the second tag by offset, because on recent kernels `meta protocol` skips it.
-          'ether type { 0x8100, 0x88a8 } @ll,116,12 0 @ll,128,16 { 0x8100, 0x88a8 } drop',
+          // it.
+          `${HAS_STACKED_PRIORITY_TAG} drop`,
           `${IIF} != @known goto from-new`,
           `${matchProtocol('arp')} arp saddr ip @protected4 ${IIF} . arp saddr ip != @port-addresses4 drop`,
         ],

@@ -12,6 +12,9 @@
  * `tag` and `canary` have the same hook priority, and among such chains the newest runs first. A
  * canary that is restored from a saved ruleset therefore has no effect, and cannot vouch for the
  * outdated filters that were saved with it. Only the router can create a newer `tag` chain.
+ *
+ * During a take-over, the old router keeps its guard until the new router's is in effect. The two
+ * use different table names, and traffic passes only if neither of them has seen a flush.
  * Source: `nft_flush` in net/netfilter/nf_tables_api.c; `nf_hook_entries_grow` in core.c.
  */
 import {
@@ -40,11 +43,22 @@ import type { HostDeps } from '../linux/host-deps.js';
 import type { NftSocket } from '../linux/nft-tool.js';
 
 /**
+ * The table names for each of the two routers in a take-over.
+ *
  * The trailing space keeps the output of `nft list ruleset` loadable. The kernel would reject the
  * whole file if it named a table that the router owns. `nft` prints names unquoted, so loading
  * creates a table without the space instead, which that `nft` process owns until it exits.
  */
-const OWNED_TABLE = `${GUARD_NFT_TABLE} `;
+const TABLE_NAMES = [
+  { owned: `${GUARD_NFT_TABLE} `, canary: CANARY_NFT_TABLE },
+  { owned: `${GUARD_NFT_TABLE}2 `, canary: `${CANARY_NFT_TABLE}2` },
+] as const;
+type TableNames = (typeof TABLE_NAMES)[number];
+
+/** The canary tables, which a router leaves behind if it is killed. */
+export const CANARY_TABLES = TABLE_NAMES.flatMap(({ canary }) =>
+  (['ip', 'ip6', 'bridge'] as const).map((family) => ({ family, name: canary })),
+);
 
 /** A bit of the packet's priority. Every bit of the packet's mark is used by some other program. */
 const TAG = 0x2000_0000;
@@ -54,7 +68,7 @@ const TAG = 0x2000_0000;
  * unhooks chains one by one, so a canary would briefly outlive the filters. Map elements vanish
  * before the first chain does. Source: `nf_tables_commit`, `nft_mapelem_deactivate`.
  */
-const UNTAG_CHAIN = { table: CANARY_NFT_TABLE, name: 'untag' };
+const UNTAG_CHAIN = 'untag';
 
 /** The guard runs after the filters, so that it also catches packets in flight during the flush. */
 const HOOKS = {
@@ -92,7 +106,7 @@ export class FlushGuard {
   readonly #deps: HostDeps;
   readonly #guarded: Iterable<GuardedTables>;
   readonly #families: readonly GuardedFamily[];
-  readonly #canaries: readonly NftTableName[];
+  #names: TableNames = TABLE_NAMES[0];
   readonly #rulesByOwner = new Map<object, readonly FlushGuardRule[]>();
   /** The transaction that last wrote each family's `check` chains. */
   readonly #installedChecks = new Map<GuardedFamily, Buffer>();
@@ -115,13 +129,26 @@ export class FlushGuard {
     this.#guarded = guarded;
     this.#deps = deps;
     this.#families = deps.hasIpv6 ? ['ip', 'ip6', 'bridge'] : ['ip', 'bridge'];
-    this.#canaries = this.#families.map((family) => ({ family, name: CANARY_NFT_TABLE }));
+  }
+
+  /** Whether every table is in place, and the next flush would be caught if the kernel allows. */
+  get isInEffect(): boolean {
+    return (this.#running === null || !this.#mayBeFlushed) && this.#listUnrepaired().length === 0;
+  }
+
+  get #canaries(): NftTableName[] {
+    return this.#families.map((family) => ({ family, name: this.#names.canary }));
   }
 
   /** Installs the guard. Rules that the kernel rejects are reported as a fault, and are retried. */
   async start(): Promise<void> {
     if (this.#running !== null || !(await this.#isSupported())) return;
     const { nft, netns, env } = this.#deps;
+    const exists = (name: string): boolean =>
+      nft.fingerprint(netns.host, [{ family: 'ip', name }]) !== '';
+    const free = TABLE_NAMES.filter(({ owned }) => !exists(owned));
+    // Prefer the names that a killed router used, so that its canaries are replaced.
+    this.#names = free.find(({ canary }) => exists(canary)) ?? free[0] ?? this.#names;
     this.#running = {
       socket: nft.openSocket(netns.host),
       stopWatch: nft.watch(netns.host, this.#canaries, () => {
@@ -150,23 +177,35 @@ export class FlushGuard {
   }
 
   /** Removes the guard. The ordinary tables stay in force. */
-  async stop(): Promise<void> {
-    if (this.#running === null) return;
+  stop(): Promise<void> {
+    return this.freeze()();
+  }
+
+  /**
+   * Stops maintaining the guard but leaves it in the kernel, where a flush then blocks traffic until
+   * the returned function removes it.
+   */
+  freeze(): () => Promise<void> {
+    if (this.#running === null) return async () => {};
     const { socket, stopWatch, stopReporting } = this.#running;
+    const { owned, canary } = this.#names;
+    const families = [...this.#installedChecks.keys()];
     this.#running = null;
-    stopReporting();
-    try {
-      for (const family of this.#installedChecks.keys()) {
-        const batch = new NftablesBatch(NFT_FAMILIES[family]).deleteTable(OWNED_TABLE);
-        socket.commit(batch.addTable(CANARY_NFT_TABLE).deleteTable(CANARY_NFT_TABLE));
-      }
-    } catch {
-      // Closing the socket deletes the owned tables too, and a canary alone does nothing.
-    }
-    socket.close();
     this.#installedChecks.clear();
     this.#fingerprint = null;
-    await stopWatch();
+    stopReporting();
+    return async () => {
+      try {
+        for (const family of families) {
+          const batch = new NftablesBatch(NFT_FAMILIES[family]).deleteTable(owned);
+          socket.commit(batch.addTable(canary).deleteTable(canary));
+        }
+      } catch {
+        // Closing the socket deletes the owned tables too, and a canary alone does nothing.
+      }
+      socket.close();
+      await stopWatch();
+    };
   }
 
   /** Tests `nft` as well as the kernel, because an older `nft` lists owned tables incorrectly. */
@@ -239,10 +278,11 @@ export class FlushGuard {
   }
 
   #installChecks(socket: NftSocket, rules: readonly FlushGuardRule[]): void {
+    const { owned } = this.#names;
     for (const family of this.#families) {
       const installed = this.#installedChecks.get(family);
-      if (installed === undefined) socket.commit(recreateTable(family, OWNED_TABLE));
-      const batch = buildChecks(family, listHooks(this.#hooks, family), rules);
+      if (installed === undefined) socket.commit(recreateTable(family, owned, true));
+      const batch = buildChecks(family, owned, listHooks(this.#hooks, family), rules);
       const encoded = batch.encode();
       if (!installed?.equals(encoded)) socket.commit(batch);
       this.#installedChecks.set(family, encoded);
@@ -251,18 +291,20 @@ export class FlushGuard {
 
   #restoreCanaries(socket: NftSocket): void {
     const { nft, netns } = this.#deps;
+    const { owned, canary } = this.#names;
     const read = (): string => nft.fingerprint(netns.host, this.#canaries);
     if (this.#listUnrepaired().length > 0) return;
     const isIntact = read() === this.#fingerprint;
     const hooks = this.#hooks.filter(({ isArmed }) => !isIntact || !isArmed);
     for (const family of this.#families) {
-      if (!isIntact) socket.commit(recreateCanaryTable(family));
-      socket.commit(buildCanaries(family, listHooks(hooks, family)));
+      if (!isIntact) socket.commit(recreateCanaryTable(family, canary));
+      socket.commit(buildCanaries(family, canary, listHooks(hooks, family)));
     }
     // The commits have revealed any earlier flush, and a later one deletes the new canaries.
     if (this.#listUnrepaired().length > 0) return;
     const fingerprint = read();
-    for (const family of this.#families) socket.commit(buildTags(family, listHooks(hooks, family)));
+    for (const family of this.#families)
+      socket.commit(buildTags(family, owned, listHooks(hooks, family)));
     if (this.#listUnrepaired().length > 0 || read() !== fingerprint) return;
     for (const hook of hooks) hook.isArmed = true;
     this.#fingerprint = fingerprint;
@@ -273,43 +315,50 @@ export class FlushGuard {
 const listHooks = (all: readonly Omit<FlushGuardRule, 'match'>[], family: GuardedFamily): Hook[] =>
   all.filter((entry) => entry.family === family).map(({ hook }) => hook);
 
-function recreateTable(family: GuardedFamily, table: string): NftablesBatch {
+function recreateTable(family: GuardedFamily, table: string, isOwned: boolean): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]).addTable(table).deleteTable(table);
-  return batch.addTable(table, { isOwned: table === OWNED_TABLE });
+  return batch.addTable(table, { isOwned });
 }
 
-const recreateCanaryTable = (family: GuardedFamily): NftablesBatch =>
-  recreateTable(family, CANARY_NFT_TABLE)
-    .addMappedChain(UNTAG_CHAIN)
-    .addRule(UNTAG_CHAIN, setPriorityBit(TAG, false));
+function recreateCanaryTable(family: GuardedFamily, table: string): NftablesBatch {
+  const chain = { table, name: UNTAG_CHAIN };
+  return recreateTable(family, table, false)
+    .addMappedChain(chain)
+    .addRule(chain, setPriorityBit(TAG, false));
+}
 
-function buildTags(family: GuardedFamily, hooks: readonly Hook[]): NftablesBatch {
+function buildTags(family: GuardedFamily, table: string, hooks: readonly Hook[]): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
-    const chain = { table: OWNED_TABLE, name: `tag-${hook}`, ...HOOKS[hook] };
+    const chain = { table, name: `tag-${hook}`, ...HOOKS[hook] };
     batch.addChain(chain).deleteRules(chain).deleteChain(chain);
     batch.addChain(chain).addRule(chain, setPriorityBit(TAG, true));
   }
   return batch;
 }
 
-function buildCanaries(family: GuardedFamily, hooks: readonly Hook[]): NftablesBatch {
+function buildCanaries(
+  family: GuardedFamily,
+  table: string,
+  hooks: readonly Hook[],
+): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
-    const chain = { table: CANARY_NFT_TABLE, name: `canary-${hook}`, ...HOOKS[hook] };
-    batch.addChain(chain).addRule(chain, gotoViaMap(UNTAG_CHAIN));
+    const chain = { table, name: `canary-${hook}`, ...HOOKS[hook] };
+    batch.addChain(chain).addRule(chain, gotoViaMap({ table, name: UNTAG_CHAIN }));
   }
   return batch;
 }
 
 function buildChecks(
   family: GuardedFamily,
+  table: string,
   hooks: readonly Hook[],
   rules: readonly FlushGuardRule[],
 ): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
-    const chain = { table: OWNED_TABLE, name: `check-${hook}`, ...HOOKS[hook] };
+    const chain = { table, name: `check-${hook}`, ...HOOKS[hook] };
     batch.addChain({ ...chain, priority: chain.priority + 1 }).deleteRules(chain);
     batch.addRule(chain, [...matchPriorityBitClear(TAG), acceptVerdict]);
     batch.addRule(chain, setPriorityBit(TAG, false));

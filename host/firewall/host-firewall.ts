@@ -7,7 +7,7 @@
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, cidrContains, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
 import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
@@ -17,7 +17,7 @@ import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { ExposedAddressManager } from '../routes/exposed-address-manager.js';
 import type { HostRouteManager } from '../routes/host-route-manager.js';
-import { ARP_TABLE } from './host-protection-rules.js';
+import { buildArpTable } from './host-protection-rules.js';
 import {
   buildHostGuardRules,
   buildHostTables,
@@ -119,8 +119,8 @@ export class HostFirewall {
     });
     this.#managedTables.handleSynced();
     this.#arpTable = nftTables.manage({
-      tables: [ARP_TABLE],
-      rules: { compile: () => [ARP_TABLE], ...NFT_TABLE_RENDERER },
+      tables: [{ family: 'arp', name: NFT_TABLE }],
+      rules: { compile: () => [this.#compileArpTable()], ...NFT_TABLE_RENDERER },
     });
     this.#arpTable.handleSynced();
     this.#transitTables = nftTables.manage({
@@ -198,6 +198,7 @@ export class HostFirewall {
     // Do nothing until `start` has been called. Until then, the rules of the previous router
     // process stay in place.
     if (!this.#managedTables.isRunning) return;
+    this.#arpTable.handleChange();
     await this.#managedTables.settle();
     const knewNat = this.#thirdPartyChains.hasNat;
     const { links } = this.#context.bridge.requireLink();
@@ -256,10 +257,21 @@ export class HostFirewall {
     await this.#transitTables.settle().catch(() => {});
   }
 
+  #compileArpTable(): NftTableSpec {
+    const { config, exposures } = this.#context;
+    const closed = exposures
+      .list()
+      .flatMap(({ cidr, open }) => (open ? [] : parseCidr(cidr).address));
+    return buildArpTable(
+      config.bridge,
+      closed.filter((address) => !isIpv6(address)),
+    );
+  }
+
   #compileTransitTables(): NftTableSpec[] {
     if (this.#rulesetInput === null) return [];
     const { config, hasIpv6 } = this.#context;
-    const { bridge, bridgeMac, exposures, isWorkloadGateway } = this.#rulesetInput;
+    const { bridge, bridgeMac, exposures, otherAddresses, isWorkloadGateway } = this.#rulesetInput;
     // After `weave expose --without-masquerade`, external clients can connect to workloads on other
     // hosts. Only conntrack can recognise the replies.
     return buildTransitTables({
@@ -267,6 +279,7 @@ export class HostFirewall {
       bridgeMac,
       hasIpv6,
       overlayCidrs: [...exposures.map(({ cidr }) => cidr), ...this.#bridgeAddresses],
+      otherAddresses,
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
       lans: this.#lans,
       usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),

@@ -10,7 +10,13 @@ import { Errno } from '../../lib/sys/libc.js';
 import { hasErrno } from '../../lib/sys/netlink/netlink.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
-import type { NftChainSpec, NftChains, NftSets, NftTableSpec } from './nft-table-spec.js';
+import {
+  dynamicSet,
+  type NftChainSpec,
+  type NftChains,
+  type NftSets,
+  type NftTableSpec,
+} from './nft-table-spec.js';
 
 /**
  * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the router's path MTU
@@ -117,23 +123,28 @@ export const buildPortInputChain = (hook: string, otherRules: string[] = []): Nf
   ],
 });
 
-/** The table that stops the host from answering ARP requests, and caching senders, on a port. */
-export const ARP_TABLE: NftTableSpec = {
+/**
+ * Returns the table that stops the host from answering ARP requests, and caching senders, on a port.
+ * @param hidden The overlay addresses that the host must reveal only on the bridge. Linux answers
+ *   for all of its addresses on every interface.
+ */
+export const buildArpTable = (bridge: string, hidden: readonly Ip[]): NftTableSpec => ({
   family: 'arp',
   name: NFT_TABLE,
   sets: {},
-  chains: { 'port-input': buildPortInputChain('input') },
-};
+  chains: {
+    'port-input': buildPortInputChain(
+      'input',
+      hidden.map((ip) => `arp operation request arp daddr ip ${ip} iifname != "${bridge}" drop`),
+    ),
+  },
+});
 
 // Builds the nftables rules that limit what each workload can send to the router's DNS server. The
 // server shares its CPU time fairly, but only among the queries that it has read. Without these
 // rules, one workload could fill the socket's queues, or pose as thousands of clients.
 //
 // Workloads are told apart by MAC address, because a workload can have any number of IP addresses.
-
-const dynamicSet = (type: string, timeout: string, size = 65_535) => ({
-  declaration: `type ${type}; flags dynamic, timeout; timeout ${timeout}; size ${size};`,
-});
 
 const dropOver = (set: string, perSecond: number, burst: number): string =>
   `update @${set} { ether saddr limit rate over ${perSecond}/second burst ${burst} packets } counter drop`;

@@ -42,6 +42,7 @@ import {
   type ExposedHostAddress,
 } from './isolation-rules.js';
 import {
+  dynamicSet,
   IIF,
   type NftChainSpec,
   type NftChains,
@@ -79,13 +80,20 @@ export interface RoutedLanSubnets {
 
 /** The private IPv4 ranges (RFC 1918 and RFC 6598). */
 export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12', '192.168.0.0/16'];
-/** The IPv4 ranges that an exit node does not forward to, unless it also offers them. */
+/**
+ * The IPv4 ranges that are not the Internet, so that an exit node opens them only if it also offers
+ * them. IPv4 has no single global prefix, so this is IANA's registry of special-purpose addresses
+ * (RFC 6890), except for the documentation and benchmark ranges, which stand for the Internet.
+ */
 const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
+  '0.0.0.0/8',
+  '127.0.0.0/8',
   '169.254.0.0/16',
-  // Azure and Oracle Cloud also serve instance metadata at these addresses.
+  '192.0.0.0/24',
+  '224.0.0.0/3',
+  // Azure serves instance metadata at this address.
   '168.63.129.16',
-  '192.0.0.192',
 ];
 export const NON_PUBLIC_SET = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offeredLans: [], reachedLans: [] };
@@ -157,8 +165,8 @@ export interface HostRulesetInput {
 
 /** The nftables keywords and constants for each address family. */
 const FAMILIES = {
-  4: { ip: 'ip', type: 'ipv4_addr', multicast: MULTICAST_NETWORK },
-  6: { ip: 'ip6', type: 'ipv6_addr', multicast: 'ff00::/8' },
+  4: { ip: 'ip', type: 'ipv4_addr', multicast: MULTICAST_NETWORK, loopback: '127.0.0.0/8' },
+  6: { ip: 'ip6', type: 'ipv6_addr', multicast: 'ff00::/8', loopback: '::1' },
 } as const;
 type FamilySyntax = (typeof FAMILIES)[Family];
 
@@ -297,7 +305,10 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
     ...(isTracking && switchedChain(ip, input)),
     'port-input': buildPortInputChain(
       'prerouting',
-      family === 4 ? [`ip saddr 127.0.0.0/8 ${fromWorkloads} counter drop`] : [],
+      // This runs before DNAT, which would open the ports that are published on loopback.
+      ['saddr', 'daddr'].map(
+        (field) => `${ip} ${field} ${names.loopback} ${fromWorkloads} counter drop`,
+      ),
     ),
     input: {
       // Use priority 110, so that this chain runs after NAT (priority 100) has restored the source
@@ -402,7 +413,7 @@ function isolationRules(family: Family, input: HostRulesetInput) {
  * Returns the chain that filters external packets addressed to 127.0.0.0/8. Without this chain,
  * hosts on the same link could reach the API, and workloads could reach any service bound to
  * loopback. Replies through a published container port have a source in 127.0.0.0/8 after NAT, and
- * must pass. The chain `port-input` drops a workload's packets that have such a source before NAT.
+ * must pass. The chain `port-input` drops a workload's packets that have such an address before NAT.
  */
 const loopbackChain = (
   apiPorts: readonly number[],
@@ -471,9 +482,7 @@ const BRIDGED_PAIRS_SET = 'bridged-pairs';
  * workloads' addresses from each other.
  */
 const bridgedPairsSet = ({ type }: FamilySyntax): NftSets => ({
-  [BRIDGED_PAIRS_SET]: {
-    declaration: `type ${type} . ${type}; flags dynamic, timeout; timeout 10s; size 65535;`,
-  },
+  [BRIDGED_PAIRS_SET]: dynamicSet(`${type} . ${type}`, '10s'),
 });
 
 const switchedChain = (ip: string, { bridge, bridgeMac }: HostRulesetInput): NftChains => ({

@@ -136,22 +136,36 @@ export const fromLocalBridge = ({
   ].join(' ');
 
 /**
- * Returns rules that drop packets whose source is in the subnet of one of `addresses`. A directly
- * connected network that shadows part of such a subnet is exempt.
+ * Returns an expression for each overlay subnet. It leaves out any part that a directly connected
+ * network shadows.
+ * @param field The address to compare, such as `ip saddr`.
+ * @param otherAddresses The addresses of the host's interfaces other than the overlay bridge.
  */
-function dropOverlaySources(
-  { ip, otherAddresses }: IsolationInput,
-  addresses: readonly ExposedHostAddress[],
+export function matchOverlaySubnets(
+  field: string,
+  overlayCidrs: readonly Cidr[],
+  otherAddresses: readonly Cidr[],
 ): string[] {
-  const rules = addresses.map(({ cidr }) => {
+  const matches = overlayCidrs.map((cidr) => {
     const shadowing = otherAddresses.filter(
       ({ address, prefixLength }) =>
         prefixLength > cidr.prefixLength && cidrContains(cidr, address),
     );
-    const exempt = formatUniqueSubnets(shadowing).map((network) => `${ip} saddr != ${network} `);
-    return `${ip} saddr ${formatCidr(networkOf(cidr))} ${exempt.join('')}counter drop`;
+    const exempt = formatUniqueSubnets(shadowing).map((network) => ` ${field} != ${network}`);
+    return `${field} ${formatCidr(networkOf(cidr))}${exempt.join('')}`;
   });
-  return [...new Set(rules)];
+  return [...new Set(matches)];
+}
+
+/** Returns rules that drop packets whose source is in the subnet of one of `addresses`. */
+function dropOverlaySources(
+  { ip, otherAddresses }: IsolationInput,
+  addresses: readonly ExposedHostAddress[],
+): string[] {
+  const cidrs = addresses.map(({ cidr }) => cidr);
+  return matchOverlaySubnets(`${ip} saddr`, cidrs, otherAddresses).map(
+    (match) => `${match} counter drop`,
+  );
 }
 
 /** Returns rules that admit each LAN that is routed without masquerading, on its own interface. */
@@ -343,7 +357,7 @@ export function renderAttachedMarkRules(
   if (ports.length === 0) return [];
   return formatUniqueSubnets(remoteLans).map(
     (lan) =>
-      `ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${ATTACHED_MARK}`,
+      `meta pkttype 0 ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${ATTACHED_MARK}`,
   );
 }
 

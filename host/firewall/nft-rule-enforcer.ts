@@ -182,8 +182,12 @@ export class NftRuleEnforcer<State> {
     );
   }
 
-  /** Whether another program may have removed rules that have not been restored yet. */
+  /**
+   * Whether the kernel may lack rules that are about to be installed or restored. Rules that it has
+   * never accepted do not count, because it may not support them.
+   */
   get awaitsRepair(): boolean {
+    if (this.#integrity === 'never-installed') return this.#lastError === null;
     return this.#integrity === 'suspect';
   }
 

@@ -41,6 +41,18 @@ export const IIF = `iif | ${INDEX_KEY_BIT}`;
 export const OIF = `oif | ${INDEX_KEY_BIT}`;
 export const toIndexKey = (index: number): number => index | INDEX_KEY_BIT;
 
+/**
+ * Matches a frame that has two VLAN tags, of which the outer one has ID 0. The second tag is read by
+ * offset, because on recent kernels `meta protocol` skips it.
+ */
+export const HAS_STACKED_PRIORITY_TAG =
+  'ether type { 0x8100, 0x88a8 } @ll,116,12 0 @ll,128,16 { 0x8100, 0x88a8 }';
+
+/** Declares a set to which rules add elements that expire after `timeout`, such as `10s`. */
+export const dynamicSet = (type: string, timeout: string, size = 65_535) => ({
+  declaration: `type ${type}; flags dynamic, timeout; timeout ${timeout}; size ${size};`,
+});
+
 /** Returns a script that deletes the tables. It succeeds even if they do not exist. */
 export const renderDeleteTablesScript = (tables: readonly NftTableName[]): string =>
   toScript(tables.flatMap(deleteTable));

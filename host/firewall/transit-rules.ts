@@ -12,17 +12,30 @@
  *                      runs first, because other programs can overwrite marks with CONNMARK.
  *   ip forward         Drops packets from the recorded addresses, except replies and DNAT traffic.
  *                      `hostAddressChains` does the same for local delivery and for DNAT.
+ *
+ * A local workload that forwards packets must not lend its rights to another host. That is the
+ * usual case, because a new network namespace inherits `ip_forward` from its host. The bridge table
+ * therefore records the addresses of packets that other hosts send to local workloads, and drops
+ * them if they come out of a workload again. Unlike a list of each port's own addresses, this also
+ * covers VMs and a container's second interface, and leaves floating addresses their rights. A
+ * workload that masquerades on purpose changes the source, so its packets count as its own.
  */
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   TRANSIT_NFT_TABLE,
+  WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Family, ipFamily } from '../../lib/core/ip.js';
 import type { NftTableName } from '../../lib/core/nftables-types.js';
 import { NON_PUBLIC_SET, type RoutedLanSubnets } from './host-ruleset.js';
-import { renderAttachedMarkRules } from './isolation-rules.js';
-import type { NftChains, NftTableSpec } from './nft-table-spec.js';
+import { matchOverlaySubnets, renderAttachedMarkRules } from './isolation-rules.js';
+import {
+  dynamicSet,
+  HAS_STACKED_PRIORITY_TAG,
+  type NftChains,
+  type NftTableSpec,
+} from './nft-table-spec.js';
 
 export interface TransitRulesInput {
   readonly bridge: string;
@@ -31,6 +44,8 @@ export interface TransitRulesInput {
   readonly hasIpv6: boolean;
   /** This host's overlay addresses. */
   readonly overlayCidrs: readonly Cidr[];
+  /** The addresses of this host's other interfaces. */
+  readonly otherAddresses: readonly Cidr[];
   readonly lans: RoutedLanSubnets;
   /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
   readonly usesConntrack: boolean;
@@ -80,39 +95,82 @@ const ON_LINK_NETWORKS = {
 
 export function buildTransitTables(input: TransitRulesInput): NftTableSpec[] {
   const name = TRANSIT_NFT_TABLE;
-  const declaration = 'type ether_addr; flags dynamic, timeout; timeout 2s; size 65535;';
-  const sets = { 'remote-senders': { declaration } };
+  const sets = { 'remote-senders': dynamicSet('ether_addr', '2s') };
+  // A workload can hold a packet for some seconds, while it resolves the next hop.
+  const flows = {
+    'remote-flows4': dynamicSet('ipv4_addr . ipv4_addr', '10s'),
+    'remote-flows6': dynamicSet('ipv6_addr . ipv6_addr', '10s'),
+  };
   const tables: NftTableSpec[] = [
-    { family: 'bridge', name, sets: {}, chains: bridgeChains(input) },
+    { family: 'bridge', name, sets: flows, chains: bridgeChains(input) },
     { family: 'ip', name, sets, chains: ipChains(4, input) },
   ];
   if (input.hasIpv6) tables.push({ family: 'ip6', name, sets, chains: ipChains(6, input) });
   return tables;
 }
 
+/**
+ * Returns nftables expressions that match the networks which other hosts may reach through this
+ * host: its overlay subnets and the LANs that it offers.
+ * @param field The address to compare, such as `ip daddr`.
+ */
+function matchOpenNetworks(family: Family, field: string, input: TransitRulesInput): string[] {
+  const overlay = input.overlayCidrs.filter(({ address }) => ipFamily(address) === family);
+  const offered = family === 4 ? formatUniqueSubnets(input.lans.offeredLans) : [];
+  return [
+    ...matchOverlaySubnets(field, overlay, input.otherAddresses),
+    ...offered.map((lan) => `${field} ${lan}`),
+  ];
+}
+
 function bridgeChains(input: TransitRulesInput): NftChains {
-  const { bridgeMac, overlayCidrs, lans } = input;
-  const allowed = [...overlayCidrs, ...lans.offeredLans];
-  const accept = (family: Family, match: string): string[] =>
-    formatUniqueSubnets(allowed.filter(({ address }) => ipFamily(address) === family)).map(
-      (network) => `${match} ${network} accept`,
-    );
+  const { bridgeMac, lans } = input;
+  const accept = (family: Family, field: string): string[] =>
+    matchOpenNetworks(family, field, input).map((match) => `${match} accept`);
   return {
     prerouting: {
       // Run before br_netfilter (priority 0), which invokes the IP prerouting hook.
       hook: 'type filter hook prerouting priority -100; policy accept;',
       rules: [
-        // The kernel only routes frames that are addressed to the host itself (packet type 0).
-        'meta pkttype != 0 accept',
         ...renderAttachedMarkRules(lans.attachedPorts ?? [], lans.remoteLans ?? []),
         ...accept(4, 'ip daddr'),
         ...accept(6, 'ip6 daddr'),
-        `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
+        `iifname != "${OVERLAY_INTERFACE_NAME_PREFIX}*" goto from-local-port`,
+        // The kernel only routes frames that are addressed to the host itself (packet type 0).
+        'meta pkttype != 0 goto record-flow',
         // The kernel also routes frames that are addressed to the bridge port's MAC address instead
         // of the bridge's. Drop these frames, because the forward chain would mistake them for
         // bridged traffic and accept them.
         `ether daddr != ${bridgeMac} counter drop`,
         `meta mark set ${TRANSIT_MARK}`,
+      ],
+    },
+    'record-flow': {
+      rules: [
+        ...Object.entries(ON_LINK_NETWORKS).map(
+          ([ip, networks]) => `${ip} daddr { ${networks.join(', ')} } accept`,
+        ),
+        // A workload would strip both tags, but these rules cannot see the packet behind them.
+        `${HAS_STACKED_PRIORITY_TAG} counter drop`,
+        // Unlike `ether type`, `meta protocol` also matches a packet behind one VLAN tag.
+        'meta protocol ip update @remote-flows4 { ip saddr . ip daddr } accept',
+        'meta protocol ip6 update @remote-flows6 { ip6 saddr . ip6 daddr } accept',
+        // The update fails if the set is full.
+        'meta protocol { ip, ip6 } counter drop',
+      ],
+    },
+    'from-local-port': {
+      rules: [
+        'meta pkttype 0 goto drop-remote-flows',
+        // A workload may route to a subnet behind another workload, but not into a container
+        // engine's network.
+        `iifname "veth*" iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" goto drop-remote-flows`,
+      ],
+    },
+    'drop-remote-flows': {
+      rules: [
+        'meta protocol ip ip saddr . ip daddr @remote-flows4 counter drop',
+        'meta protocol ip6 ip6 saddr . ip6 daddr @remote-flows6 counter drop',
       ],
     },
     // Linux answers ARP for all of its addresses, and `weave ping` takes an answer for success.
@@ -133,15 +191,10 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
   const { isGenuineReply, isSuspectReply } = renderForeignSource(input);
   const internet = family === 4 ? `!= ${NON_PUBLIC_SET}` : '2000::/3';
   const exit = lans.isExitNode === true ? [internet] : [];
-  const offered = family === 4 ? formatUniqueSubnets(lans.offeredLans) : [];
-  const overlay = formatUniqueSubnets(
-    input.overlayCidrs.filter(({ address }) => ipFamily(address) === family),
-  );
   const attached = (lans.attachedNetworks ?? []).filter(
     ({ address }) => ipFamily(address) === family,
   );
   const ip = family === 4 ? 'ip' : 'ip6';
-  const networks = [...overlay, ...offered];
   return {
     prerouting: {
       hook: 'type filter hook prerouting priority -390; policy accept;',
@@ -171,7 +224,7 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
       rules: [
         // With br_netfilter, bridged frames also traverse the forward hook.
         `oifname "${bridge}" ether daddr != ${input.bridgeMac} accept`,
-        ...networks.map((network) => `${ip} daddr ${network} accept`),
+        ...matchOpenNetworks(family, `${ip} daddr`, input).map((match) => `${match} accept`),
         // Accept connections that DNAT has translated, because they go to a service that the
         // administrator has published on purpose. Examples are Docker's published ports, Kubernetes
         // Services, and the service import rules of Weave Net 2.
@@ -181,7 +234,7 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
         'counter drop',
       ],
     },
-    ...(!input.isKubernetesNode && hostAddressChains(ip, networks, exit, input)),
+    ...(!input.isKubernetesNode && hostAddressChains(family, exit, input)),
     ...clampMssChain(bridge),
     ...(family === 4 &&
       lans.hasEnabledForwarding === true && { [ENABLED_FORWARDING_CHAIN]: { rules: [] } }),
@@ -191,19 +244,19 @@ function ipChains(family: Family, input: TransitRulesInput): NftChains {
 /**
  * Returns the chains that close this host's other addresses, and the ports that are published on
  * them, to other hosts. They list what is open, so that a new address is closed from the start.
- * @param networks The overlay subnets and the offered LANs.
  * @param exit The public range if this host is an exit node.
  */
 function hostAddressChains(
-  ip: 'ip' | 'ip6',
-  networks: readonly string[],
+  family: Family,
   exit: readonly string[],
   input: TransitRulesInput,
 ): NftChains {
   const { bridge, bridgeMac, usesConntrack } = input;
+  const ip = family === 4 ? 'ip' : 'ip6';
   const { setFlag, isGenuineReply, isSuspectReply } = renderForeignSource(input);
   const filterBy = (destination: string): string[] => [
-    ...[...networks, ...exit, ...ON_LINK_NETWORKS[ip]].map((to) => `${destination} ${to} accept`),
+    ...matchOpenNetworks(family, destination, input).map((match) => `${match} accept`),
+    ...[...exit, ...ON_LINK_NETWORKS[ip]].map((to) => `${destination} ${to} accept`),
     // Frames to other MAC addresses can reach the host too, but their senders are not recorded.
     `ether daddr ${bridgeMac} ether saddr != @remote-senders accept`,
     'counter drop',
@@ -230,7 +283,10 @@ function hostAddressChains(
         ],
       },
       'check-source': {
-        rules: [...networks.map((network) => `${ip} saddr ${network} return`), setFlag],
+        rules: [
+          ...matchOpenNetworks(family, `${ip} saddr`, input).map((match) => `${match} return`),
+          setFlag,
+        ],
       },
       published: { rules: filterBy(`ct original ${ip} daddr`) },
     }),

@@ -5,7 +5,7 @@
  * features/rules/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
  */
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import type { NftChains, NftSets } from './nft-table-spec.js';
+import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.js';
 
 export interface UnmasqueradedLan {
   readonly network: Cidr;
@@ -31,9 +31,7 @@ const LOCAL_TRANSIT_MARK = 0x10;
  */
 export const LAN_SENDERS_SET = 'lan-senders';
 export const LAN_SENDERS_SETS: NftSets = {
-  [LAN_SENDERS_SET]: {
-    declaration: 'type ipv4_addr; flags dynamic, timeout; timeout 3s; size 1024;',
-  },
+  [LAN_SENDERS_SET]: dynamicSet('ipv4_addr', '3s', 1024),
 };
 
 /** Returns the nftables expressions that match the packets from and to each served LAN. */

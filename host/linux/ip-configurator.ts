@@ -27,7 +27,8 @@ import {
   type RouteState,
 } from './link-state.js';
 import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
-import { syncLanRoutes, syncReplyRoutes } from './policy-routing.js';
+import { syncOverlayRoutes } from './overlay-routes.js';
+import { syncLanRoutes } from './policy-routing.js';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
 
 /**
@@ -65,7 +66,7 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0) {
     routes: readRoutes,
     egressDevice: readEgressDevice,
     pinMtu: setFixedBridgeMtu,
-    syncReplyRoutes,
+    syncOverlayRoutes,
     syncLanRoutes,
     /**
      * Installs routing rules that keep the mesh's own traffic off the overlay. Call this at startup

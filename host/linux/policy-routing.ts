@@ -10,6 +10,7 @@ import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
+  OVERLAY_ROUTING_TABLE,
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
@@ -21,7 +22,6 @@ import {
   formatCidr,
   type Ip,
   ipFamily,
-  networkOf,
   parseCidr,
 } from '../../lib/core/ip.js';
 import { Errno } from '../../lib/sys/libc.js';
@@ -45,8 +45,8 @@ export const POLICY_ROUTING = {
   containers: { priority: 32_759, tables: [CONTAINER_ROUTING_TABLE] },
   lan: { priority: 32_760, tables: [LAN_ROUTING_TABLE] },
   exit: { priority: 32_761, tables: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE] },
-  /** Four priorities. Three of the rules look up the main table. */
-  reply: { priority: 32_762, tables: [REPLY_ROUTING_TABLE] },
+  /** Five priorities, of which the first is shared. Some of the rules look up the main table. */
+  overlay: { priority: 32_761, tables: [OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE] },
 } as const;
 
 type RoutingPurpose = keyof typeof POLICY_ROUTING;
@@ -72,7 +72,7 @@ export const ANY_ADDRESS: Readonly<Record<Family, Cidr>> = {
  * A routing rule with this source (0.0.0.0) matches new outgoing connections, because the kernel
  * looks up a connection's route before it chooses a source address.
  */
-const NO_SOURCE = parseCidr('0.0.0.0/32');
+export const NO_SOURCE = parseCidr('0.0.0.0/32');
 
 /** Creates a rule that matches all of a family's packets, unless `fields` restricts it. */
 export const createRoutingRule = (
@@ -106,7 +106,7 @@ export function syncPolicyRouting(
 }
 
 /** Returns whether the installed rules are exactly the given ones. Reads no routing table. */
-function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
+export function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
   const { missing, stale } = compareRules(netlink, spec);
   return missing.length + stale.length === 0;
 }
@@ -138,21 +138,20 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
 
 /**
  * Returns the installed rules of a purpose. A rule belongs to the purpose whose table it looks up.
- * The reply rules for the main table are recognised by their `protocol` attribute, or else by their
+ * The overlay's rules for the main table are recognised by their `protocol` attribute, or else by their
  * destination, because tools that save and restore rules may drop that attribute.
  */
 function readRules(netlink: RouteNetlink, purpose: RoutingPurpose, family: Family): RoutingRule[] {
   const all = netlink.rules(family);
   const tables: readonly number[] = POLICY_ROUTING[purpose].tables;
   const rules = all.filter(({ table }) => tables.includes(table));
-  if (purpose !== 'reply') return rules;
+  if (purpose !== 'overlay') return rules;
   const ranges = rules.map(({ destination }) => formatCidr(destination));
   const mainRules = all.filter(
-    ({ protocol, table, source, destination, suppressPrefixLength }) =>
+    ({ protocol, table, destination, isLocalOrigin }) =>
       table === RT_TABLE_MAIN &&
       (protocol === ROUTING_RULE_PROTOCOL_ID ||
-        (ranges.includes(formatCidr(destination)) &&
-          (source.prefixLength > 0 || suppressPrefixLength !== null))),
+        (ranges.includes(formatCidr(destination)) && isLocalOrigin)),
   );
   return [...mainRules, ...rules];
 }
@@ -253,8 +252,8 @@ const ruleKey = (rule: RoutingRule): string =>
     rule.destinationPorts,
   ]);
 
-const routeKey = ({ destination, interfaceIndex, gateway }: KernelRouteEntry): string =>
-  `${formatCidr(destination)} ${interfaceIndex} ${gateway}`;
+const routeKey = ({ destination, interfaceIndex, gateway, source }: KernelRouteEntry): string =>
+  `${formatCidr(destination)} ${interfaceIndex} ${gateway} ${source}`;
 
 /**
  * Replaces the routes to local containers. They apply only to new outgoing connections and to the
@@ -323,59 +322,3 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
       rules,
     });
   });
-
-// Keeps this host reachable by external clients whose addresses fall within the overlay range. Once
-// the host has an overlay address, it routes the whole range to the bridge. Replies to those
-// clients would be lost, which could lock out an administrator.
-//
-// With the routing rules below, the host uses the bridge only for connections that it initiates and
-// for packets from its overlay address. Replies from its other addresses use a separate table,
-// which holds a copy of the default route:
-//
-//    from 0.0.0.0 to RANGE            main      locally initiated connections
-//    from OVERLAY_ADDRESS to RANGE    main
-//    to RANGE, sent by this host      main      more specific routes only, such as a VPN's
-//    to RANGE, sent by this host      TABLE     default via …
-
-/**
- * Installs or removes the reply routing rules. Idempotent.
- * @param overlayAddress This host's overlay address, or null to remove the rules.
- * @param routesChanged Whether the default route may have changed since the last call. If not, the
- *   slow read of the routing table is skipped.
- * @throws {SysError} If a netlink request fails.
- */
-export const syncReplyRoutes = (
-  netns: NetnsHandle,
-  overlayAddress: Cidr | null,
-  routesChanged: boolean,
-): void =>
-  withNetlink(netns, (netlink) => {
-    const scope = { purpose: 'reply', families: [4] } as const;
-    const rules = overlayAddress === null ? [] : buildReplyRules(overlayAddress);
-    const needsDefaultRoute = overlayAddress !== null && routesChanged;
-    if (!needsDefaultRoute && hasExactRules(netlink, { ...scope, rules })) return;
-    const defaultRoute = netlink
-      .routes(4)
-      .find(
-        ({ destination, interfaceIndex }) => destination.prefixLength === 0 && interfaceIndex !== 0,
-      );
-    syncPolicyRouting(
-      netlink,
-      overlayAddress === null || defaultRoute === undefined
-        ? { ...scope, routes: {}, rules: [] }
-        : { ...scope, routes: { [REPLY_ROUTING_TABLE]: [defaultRoute] }, rules },
-    );
-  });
-
-function buildReplyRules(overlayAddress: Cidr): readonly RoutingRule[] {
-  const { address, prefixLength } = overlayAddress;
-  const destination = networkOf(overlayAddress);
-  return [
-    { table: RT_TABLE_MAIN, source: NO_SOURCE },
-    { table: RT_TABLE_MAIN, source: { address, prefixLength: 32 } },
-    { table: RT_TABLE_MAIN, isLocalOrigin: true, suppressPrefixLength: prefixLength },
-    { table: REPLY_ROUTING_TABLE, isLocalOrigin: true },
-  ].map((fields, i) =>
-    createRoutingRule(4, { ...fields, destination, priority: POLICY_ROUTING.reply.priority + i }),
-  );
-}

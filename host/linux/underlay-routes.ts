@@ -8,7 +8,6 @@ import {
   CONTAINER_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
-  REPLY_ROUTING_TABLE,
   UNDERLAY_ROUTING_TABLE,
 } from '../../lib/api/host-resource-names.js';
 import {
@@ -58,7 +57,7 @@ const LOOPBACK = 1;
 const KNOWN_TABLES = [
   ...BUILTIN_ROUTING_TABLE_IDS,
   CONTAINER_ROUTING_TABLE,
-  REPLY_ROUTING_TABLE,
+  ...POLICY_ROUTING.overlay.tables,
   UNDERLAY_ROUTING_TABLE,
 ];
 /**
@@ -102,7 +101,10 @@ export class UnderlayRouteManager {
   ): readonly KernelRouteEntry[] {
     const links = netlink.links();
     const overlay = overlayDevices(links, plan);
-    const all = netlink.routes(family).filter((route) => route.interfaceIndex !== 0);
+    // A remembered route can outlive its source address, and the kernel would then reject it.
+    const all = netlink
+      .routes(family)
+      .flatMap((route) => (route.interfaceIndex === 0 ? [] : { ...route, source: undefined }));
     const others = all.filter((route) => !overlay.has(route.interfaceIndex));
     const over = all.filter((route) => overlay.has(route.interfaceIndex));
     // Also copy the overlay subnet routes into the underlay routing table. That table is used for

@@ -9,7 +9,6 @@ import {
   formatEndpoint,
   getAddressBitLength,
   type Ip,
-  isIpv6,
   networkOf,
   toHostCidr,
 } from '../../lib/core/ip.js';
@@ -67,7 +66,7 @@ export class HostRouteManager {
     this.#update = health.watchOperation((reason) =>
       OPERATION_FAILED.create(
         'routes/policy routing',
-        `failed to install routing rules (${reason}), so this host may be unreachable for its peers, or for external clients with addresses in the overlay range`,
+        `failed to install routing rules (${reason}), so another route may divert overlay traffic, and this host may be unreachable for its peers`,
       ),
     );
   }
@@ -135,10 +134,10 @@ export class HostRouteManager {
     this.#update.attempt(() => this.#syncAll());
   }
 
-  /** Restores the reply rules, and repeats a check that failed. Call this every few seconds. */
+  /** Restores the overlay's rules, and repeats a check that failed. Call this every few seconds. */
   repair(): void {
     if (this.#update.hasFailed() && !this.#hasTooManyRoutes) this.check();
-    else this.#update.attempt(() => this.#syncReplyRoutes(false));
+    else this.#update.attempt(() => this.#syncOverlayRoutes(false));
   }
 
   #syncAll(): void {
@@ -148,15 +147,15 @@ export class HostRouteManager {
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
     const exposed = this.#exposedCidrs();
     this.#restore(exposed, all);
-    const parts = describeRoutesShadowingOverlay(exposed, foreign);
-    const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
-    this.#conflicts =
-      parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
     try {
       this.#syncUnderlayRoutes(exposed);
     } finally {
-      this.#syncReplyRoutes(true);
+      this.#syncOverlayRoutes(true);
     }
+    const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
+    const parts = describeRoutesShadowingOverlay(exposed, foreign, deviceTo);
+    this.#conflicts =
+      parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
   }
 
   /**
@@ -201,27 +200,19 @@ export class HostRouteManager {
     });
   }
 
-  /**
-   * Updates the routing rules that keep this host reachable by external clients whose addresses are
-   * in the overlay range.
-   *
-   * The rules are not installed if the user has run `weave expose`. The host may then be routing
-   * traffic for workloads, and the rules would mistake those workloads for external clients.
-   */
-  #syncReplyRoutes(routesChanged: boolean): void {
-    const { ip, netns } = this.#context;
-    const all = this.#exposures.list();
-    const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
-    // Reply routes are only needed for IPv4, because external clients never have addresses in the
-    // overlay's IPv6 prefix.
-    const cidrs = isWanted ? this.#exposures.cidrs() : [];
-    const address = cidrs.find((cidr) => !isIpv6(cidr.address)) ?? null;
-    try {
-      ip.syncReplyRoutes(netns.host, address, routesChanged);
-    } catch (error) {
-      // A failure to remove unneeded rules is harmless.
-      if (address !== null) throw error;
-    }
+  /** Keeps packets for the overlay on the bridge, without locking out other users of the range. */
+  #syncOverlayRoutes(routesChanged: boolean): void {
+    const { ip, netns, config } = this.#context;
+    const plan = {
+      bridge: this.#bridge,
+      addresses: this.#exposedCidrs(),
+      meshPort: config.port,
+      // After `weave expose`, the host may be routing traffic for workloads, and would mistake them
+      // for external clients.
+      repliesOverUplink:
+        !this.#hasTooManyRoutes && this.#exposures.list().every(({ automatic }) => automatic),
+    };
+    ip.syncOverlayRoutes(netns.host, plan, routesChanged);
   }
 
   /**

@@ -137,13 +137,15 @@ export function findConflictWithSupernetRoute(
 }
 
 /**
- * Returns a warning for each route that sends part of the overlay range to another interface. VPNs
- * and Wi-Fi networks can add such routes at any time.
+ * Returns a warning for each route that claims part of the overlay range for another interface. VPNs
+ * and Wi-Fi networks can add such routes at any time. ../linux/overlay-routes.ts overrides most.
  * @param exposed This host's overlay addresses.
+ * @param deviceTo Returns the egress interface for an address.
  */
 export function describeRoutesShadowingOverlay(
   exposed: readonly Cidr[],
   otherRoutes: readonly RouteState[],
+  deviceTo: (address: Ip) => string,
 ): Problem[] {
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
   return networks.flatMap(([shown, cidr]) =>
@@ -153,7 +155,11 @@ export function describeRoutesShadowingOverlay(
       .map(({ destination, device }) => {
         const range = formatRouteDestination(destination);
         const how = device === '' ? 'marked as unreachable' : `routed over "${device}"`;
-        const text = `${range} is part of the overlay network ${shown} but is ${how}, so this host cannot reach workloads in it`;
+        const isUsed = device === '' || deviceTo(destination.address) === device;
+        const effect = isUsed
+          ? 'cannot reach workloads in it'
+          : 'ignores that route, except for replies';
+        const text = `${range} is part of the overlay network ${shown} but is ${how}, so this host ${effect}`;
         return OVERLAY_SHADOWED.create(`routes/${range}`, text);
       }),
   );

@@ -79,10 +79,11 @@ export const DOCKER_PORT_NFT_TABLE = 'weave-docker-ports';
  */
 export const ROUTING_RULE_PROTOCOL_ID = 87;
 /**
- * ID of the policy routing table for reply traffic. The number is "WN" in ASCII. See
- * host/linux/policy-routing.ts.
+ * IDs of the routing tables for destinations in the overlay subnets. The first number is "WN" in
+ * ASCII. See host/linux/overlay-routes.ts.
  */
 export const REPLY_ROUTING_TABLE = 0x574e;
+export const OVERLAY_ROUTING_TABLE = 0x5753;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
 /** ID of the routing table for `weave route`. See host/linux/policy-routing.ts. */

@@ -140,7 +140,7 @@ export class RouterTakeOver {
    * exit, and waits for the lock on the state files. Call this once this process has done all
    * the work that does not need the final state.
    * @param linger Whether to ask the old router to keep forwarding after it has released the lock.
-   * @returns The old router if it is still forwarding, in which case the caller must stop it.
+   * @returns The old router if it is still waiting. The caller must then stop and release it.
    * @throws {WeaveError} With code `trial-failed` if the checks fail, `hand-over-refused` if the
    *   running router does not agree to exit, or `state-in-use` or `state-unwritable` if the lock
    *   cannot be acquired.
@@ -148,7 +148,7 @@ export class RouterTakeOver {
   async finish(checks: TakeOverChecks, { linger = false } = {}): Promise<LingeringRouter | null> {
     await this.#replaceRunningRouter(checks, linger);
     const { socketPath } = this.#options;
-    return linger && socketPath !== null ? await LingeringRouter.find(socketPath) : null;
+    return socketPath === null ? null : await LingeringRouter.find(socketPath);
   }
 
   async #replaceRunningRouter(checks: TakeOverChecks, linger: boolean): Promise<void> {

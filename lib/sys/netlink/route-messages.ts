@@ -18,6 +18,7 @@ export const ADDRESS_FAMILIES = { 4: 2, 6: 10 } as const;
 const RTA_DST = 1;
 const RTA_OIF = 4;
 const RTA_GATEWAY = 5;
+const RTA_PREFSRC = 7;
 const RTA_MULTIPATH = 9;
 const RTA_TABLE = 15;
 const RTA_IP_PROTO = 27;
@@ -64,6 +65,8 @@ export interface KernelRouteEntry {
   readonly interfaceIndex: number;
   /** The next hop, or null for a directly connected route. */
   readonly gateway: Ip | null;
+  /** The source address for new connections, as in `ip route add … src ADDRESS`. */
+  readonly source?: Ip | undefined;
   /** Whether a matching lookup continues with the next rule. `interfaceIndex` is then 0. */
   readonly isThrow?: boolean;
 }
@@ -133,10 +136,12 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
   const attributes = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES));
   if (attributes.get(RTA_TABLE)?.readUInt32LE(0) !== table) return [];
   const destination = cidrOf(family, attributes.get(RTA_DST), body.readUInt8(1));
+  const source = attributes.get(RTA_PREFSRC);
   const by = (interfaceIndex: number, gateway?: Buffer): KernelRouteEntry => ({
     destination,
     interfaceIndex,
     gateway: gateway === undefined ? null : ipFromBytes(gateway),
+    ...(source && { source: ipFromBytes(source) }),
   });
   // For IPv6, the kernel reports the loopback interface as the device of these two route types.
   if (body.readUInt8(7) === RTN_UNREACHABLE) return [by(0)];
@@ -229,6 +234,7 @@ export function buildRouteRequest(
     .attributeU32(RTA_TABLE, table);
   if (prefixLength > 0) writer.attribute(RTA_DST, ipBytes(address));
   if (gateway !== null) writer.attribute(RTA_GATEWAY, ipBytes(gateway));
+  if (route.source !== undefined) writer.attribute(RTA_PREFSRC, ipBytes(route.source));
   return interfaceIndex === 0 ? writer : writer.attributeU32(RTA_OIF, interfaceIndex);
 }
 

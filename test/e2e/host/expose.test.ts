@@ -551,12 +551,13 @@ test('an underlay client whose address is in the overlay range can still reach t
     await rig.ip('route', 'show', 'table', '22350'),
     /^default via 192\.0\.2\.3 dev eth0/,
   );
-  // Masquerading removes the rule, because forwarded workload traffic also has overlay source
+  // Masquerading removes the route, because forwarded workload traffic also has overlay source
   // addresses.
   await network.expose('10.32.0.5/12', { masquerade: true });
+  assert.match(await rig.ip('route', 'get', '10.40.0.7', 'from', '192.0.2.2'), /dev weave/);
+  await network.hide('10.32.0.5/12');
   assert.doesNotMatch(await rig.ip('rule'), /10\.32/);
   assert.match(await rig.ip('rule'), /from 198\.51\.100\.1 to 203/);
-  await network.hide('10.32.0.5/12');
   assert.equal(await calls(), true);
 });
 

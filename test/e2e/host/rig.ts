@@ -18,6 +18,7 @@ import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-i
 import { fake } from '../../support/context.js';
 import { newHealth, testEnv } from '../../support/env.js';
 import { type HostOverrides, hostNetworkContext } from '../../support/fakes/host-store.js';
+import { buildSysctlCommand, INHERITED_SYSCTLS } from '../../support/lab/stock-sysctls.js';
 import { generousTimeoutMs } from '../../support/wait.js';
 
 const execute = promisify(execFile);
@@ -82,6 +83,7 @@ export class HostFixture {
     await run('ip', 'netns', 'add', name);
     this.#netns.push(name);
     await run('ip', '-n', name, 'link', 'set', 'lo', 'up');
+    await run(...buildSysctlCommand(name, INHERITED_SYSCTLS));
     return name;
   }
 

@@ -15,6 +15,7 @@ import type { Lab } from '../../support/lab/lab.js';
 import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -92,6 +93,133 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     await h2.weaveOk('route', 'add', LAN);
     await reaches(attacker, PRINTER);
     assert.deepEqual(await reachable(), [PRINTER]);
+  },
+
+  "a forwarding workload does not lend its host's LAN to other hosts": async ({ h1, h2 }, lab) => {
+    const lan = printerBehind(lab, 'den', []);
+    const [nas, nas6, own] = ['172.22.0.9', 'fd22::9', '172.22.0.2'];
+    lab.addVethPair({ netns: lan.netns, device: 'h2' }, { netns: h2.netns, device: 'den' }, 1500);
+    lab.ip(lan.netns, [`addr add ${nas}/24 dev h2`, `addr add ${nas6}/64 dev h2`]);
+    lab.ip(h2.netns, [`addr add ${own}/24 dev den`, 'addr add fd22::2/64 dev den']);
+    const host = Member.of(h2, [IPP]);
+    const attacker = await Member.attach(h1, ['intruder']);
+    const idle = await Member.attach(h2, ['idle']);
+    // This container's default route is on a Docker bridge, where it has a neighbour.
+    const container = await Member.attach(h2, ['container']);
+    const sibling = lab.addNetns('sibling');
+    lab.ip(h2.netns, ['link add br-app up type bridge', 'addr add 172.18.0.1/24 dev br-app']);
+    for (const [id, netns] of [
+      [2, container.netns],
+      [3, sibling],
+    ] as const) {
+      lab.addVethPair({ netns: h2.netns, device: `veth${id}` }, { netns, device: 'eth0' }, 1500);
+      lab.ip(h2.netns, [`link set veth${id} master br-app`]);
+      lab.ip(netns, [
+        `addr add 172.18.0.${id}/24 dev eth0`,
+        'route replace default via 172.18.0.1',
+      ]);
+    }
+    const database = new NamespaceSockets(lab, sibling, [IPP], 'eth0');
+    lab.ip(idle.netns, [
+      `route replace default via ${host.ipv4}`,
+      `route add ${nas6} via ${host.ipv6}`,
+    ]);
+    for (const { netns } of [h2, idle]) lab.sysctl(netns, 'net/ipv6/conf/all/forwarding', '1');
+    const servers = [lan, host, database];
+    const targets = [nas, own, '172.18.0.3'];
+    const routeVia = ({ ipv4 }: Member) =>
+      lab.ip(attacker.netns, [`route replace 172.16.0.0/12 via ${ipv4}`]);
+    lab.ip(attacker.netns, [`route add ${nas6} via ${idle.ipv6}`]);
+
+    for (const isFiltered of ['0', '1']) {
+      lab.sysctl(h2.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
+      for (const address of [nas, nas6, own]) await reaches(idle, address);
+      for (const pivot of [idle, container]) {
+        routeVia(pivot);
+        const answers = await Promise.all(
+          [...targets, nas6].map((to) => attacker.reaches(to, IPP)),
+        );
+        assert.ok(!answers.includes(true), `${answers}`);
+        for (const from of [attacker.ipv4, '10.36.0.250', '172.18.0.7', '203.0.113.1']) {
+          for (const to of targets) {
+            const datagram = udp({ from, to }, [IPP, IPP], Buffer.from(`pivot ${from} ${to}`));
+            const packet = ipv4({ from, to }, Protocol.udp, datagram);
+            const macs = { from: attacker.mac, to: pivot.mac };
+            for (const tags of [[0, 0], [0], []])
+              attacker.sendFrame(ethernet(macs, EtherType.ipv4, packet, tags));
+          }
+        }
+      }
+      attacker.send(nas6, IPP, 'pivot over IPv6');
+      attacker.send(host.ipv4, IPP, `last ${isFiltered}`);
+      await waitFor('the last datagram', 5000, () => host.heard.has(`last ${isFiltered}`));
+      // The attack does not cost the workloads their own access.
+      await reaches(idle, nas);
+      await reaches(container, '172.18.0.3');
+      const heard = servers.flatMap((server) => [...server.heard]);
+      assert.deepEqual(
+        heard.filter((text) => text.startsWith('pivot')),
+        [],
+      );
+    }
+
+    // A subnet behind a workload, a floating address and deliberate masquerading keep working.
+    const behind = lab.addNetns('behind');
+    lab.addVethPair({ netns: idle.netns, device: 'vpn' }, { netns: behind, device: 'eth0' }, 1500);
+    lab.ip(idle.netns, ['addr add 172.23.0.1/24 dev vpn', 'addr add 10.36.0.251/24 dev ethwe']);
+    lab.ip(behind, ['addr add 172.23.0.2/24 dev eth0', 'route add default via 172.23.0.1']);
+    new NamespaceSockets(lab, behind, [IPP], 'eth0');
+    routeVia(idle);
+    await reaches(attacker, '172.23.0.2');
+    lab.ip(idle.netns, [`route add ${nas} via ${host.ipv4} src 10.36.0.251`]);
+    await reaches(idle, nas);
+    lab.nft(
+      idle.netns,
+      'table ip nat { chain out { type nat hook postrouting priority 100; masquerade; }; }',
+    );
+    await reaches(attacker, nas);
+    lab.ip(h2.netns, ['link del br-app', 'link del den']);
+    lab.sysctl(h2.netns, 'net/ipv6/conf/all/forwarding', '0');
+  },
+
+  'an exit node does not open ports that are published on loopback': async (
+    { h1, h2, office },
+    lab,
+  ) => {
+    // This is what `docker run -p 127.0.0.1:5432:631` does.
+    lab.nft(
+      h2.netns,
+      `table ip engine { chain in {
+        type nat hook prerouting priority -100
+        ip daddr { 127.0.0.1, 240.0.0.1, 203.0.113.5 } udp dport 5432 dnat to ${PRINTER}:${IPP}
+      }; }`,
+    );
+    await h2.weaveOk('route', 'add', 'default');
+    const remote = await Member.attach(h1, ['remote']);
+    const local = await Member.attach(h2, ['local']);
+    const { mac } = Member.of(h2);
+    const send = (sender: Member, to: string, text: string): void => {
+      const ends = { from: sender.ipv4, to };
+      const packet = ipv4(ends, Protocol.udp, udp(ends, [IPP, 5432], Buffer.from(text)));
+      sender.sendFrame(ethernet({ from: sender.mac, to: mac }, EtherType.ipv4, packet));
+    };
+    for (const isFiltered of ['0', '1']) {
+      lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', '0');
+      lab.sysctl(h2.netns, 'net/bridge/bridge-nf-call-iptables', isFiltered);
+      await waitFor('the port on the public address', 15_000, () => {
+        send(local, '127.0.0.1', 'private: from a local workload');
+        for (const to of ['127.0.0.1', '240.0.0.1']) send(remote, to, `private: ${to}`);
+        send(remote, '203.0.113.5', `public ${isFiltered}`);
+        return office.heard.has(`public ${isFiltered}`);
+      });
+      assert.deepEqual(
+        [...office.heard].filter((text) => text.startsWith('private')),
+        [],
+      );
+    }
+    lab.sysctl(h1.netns, 'net/bridge/bridge-nf-call-iptables', '1');
+    await h2.weaveOk('route', 'remove', 'default');
+    lab.nft(h2.netns, 'delete table ip engine');
   },
 
   'disabled IP forwarding is reported, and the printed fix works': async (fixture) => {

@@ -9,6 +9,7 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import { formatStatusSummary } from '../../../cli/status-summary.js';
 import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
@@ -126,6 +127,46 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     targets,
   }) => expectClosed(outsider, targets),
 
+  'an outsider neither attracts overlay traffic with a route, nor finds the host by ARP': async (
+    fixture,
+    lab,
+  ) => {
+    const { h1, host, far, outsider } = fixture;
+    const routes = [`${far.ipv4} via 172.21.1.2 proto dhcp`, `${far.ipv6} via fd21:1::2 proto ra`];
+    const addresses = [far.ipv4, far.ipv6].map((address) => `${address} dev lo`);
+    lab.ip(
+      outsider.netns,
+      addresses.map((address) => `addr add ${address}`),
+    );
+    lab.ip(
+      h1.netns,
+      routes.map((route) => `route add ${route}`),
+    );
+    for (const address of [far.ipv4, far.ipv6]) {
+      const text = `secret for ${address}`;
+      host.send(address, IPP, text);
+      await waitFor('the datagram', 5000, () => far.heard.has(text) || outsider.heard.has(text));
+      assert.ok(!outsider.heard.has(text), text);
+    }
+    await waitFor('the warning', 15_000, async () =>
+      /ignores that route/.test(await readSummary(h1)),
+    );
+    lab.ip(
+      h1.netns,
+      routes.map((route) => `route del ${route}`),
+    );
+    lab.ip(
+      outsider.netns,
+      addresses.map((address) => `addr del ${address}`),
+    );
+
+    lab.ip(outsider.netns, [`route add ${host.ipv4} dev eth0`]);
+    await expectClosed(outsider, [[host, host.ipv4]]);
+    const { stdout } = await lab.exec(outsider.netns, ['ip', 'neighbour', 'show', host.ipv4]);
+    assert.match(stdout, /INCOMPLETE|FAILED/);
+    lab.ip(outsider.netns, [`route del ${host.ipv4}`]);
+  },
+
   "a host's other addresses are open to other hosts only as a route": async (fixture, lab) => {
     const { h1, h2, host, near, far, outsider } = fixture;
     const lanAddress = '172.21.1.1';
@@ -231,6 +272,19 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
         await expectOpen(near, far.ipv4);
       }
       await shell('for n in 1 2 3 4 5; do nft flush ruleset; sleep 0.$n; done');
+      await expectOpen(near, far.ipv4);
+      // The guard passes from the old router to the new one.
+      const old = h1.router;
+      const logged = readFileSync(old?.logPath ?? '').length;
+      const args = [...NAMED_ARGS, '--take-over'];
+      const successor = h1.spawnRouter({ args, password: PASSWORD });
+      const log = (): string => readFileSync(successor.logPath).toString('utf8', logged);
+      await waitFor('the take-over', 60_000, () => log().includes('released the state lock'), 5);
+      successor.kill('SIGSTOP');
+      await shell('nft flush ruleset');
+      await expectClosed(near, guarded);
+      successor.kill('SIGCONT');
+      await old?.ended;
       await expectOpen(near, far.ipv4);
       const leaks = [...targets, ...guarded].filter(([server]) => server.heard.has('leak'));
       assert.deepEqual(

@@ -13,10 +13,11 @@ import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../../lib/api/status-report.js';
 import { listCandidateApiAddresses } from '../../../lib/api/transport.js';
 import { formatEndpoint, parseIp } from '../../../lib/core/ip.js';
-import type { RunResult } from '../shell.js';
+import { type RunResult, runSync } from '../shell.js';
 import { FINE_INTERVAL_MS, generousTimeoutMs, waitFor } from '../wait.js';
 import { asService } from './as-service.js';
 import type { BackgroundProcess, Lab } from './lab.js';
+import { buildSysctlCommand, getHostSysctls } from './stock-sysctls.js';
 import { nftMatch } from './underlay.js';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
@@ -147,6 +148,7 @@ export class Host {
     this.socketPath = join(this.folder, 'weave.sock');
     this.kind = kind;
     mkdirSync(this.folder, { mode: 0o700 });
+    runSync(buildSysctlCommand(netns, getHostSysctls(index)));
   }
 
   /** Formats the host's underlay address and the given port as an endpoint. */

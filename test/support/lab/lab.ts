@@ -17,6 +17,7 @@ import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
 import { CRASH_SIGNALS, reportCrash, reportLoggedCrashes } from './crashes.js';
+import { buildSysctlCommand, INHERITED_SYSCTLS } from './stock-sysctls.js';
 
 const NETNS_FOLDER = '/run/netns';
 const LEFTOVER = /^wt(\d+)-/;
@@ -121,8 +122,8 @@ export class Lab {
     runSync(['ip', 'netns', 'add', name]);
     this.ip(name, ['link set lo up']);
     // Disable DAD, which delays new IPv6 addresses by a second, and ignore router advertisements.
-    this.sysctl(name, 'net/ipv6/conf/default/accept_dad', '0');
-    this.sysctl(name, 'net/ipv6/conf/all/accept_ra', '0');
+    const ipv6 = { 'net/ipv6/conf/default/accept_dad': '0', 'net/ipv6/conf/all/accept_ra': '0' };
+    runSync(buildSysctlCommand(name, { ...INHERITED_SYSCTLS, ...ipv6 }));
     return name;
   }
 

@@ -108,6 +108,59 @@ function hostWithOverlay(t: TestContext) {
   return netns;
 }
 
+const OVERLAY_PLAN = {
+  bridge: 'br0',
+  addresses: [parseCidr('10.2.0.1/16')],
+  meshPort: 6783,
+  repliesOverUplink: true,
+};
+
+test('no route in the main table takes packets for the overlay off the bridge, except to a LAN', (t) => {
+  if (!requireNetns(t)) return;
+  const netns = hostWithOverlay(t);
+  const host = handle(netns.path);
+  const ip = createIpConfigurator(host);
+  const run = (command: string): string => netns.ip(...command.split(' '));
+  sysctl(netns.name, 'net.ipv4.ip_forward', '1');
+  run('addr add 10.3.0.1/16 dev br0');
+  run('addr add fd00:2::1/64 dev br0 nodad');
+  const addresses = ['10.2.0.1/16', '10.3.0.1/16', 'fd00:2::1/64'].map(parseCidr);
+  const plan = { ...OVERLAY_PLAN, addresses };
+  ip.syncOverlayRoutes(host, plan, true);
+  run('route add 10.2.0.9 via 198.51.100.66 proto dhcp');
+  run('route add 10.2.1.0/24 dev eth0 proto dhcp');
+  run('route replace 10.3.0.0/16 via 198.51.100.66');
+  run('route add fd00:2::9 dev eth0 proto ra');
+  const expectBridge = (): void => {
+    assert.match(run('route get 10.2.0.9'), /dev br0 .*src 10\.2\.0\.1 /);
+    assert.match(run('route get 10.3.0.9'), /dev br0 .*src 10\.3\.0\.1 /);
+    for (const lookup of [
+      '10.2.1.9',
+      '10.2.0.9 from 10.2.0.1',
+      '10.2.0.9 from 203.0.113.1 iif eth0',
+      'fd00:2::9',
+    ])
+      assert.match(run(`route get ${lookup}`), /dev br0/, lookup);
+  };
+  // The rules work before the router has noticed the routes, and afterwards.
+  expectBridge();
+  run('addr add 10.2.7.1/24 dev eth0');
+  run('route add 10.2.7.128/25 via 198.51.100.66');
+  run('route add 10.2.8.0/24 via 10.2.0.2');
+  ip.syncOverlayRoutes(host, plan, true);
+  expectBridge();
+  assert.match(run('route get 10.2.7.200'), /^10\.2\.7\.200 dev eth0/, "the host's own LAN");
+  assert.match(run('route get 10.2.8.9'), /via 10\.2\.0\.2 dev br0/, 'a routed subnet');
+  assert.match(run('route get 10.2.1.9 from 198.51.100.1'), /dev eth0/, 'a reply');
+  assert.match(run('route get 10.2.1.9 ipproto tcp dport 6783'), /dev eth0/, 'a peer');
+  // The source of new connections follows the host's address.
+  sysctl(netns.name, 'net.ipv4.conf.br0.promote_secondaries', '1');
+  run('addr add 10.2.0.5/16 dev br0');
+  run('addr del 10.2.0.1/16 dev br0');
+  ip.syncOverlayRoutes(host, { ...plan, addresses: [parseCidr('10.2.0.5/16')] }, true);
+  assert.match(run('route get 10.2.0.9'), /dev br0 .*src 10\.2\.0\.5 /);
+});
+
 test('policy routing keeps router-to-router traffic on the underlay without changing unrelated rules', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
@@ -115,12 +168,11 @@ test('policy routing keeps router-to-router traffic on the underlay without chan
   const ip = createIpConfigurator(host);
   // Users add such a rule when a VPN's rules would otherwise capture the overlay subnet.
   netns.ip('rule', 'add', 'to', '10.2.0.0/16', 'lookup', 'main', 'priority', '100');
-  const own = parseCidr('10.2.0.1/16');
-  ip.syncReplyRoutes(host, own, true);
-  ip.syncReplyRoutes(host, own, true);
+  ip.syncOverlayRoutes(host, OVERLAY_PLAN, true);
+  ip.syncOverlayRoutes(host, OVERLAY_PLAN, true);
   assert.match(netns.ip('rule'), /^100:\tfrom all to 10\.2\.0\.0\/16 lookup main/m);
   assert.match(netns.ip('rule'), /lookup 22350/);
-  ip.syncReplyRoutes(host, null, true);
+  ip.syncOverlayRoutes(host, { ...OVERLAY_PLAN, addresses: [] }, true);
   netns.ip('rule', 'del', 'priority', '100');
 
   const ports = { meshPort: 6783, peerPorts: [7000, 6783] };
@@ -171,7 +223,7 @@ test('replaces the underlay rule for one peer with a rule for its port, and remo
   };
   const route = { destination: parseCidr('192.168.1.0/24'), device: '', gateway: null };
   ip.syncLanRoutes(host, { routes: [route], sources: plan.overlayNetworks });
-  ip.syncReplyRoutes(host, parseCidr('10.2.0.1/16'), true);
+  ip.syncOverlayRoutes(host, OVERLAY_PLAN, true);
   // A route in this table shows that the host uses an exit node.
   netns.ip('route', 'add', 'unreachable', 'default', 'table', '22353');
   ip.syncUnderlayRoutes(host, plan);

@@ -14,13 +14,14 @@ const LONG_LIMIT_MS = 60_000;
 const SHORT_LIMIT_MS = 300;
 
 /** Starts an old router's side of a take-over, and waits until it has released the state lock. */
-async function startLingering(t: TestContext, limitMs: number) {
+async function startLingering(t: TestContext, limitMs: number, keepsForwarding = true) {
   const folder = mkdtempSync(join(tmpdir(), 'linger-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'weave.sock');
   const steps = new Set<string>();
   const linger = new Linger(silentLogger);
-  linger.enable(path);
+  const removeFlushGuard = async () => void steps.add('guard removed');
+  linger.beginHandOver({ controlSocketPath: path, keepsForwarding, removeFlushGuard });
   linger.postpone(async () => {
     await sleep(20);
     steps.add('data plane closed');
@@ -43,8 +44,11 @@ test('during a take-over, the old router keeps forwarding until the new router h
   steps.add('state loaded');
   await old.stop();
   steps.add('data plane opened');
+  setTimeout(() => steps.add('new guard installed'), 50);
+  await old.release(() => steps.has('new guard installed'));
   await ended;
   const expected = ['lock released', 'state loaded', 'data plane closed', 'data plane opened'];
+  expected.push('new guard installed', 'guard removed');
   assert.deepEqual([...steps], expected);
   assert.equal(linger.isAbandoned, false);
   assert.equal(await LingeringRouter.find(path), null);
@@ -65,6 +69,13 @@ test('a take-over is aborted if the new router does not connect before the timeo
   assert.equal(linger.isAbandoned, true);
 });
 
+test('a router that has stopped forwarding does not resume if the new one never connects', async (t) => {
+  const { linger, steps, ended } = await startLingering(t, SHORT_LIMIT_MS, false);
+  await ended;
+  assert.equal(linger.isAbandoned, false);
+  assert.ok(steps.has('guard removed'));
+});
+
 test('a new router that has connected can still complete the take-over after the timeout', async (t) => {
   const { path, steps, linger, ended } = await startLingering(t, SHORT_LIMIT_MS);
   const old = await LingeringRouter.find(path);
@@ -73,4 +84,5 @@ test('a new router that has connected can still complete the take-over after the
   assert.ok(steps.has('data plane closed'));
   assert.equal(linger.isAbandoned, false);
   await old.stop();
+  await old.release(() => true);
 });
