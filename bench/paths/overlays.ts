@@ -30,7 +30,6 @@ export async function startWeave(network: PathNetwork, cipher: string): Promise<
     await host.startRouter({
       password: PASSWORD,
       args: ['--cipher', cipher],
-      env: { WEAVE_LANES: 'auto' },
       peers: host === server ? [] : [server.address],
     });
     await host.weaveOk('expose', `${endpointOf(host).address}/24`);

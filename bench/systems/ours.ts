@@ -128,11 +128,8 @@ async function startVariant(
   const [h1, h2] = hosts;
   const args = ['--mtu', `${network.workloadMtu}`, ...flags];
   const password = variant.cipher === 'none' ? {} : { password: PASSWORD };
-  // Use the production default for the number of lanes (additional data plane threads). The test
-  // harness would otherwise disable them.
-  const env = { WEAVE_LANES: 'auto' };
-  await h1.startRouter({ args, env, ...password });
-  await h2.startRouter({ args, env, ...password, peers: [h1.address] });
+  await h1.startRouter({ args, ...password });
+  await h2.startRouter({ args, ...password, peers: [h1.address] });
   await h1.waitEstablished(h2);
   // The router reports the cipher together with the path MTU, shortly after the connection is
   // established.

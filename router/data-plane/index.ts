@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
-import { getDefaultLaneCount, type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
+import { type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
 import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-messages.js';
@@ -154,8 +154,7 @@ function startThreads(context: DataPlaneContext) {
   const { localPeer, config, hasPassword, scope, linger, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
-  const wanted = hasPassword ? (config.lanes ?? getDefaultLaneCount()) : 0;
-  const count = Math.min(wanted, config.maxLanes);
+  const count = hasPassword ? config.lanes : 0;
   const steering = count === 0 ? null : openSteering(context);
   const options = {
     localPeer,

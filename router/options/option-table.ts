@@ -20,7 +20,11 @@ import {
 import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
 import { ConfigError } from '../../lib/core/errors.js';
 import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
-import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
+import {
+  DEFAULT_CONNECTION_LIMIT,
+  DEFAULT_FULL_MESH_LIMIT,
+  MAX_LANES,
+} from '../../lib/core/limits.js';
 import type { ListenAddress } from '../../lib/core/listen-address.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import { countLanePorts, DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
@@ -284,9 +288,9 @@ const dataPath = {
     'WEAVE_FORCE_TCP',
   ),
   lanes: valueOption(
-    enumOptionSchema(['auto', '0', '1', '2', '3']),
-    'number of extra threads for encrypted traffic: 0 to 3, or auto (1 thread on hosts with 8+ cores, 3 with 16+ cores)',
-    'auto',
+    integerRangeSchema(0, MAX_LANES),
+    'experimental: number of extra threads for encrypted traffic, from 0 to 3',
+    '0',
     'WEAVE_LANES',
   ),
   disable: valueOption(

@@ -98,8 +98,7 @@ function buildConfig(
     /** The optional data plane features that the user turned off with `--disable`. */
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
-    lanes: values.lanes === 'auto' ? null : Number(values.lanes),
-    maxLanes: countAvailableLanes(values),
+    lanes: Math.min(values.lanes, countAvailableLanes(values)),
     /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     /** The hosts whose traffic must travel over TCP: nicknames, peer names or `all`. */

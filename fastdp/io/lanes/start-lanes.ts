@@ -3,24 +3,13 @@
  * when a queue closes. Lanes therefore open their queues one after another, and if one lane stops,
  * all lanes must stop.
  */
-import { availableParallelism } from 'node:os';
 import { errorText } from '../../../lib/core/errors.js';
-import { MAX_LANES } from '../../../lib/core/limits.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
 import { SleeveTransport } from '../sleeve-transport.js';
 import type { TapQueueSteering } from '../tap-queue-steering.js';
 import type { DataPlaneThreadOptions } from '../thread-messages.js';
 import { LaneTransport } from './lane-transport.js';
-
-/**
- * Returns the default number of lanes for this host's CPU count. Each lane uses about 18 MB and
- * competes with workloads for CPU.
- */
-export function getDefaultLaneCount(): number {
-  const cores = availableParallelism();
-  return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;
-}
 
 export interface StartLanesDeps {
   /** The primary data plane. It must use the same options and TAP queue steering as the lanes. */

@@ -1,5 +1,5 @@
 /**
- * Tests forwarding lanes, which are enabled explicitly regardless of the core count. The subtests
+ * Tests forwarding lanes, which are off unless `--lanes` is set. The subtests
  * run in order on the same hosts.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2        h1 and h2 have three lanes,

@@ -161,7 +161,6 @@ export class Host {
       label: this.label,
       cwd: this.folder,
       isRouter: true,
-      // Fix the number of lanes, so that tests don't depend on the CPU count.
       env: {
         CHECKPOINT_DISABLE: '1',
         WEAVE_LANES: process.env['WEAVE_LANES'] ?? '0',

@@ -78,8 +78,7 @@ test('uses the default configuration when no options are given', () => {
     discovery: true,
     mapsPorts: true,
     lanDiscovery: false,
-    lanes: null,
-    maxLanes: 3,
+    lanes: 0,
     exposesItself: true,
     noMasqLocal: false,
     expectNpc: false,
@@ -247,9 +246,9 @@ test('parses and validates the DNS options', () => {
 });
 
 test('the number of data plane threads is reduced if their ports would collide with the DNS port or exceed 65535', () => {
-  const most = (...argv: string[]): number => loaded(argv).config.maxLanes;
+  const most = (...argv: string[]): number => loaded(['--lanes=3', ...argv]).config.lanes;
   assert.deepEqual([most(), most('--dns-listen-address=:6805'), most('--port=65513')], [3, 1, 2]);
-  assert.equal(loaded([], { files: { [YAML]: 'lanes: 0\n' } }).config.lanes, 0);
+  assert.equal(loaded([], { files: { [YAML]: 'lanes: 1\n' } }).config.lanes, 1);
 });
 
 test('data plane features can be disabled on the command line, in the environment or in the config file', () => {
