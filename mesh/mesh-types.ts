@@ -54,9 +54,11 @@ export interface MeshOptions {
   readonly forceTcp?: readonly string[];
   /**
    * Returns whether an IP address is in the overlay network. Such addresses are never used to
-   * connect to a peer.
+   * connect to a peer, unless the user configured them or `mayOverlapUnderlay` is set.
    */
   readonly isOverlayAddress?: ((ip: Ip) => boolean) | undefined;
+  /** Whether hosts may have underlay addresses in the overlay's range, and be dialled there. */
+  readonly mayOverlapUnderlay?: boolean;
   /**
    * Lists the interface addresses to advertise, given the local addresses of sessions. By default,
    * only those are published.

@@ -204,7 +204,8 @@ export class Mesh {
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
     const onEvent = (event: MeshEvent): void => this.#dispatch(event, this.#nowMs);
-    const onAction = (action: MeshAction): void => void this.#actions.push(action);
+    const onAction = (action: MeshAction): void =>
+      action.type === 'dial' ? this.#dialOnce(action) : void this.#actions.push(action);
 
     // The replicated state: records and the peer table.
     const records = new RecordStore({
@@ -945,7 +946,13 @@ export class Mesh {
       return;
     const addresses = this.endpoints.takeProbeAddresses(nowMs);
     if (addresses.length > 0)
-      this.#actions.push({ type: 'dial', target: ADDRESS_PROBE_TARGET, addresses, direct: false });
+      this.#dialOnce({ type: 'dial', target: ADDRESS_PROBE_TARGET, addresses, direct: false });
+  }
+
+  /** Dials outside the dialer's schedule, unless the gate refuses. The caller has a timeout. */
+  #dialOnce(action: Extract<MeshAction, { type: 'dial' }>): void {
+    const addresses = this.#neighbours.dialer.admit(action.addresses, this.#nowMs);
+    if (addresses?.length) this.#actions.push({ ...action, addresses });
   }
 
   #forgetPeerIfGone(peer: PeerName): void {

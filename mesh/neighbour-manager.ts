@@ -58,13 +58,13 @@ export class NeighbourManager {
   readonly #forgottenBy = new Set<PeerName>();
 
   constructor(options: MeshOptions, deps: NeighbourManagerDeps) {
-    const { name: localPeer, port: ownPort, discovery, connLimit } = options;
+    const { name: localPeer, port: ownPort, discovery, connLimit, isOverlayAddress } = options;
     const { random, linkSelector, sessions, peerStates, nowMs } = deps;
     const { peers } = deps.topology;
     this.#localPeer = localPeer;
     this.#deps = deps;
     this.dialer = new Dialer(
-      { ownPort, discovery, connLimit },
+      { ownPort, discovery, connLimit, ...(!options.mayOverlapUnderlay && { isOverlayAddress }) },
       {
         random,
         meshState: () => ({

@@ -19,11 +19,14 @@ import type { PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { SessionTable } from '../peer/session-table.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
-import { findPrivatelyLinkedPeers, toDiallableAddress } from '../topology/link-address.js';
+import {
+  findPrivatelyLinkedPeers,
+  isValidRemote,
+  toDiallableAddress,
+} from '../topology/link-address.js';
 import type { PeerEntry } from '../topology/peer-entry.js';
 import {
   encodeNatCandidates,
-  isValidRemote,
   MAX_PORTS,
   type NatCandidate,
   readNatCandidates,

@@ -15,11 +15,9 @@ import {
   cidrContains,
   type Endpoint,
   formatEndpoint,
-  type Ip,
   ipBytes,
   ipFromBytes,
   isIpv6,
-  isLinkLocal,
   parseCidr,
 } from '../../lib/core/ip.js';
 
@@ -39,11 +37,6 @@ const MAX_CANDIDATES = 8;
 export const MAX_PORTS = 2;
 const OBSERVED = 1;
 const IPV6 = 2;
-
-/** Unspecified, loopback, multicast and reserved ranges, which never identify a remote host. */
-const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127', 'ff00::/8'].map(
-  parseCidr,
-);
 
 /**
  * Returns the endpoints that this host offers for hole punching.
@@ -90,14 +83,6 @@ export function readNatCandidates(reader: ByteReader): readonly NatCandidate[] {
     const ip = ipFromBytes(reader.bytes((flags & IPV6) === 0 ? 4 : 16));
     return { ip, port: reader.u16be(), isObserved: (flags & OBSERVED) !== 0 };
   });
-}
-
-export function isValidRemote(
-  { ip, port }: Endpoint,
-  isOverlayAddress: (ip: Ip) => boolean,
-): boolean {
-  const isNonUnicast = NON_UNICAST_RANGES.some((network) => cidrContains(network, ip));
-  return port > 0 && !isNonUnicast && !isLinkLocal({ address: ip }) && !isOverlayAddress(ip);
 }
 
 /**

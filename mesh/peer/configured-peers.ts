@@ -36,6 +36,7 @@ interface TargetIndex {
   readonly addressesByTarget: ReadonlyMap<string, readonly string[]>;
   /** Maps each `ip:port` address to the key of the dial target that it belongs to. */
   readonly targetByAddress: ReadonlyMap<string, string>;
+  readonly userAddresses: ReadonlySet<string>;
 }
 
 export class ConfiguredPeers {
@@ -99,6 +100,11 @@ export class ConfiguredPeers {
     return this.#getOrBuildIndex().addressesByTarget;
   }
 
+  /** Returns whether the user configured this `ip:port`, as opposed to LAN discovery. */
+  isUserAddress(address: string): boolean {
+    return this.#getOrBuildIndex().userAddresses.has(address);
+  }
+
   /** Returns the dial target key for an address, which is usually the address itself. */
   targetOf(address: string): string {
     return this.#getOrBuildIndex().targetByAddress.get(address) ?? address;
@@ -111,6 +117,7 @@ export class ConfiguredPeers {
 
   #makeIndex(): TargetIndex {
     const targetByAddress = new Map<string, string>();
+    const userAddresses = new Set<string>();
     const all = new Map<string, string[]>();
     const peers = [...this.#targetsByText.values()].map((item): ConfiguredPeer => {
       const port = item.port ?? this.#ownPort;
@@ -120,6 +127,7 @@ export class ConfiguredPeers {
       const target = targetByAddress.get(known ?? '') ?? addresses[0] ?? '';
       const others = all.get(target) ?? [];
       for (const address of addresses) {
+        if (!item.text.startsWith(LAN_TARGET_PREFIX)) userAddresses.add(address);
         if (targetByAddress.has(address)) continue;
         targetByAddress.set(address, target);
         others.push(address);
@@ -127,6 +135,6 @@ export class ConfiguredPeers {
       all.set(target, others);
       return { ...item, target };
     });
-    return { peers, addressesByTarget: all, targetByAddress };
+    return { peers, addressesByTarget: all, targetByAddress, userAddresses };
   }
 }

@@ -22,6 +22,7 @@ import { LRUCache } from 'lru-cache';
 import {
   type Endpoint,
   formatEndpoint,
+  type Ip,
   isPrivateAddress,
   parseEndpoint,
   parseEndpointIp,
@@ -29,8 +30,9 @@ import {
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { Random } from '../../lib/core/random.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { PeerPresence } from '../records/peer-presence-tracker.js';
-import { toDiallableAddress } from '../topology/link-address.js';
+import { isValidRemote, toDiallableAddress } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';
 import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
@@ -91,6 +93,11 @@ export const MAX_DISCOVERED_TARGETS = 4_096;
  */
 export const MAX_CONCURRENT_DISCOVERY_DIALS = 64;
 /**
+ * The rate limit on dialled addresses. It is above the ten attempts per second at which unreachable
+ * targets are retried, and the burst lets a host join a full mesh without waiting.
+ */
+const DIAL_RATE = { capacity: 128, refillMs: 70 };
+/**
  * Limits the CPU time spent on scanning the topology for addresses to dial. The minimum pause
  * between two scans, in milliseconds, is the number of links in the topology divided by this
  * constant. A scan takes up to one microsecond per link.
@@ -116,6 +123,7 @@ export interface DialerOptions {
   readonly discovery: boolean;
   /** Maximum number of inbound and outbound connections, or 0 for no limit. */
   readonly connLimit: number;
+  readonly isOverlayAddress?: ((ip: Ip) => boolean) | undefined;
 }
 
 /** The mesh state that the dialer depends on. */
@@ -205,6 +213,7 @@ export class Dialer {
   readonly #random: Random;
   readonly #meshState: () => DialerMeshState;
   readonly #configuredPeers: ConfiguredPeers;
+  readonly #rateLimit = new TokenBucket(DIAL_RATE, 0);
   readonly #knownNeighbours = new KnownNeighbours();
   /**
    * The configured peers that have left the network, by target key. They are still dialled, because
@@ -519,6 +528,29 @@ export class Dialer {
     return this.#actions.shift() ?? null;
   }
 
+  /**
+   * The gate that every outgoing TCP connection of the mesh passes. Returns those of a host's
+   * `ip:port` addresses that may be dialled, or null if the rate limit has been reached.
+   *
+   * Other hosts choose most addresses, so one member could otherwise make all routers probe their
+   * local services or flood third parties. Only addresses that the user configured are exempt.
+   *
+   * UDP probes get the same address check in `selectEndpoints`. Hole punching has its own rate
+   * limit, because both hosts must start at the same moment, so it cannot wait in a queue.
+   */
+  admit(addresses: readonly string[], nowMs: number): string[] | null {
+    const { isOverlayAddress = () => false } = this.#options;
+    let cost = 0;
+    const allowed = addresses.filter((address) => {
+      if (this.#configuredPeers.isUserAddress(address)) return true;
+      const endpoint = parseEndpoint(address);
+      if (endpoint === null || !isValidRemote(endpoint, isOverlayAddress)) return false;
+      cost++;
+      return true;
+    });
+    return this.#rateLimit.tryTake(nowMs, cost) ? allowed : null;
+  }
+
   /** Returns the status of all targets, sorted by address. */
   targets(): DialTargetStatus[] {
     const isDirect = this.#configuredPeers.targets();
@@ -599,8 +631,11 @@ export class Dialer {
       if (state === 'attempting' && !direct.has(address)) discoveredAttempts++;
     }
     this.#wakeAtMs = null;
-    for (const [address, target] of this.#targets) {
-      if (target.isBusy) continue;
+    // Targets pass the rate limit in the order in which they became due, so that none starves.
+    const idle = [...this.#targets].filter(([, target]) => !target.isBusy);
+    idle.sort(([, a], [, b]) => a.nextAttemptAtMs - b.nextAttemptAtMs);
+    let isRateLimited = false;
+    for (const [address, target] of idle) {
       const isDirect = direct.has(address);
       if (!wanted.has(address)) {
         // At the connection limit, suspend the target instead of deleting it, so that it keeps its
@@ -613,27 +648,36 @@ export class Dialer {
       if (nowMs >= target.nextAttemptAtMs && this.#wouldDuplicateSession(address, target))
         target.nextAttemptAtMs = nowMs + SPECULATIVE_WAIT_MS;
       if (nowMs >= target.nextAttemptAtMs) {
-        // Skip this target if too many attempts are in progress. It needs no timer, because this
-        // method runs again whenever an attempt ends.
+        // A target that is skipped because too many attempts are in progress needs no timer,
+        // because this method runs again whenever an attempt ends.
         if (!isDirect && discoveredAttempts >= MAX_CONCURRENT_DISCOVERY_DIALS) continue;
-        this.#startAttempt(address, target, isDirect);
+        if (isRateLimited && !this.#configuredPeers.isUserAddress(address)) continue;
+        if (!this.#tryAttempt(address, target, isDirect, nowMs)) isRateLimited = true;
         if (target.isBusy && !isDirect) discoveredAttempts++;
-      }
-      if (!target.isBusy)
-        this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.nextAttemptAtMs);
+      } else this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.nextAttemptAtMs);
     }
+    if (isRateLimited) this.#wakeAtMs = nowMs + DIAL_RATE.refillMs;
   }
 
-  #startAttempt(key: string, target: DialTarget, direct: boolean): void {
+  /**
+   * Dials a target, or drops it if `admit` allows none of its addresses. Returns false if the
+   * target must wait for the rate limit.
+   */
+  #tryAttempt(key: string, target: DialTarget, direct: boolean, nowMs: number): boolean {
+    if (this.#usableAddresses(key, target).length === 0) target.unusableAddresses.clear();
+    const addresses = this.admit(this.#usableAddresses(key, target), nowMs);
+    if (addresses === null) return false;
+    if (addresses.length === 0) {
+      this.counters['dial-addresses-refused'] += 1;
+      this.#targets.delete(key);
+      this.#dialDelayMsByAddress.delete(key);
+      return true;
+    }
     this.counters['dial-attempts'] += 1;
     target.state = 'attempting';
-    let addresses = this.#usableAddresses(key, target);
-    if (addresses.length === 0) {
-      target.unusableAddresses.clear();
-      addresses = this.#usableAddresses(key, target);
-    }
     const timeout = this.#isInOutage(key, target) && { timeoutMs: OUTAGE_REDIAL.timeoutMs };
     this.#actions.push({ type: 'dial', target: key, addresses, direct, ...timeout });
+    return true;
   }
 
   #isInOutage(key: string, target: DialTarget): boolean {

@@ -8,9 +8,14 @@
  * Source: docs/weave-net-2/wire-protocol.md 6.1.
  */
 import {
+  cidrContains,
+  type Endpoint,
   formatEndpoint,
+  type Ip,
   isIpv6,
+  isLinkLocal,
   isPrivateAddress,
+  parseCidr,
   parseEndpoint,
   parseEndpointIp,
 } from '../../lib/core/ip.js';
@@ -71,6 +76,23 @@ export function toDiallableAddress(
   const remote = parseEndpoint(ipv6 === undefined ? remoteTcpAddr : `[${ipv6}]:${port}`);
   if (remote === null || (ipv6 === undefined && isIpv6(remote.ip))) return null;
   return formatEndpoint(outbound ? remote : { ip: remote.ip, port: Number(port) });
+}
+
+/** The addresses that never identify a remote host, besides link-local ones. */
+const RESERVED_RANGES = [
+  // Unspecified, loopback, multicast and reserved ranges.
+  ...['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127', 'ff00::/8'],
+  // The metadata services of Alibaba Cloud, Azure and AWS that are not link-local.
+  ...['100.100.100.200/32', '168.63.129.16/32', 'fd00:ec2::/32'],
+].map(parseCidr);
+
+/** Returns whether this host may contact an endpoint that another host has supplied. */
+export function isValidRemote(
+  { ip, port }: Endpoint,
+  isOverlayAddress: (ip: Ip) => boolean,
+): boolean {
+  const isReserved = RESERVED_RANGES.some((network) => cidrContains(network, ip));
+  return port > 0 && !isReserved && !isLinkLocal({ address: ip }) && !isOverlayAddress(ip);
 }
 
 /** Cached results of `isPrivateLink`, because a large topology is searched after every change. */

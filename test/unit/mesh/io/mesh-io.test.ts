@@ -148,6 +148,8 @@ test('three routers connected over real TCP sockets deliver a large broadcast an
   b.runner.connect([await resolveTarget(a.host)], false);
   c.runner.connect([await resolveTarget(`${a.host}:${port}`)], false);
   assert.deepEqual(c.targets, [[`${a.host}:${port}`]]);
+  // A loopback address from gossip is never dialled.
+  c.runner.connect([await resolveTarget(b.host)], false);
   await until(() => [a, b, c].every((r) => r.established() === 2), 'full mesh');
   // The message is large enough to span many reads and to fill the socket buffer.
   const large = 'x'.repeat(3_000_000);

@@ -279,7 +279,7 @@ test("a peer's second address is not redialled until the connection to its first
   world.connectedPeers.clear();
   dialer.handleEnded('10.0.0.1:6783', ENDED, OTHER, 3700_000);
   dialer.handleTimeout(3710_000);
-  assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct', '10.1.0.1:6783 direct']);
+  assert.deepEqual(dials(dialer).sort(), ['10.0.0.1:6783 direct', '10.1.0.1:6783 direct']);
 });
 
 test('all addresses of a hostname are treated as a single peer to dial', () => {
@@ -548,10 +548,10 @@ test('concurrent dial attempts are limited for discovered addresses but not for 
   dialer.connect([item('a', '10.0.0.1')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
   const seen = new Set(first);
-  for (let queue = first, i = 0; queue.length > 0; queue = dials(dialer), i++) {
+  for (let queue = first, i = 0; i < 3; queue = dials(dialer), i++) {
     for (const address of queue) {
       seen.add(address);
-      dialer.handleAttemptFailed(address, REFUSED, 2 + i);
+      dialer.handleAttemptFailed(address, REFUSED, (i + 1) * 10_000);
     }
   }
   assert.equal(seen.size, count, 'every target was dialled');
@@ -658,4 +658,77 @@ test('a configured peer is dropped at startup if a crash kept its removal from b
   assert.deepEqual([dialer.configuredTargets(), dialer.knownPeers()], [[], []]);
   dialer.connect([item('b', '10.0.0.2')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
+});
+
+/** Makes neighbour 2 report a link to an invented peer at each address. */
+function gossipLinks(world: World, addresses: readonly string[]): void {
+  const links = addresses.map((remoteTcpAddr, index) => link(10 + index, { remoteTcpAddr }));
+  world.connectedPeers.add(OTHER);
+  world.peers = [entry(2, { connections: linkMap(links) })];
+}
+
+const FORBIDDEN_IPS = [
+  ...['127.0.0.1', '0.0.0.0', '169.254.169.254', '100.100.100.200', '224.0.0.1', '10.32.0.1'],
+  ...['::1', '::ffff:127.0.0.1', 'fe80::1', 'fd00:ec2::254'],
+];
+const withPort = (ip: string, mark = ':') => (ip.includes(':') ? `[${ip}]${mark}80` : `${ip}:80`);
+const ADDRESS_SOURCES: Record<string, (rig: ReturnType<typeof setup>, ips: string[]) => void> = {
+  gossip: ({ world }, ips) =>
+    gossipLinks(
+      world,
+      ips.map((ip) => withPort(ip, '.')),
+    ),
+  'saved neighbours': ({ dialer }, ips) =>
+    dialer.restoreNeighbours(
+      ips.map((ip, index) => ({ name: (10 + index) as PeerName, address: withPort(ip) })),
+    ),
+  'LAN discovery': ({ dialer }, ips) =>
+    dialer.connect(
+      ips.map((ip) => item(`lan ${ip}`, ip, 80)),
+      false,
+      0,
+    ),
+};
+
+for (const [source, learn] of Object.entries(ADDRESS_SOURCES)) {
+  test(`local, metadata and overlay addresses from ${source} are not dialled`, () => {
+    const rig = setup({ isOverlayAddress: (ip) => ip.startsWith('10.32.') });
+    learn(rig, [...FORBIDDEN_IPS, '198.51.100.1']);
+    rig.dialer.refreshTargets(0);
+    assert.match(dials(rig.dialer).join(), /^198\.51\.100\.1:80( direct)?$/);
+  });
+
+  test(`addresses from ${source} are dialled at a limited rate, and each gets its turn`, () => {
+    const rig = setup();
+    const { dialer } = rig;
+    learn(
+      rig,
+      Array.from({ length: 250 }, (_, index) => `198.51.100.${index + 1}`),
+    );
+    dialer.refreshTargets(0);
+    const dialled: string[] = [];
+    for (let nowMs = 0; nowMs < 60_000; nowMs = dialer.nextTimeoutMs()) {
+      dialer.handleTimeout(nowMs);
+      for (let action = dialer.pollAction(); action !== null; action = dialer.pollAction()) {
+        dialled.push(action.target);
+        dialer.handleAttemptFailed(action.target, REFUSED, nowMs);
+      }
+    }
+    assert.ok(dialled.length <= 1_000, `${dialled.length} dials in a minute`);
+    assert.equal(new Set(dialled).size, 250);
+  });
+}
+
+test('a peer that the user configured is dialled at any address, even during a flood of gossip', () => {
+  const { dialer, world } = setup({ isOverlayAddress: (ip) => ip.startsWith('10.32.') });
+  for (let round = 0; round < 10; round++) {
+    gossipLinks(
+      world,
+      Array.from({ length: 50 }, (_, index) => `198.51.100.${index + 1}:${round + 1}`),
+    );
+    dialer.retryNow(0);
+    for (const address of dials(dialer)) dialer.handleAttemptFailed(address, REFUSED, 0);
+  }
+  dialer.connect([item('a', '127.0.0.1 169.254.0.1 10.32.0.1', 80)], false, 0);
+  assert.deepEqual(dials(dialer), ['127.0.0.1:80,169.254.0.1:80,10.32.0.1:80 direct']);
 });
