@@ -16,6 +16,7 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import {
   buildHandshakeFeatures,
   chooseMinProtocolVersion,
+  formatHandshakeSettings,
   shouldReuseStoredPeers,
 } from './peers/mesh-settings.js';
 import { readSystemIds } from './peers/system-ids.js';
@@ -119,6 +120,7 @@ export function createTakeOverChecks(context: RouterContext & HostContext): Take
     dryRun: () => tryDryRun(context),
     // The node list is not a setting that could be wrong, and its nodes may all be behind NAT.
     newPeers: () => (context.kubernetes?.connectsToNodes ? [] : newPeers(context)),
+    hasNewHandshakeSettings: () => hasNewHandshakeSettings(context),
     probePeer: (address) => {
       probeOptions ??= buildProbeOptions(context);
       return probeHandshake(address, probeOptions, context.env);
@@ -157,6 +159,13 @@ function newPeers({ config, store }: RouterContext): readonly string[] {
   const { peers: given, resume: shouldResume } = config;
   const stored = { given: store.state.configuredTargets, targets: store.state.targets };
   return shouldReuseStoredPeers({ given, shouldResume, stored }) ? [] : given;
+}
+
+/** Compares this process's settings with those that the running router has saved. */
+function hasNewHandshakeSettings({ config, store, membershipStore }: RouterContext): boolean {
+  const settings = formatHandshakeSettings(config, membershipStore.isEncrypted);
+  const previous = store.state.handshakeSettings ?? settings;
+  return previous !== settings || membershipStore.peekCredentials()?.isNew === true;
 }
 
 function buildProbeOptions({ config, membershipStore }: RouterContext): HandshakeProbeOptions {

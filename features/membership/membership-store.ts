@@ -171,18 +171,21 @@ export class MembershipStore {
 
   /**
    * Returns the keys with which this process would connect to peers, or null if the network is not
-   * encrypted. No file is changed, so this is safe while another router process is running.
+   * encrypted. `isNew` is true if they differ from the stored keys. No file is changed, so this is
+   * safe while another router process is running.
    */
-  peekCredentials(): { readonly psk: Uint8Array; readonly text: Uint8Array | null } | null {
+  peekCredentials(): { psk: Uint8Array; text: Uint8Array | null; isNew: boolean } | null {
     if (!this.isEncrypted) return null;
+    const state = this.#file.peek();
     const members = this.#create({
       name: UNKNOWN_PEER,
       hostKey: new HostKey(this.#env.random.bytes(HOST_KEY_SEED_BYTES)),
       password: this.#password,
-      state: this.#file.peek(),
+      state,
       grant: readPendingJoin(this.#options.dbPrefix)?.grant ?? null,
     });
-    return { psk: members.psk, text: members.passwordForLegacyPeers() };
+    const { psk } = members;
+    return { psk, text: members.passwordForLegacyPeers(), isNew: toHex(psk) !== state?.psk };
   }
 
   /**

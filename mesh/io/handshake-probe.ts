@@ -93,7 +93,9 @@ export function probeHandshake(
     };
     // With `--max-protocol-version 2`, each end may wait for the other to authenticate first. Treat
     // that timeout as success, because the router responded and did not refuse the probe.
-    const giveUp = (): void => end({ type: handshake.awaitsProof ? 'accepted' : 'silent' });
+    // With protocol 3 enabled, no honest router stalls there.
+    const giveUp = (): void =>
+      end({ type: maxVersion === 2 && handshake.awaitsProof ? 'accepted' : 'silent' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {
       handshake.start();

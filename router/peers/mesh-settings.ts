@@ -99,3 +99,20 @@ export function buildHandshakeFeatures({
     ...(ipv6Range === null ? {} : { [IPV6_RANGE_FEATURE_KEY]: formatCidr(ipv6Range) }),
   };
 }
+
+/**
+ * Serialises the settings, other than the password, that decide whether peers accept this router.
+ * The next router compares the result with its own, so keep the format the same across releases.
+ */
+export function formatHandshakeSettings(config: RouterConfig, isEncrypted: boolean): string {
+  const { minProtocolVersion, maxProtocolVersion, host, ciphers } = config;
+  const ranges = buildHandshakeFeatures(config);
+  return JSON.stringify([
+    isEncrypted,
+    minProtocolVersion,
+    maxProtocolVersion,
+    host,
+    ciphers,
+    ranges,
+  ]);
+}

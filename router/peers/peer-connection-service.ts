@@ -30,6 +30,7 @@ import {
   buildHandshakeFeatures,
   chooseInitialPeers,
   chooseMinProtocolVersion,
+  formatHandshakeSettings,
   shouldReuseStoredPeers,
 } from './mesh-settings.js';
 import { startPortMapping } from './nat-pmp-port-mapper.js';
@@ -179,8 +180,9 @@ export class PeerConnectionService {
    * once the router has started successfully.
    */
   saveNameAndTargets(): void {
-    const { config, store } = this.#context;
+    const { config, store, membershipStore } = this.#context;
     store.update({
+      handshakeSettings: formatHandshakeSettings(config, membershipStore.isEncrypted),
       peerName: formatPeerName(this.#context.localPeer),
       configuredTargets: [...config.peers],
       // Once the mesh has the targets, it saves them itself, and may already have dropped some.
@@ -343,6 +345,7 @@ export class PeerConnectionService {
         trustedSubnets: config.trustedSubnets,
         forceTcp: config.forceTcp,
         isOverlayAddress: (ip) => overlay.some((network) => cidrContains(network, ip)),
+        mayOverlapUnderlay: config.ipam?.allowOverlap ?? false,
         listLocalIps: (sessionIps) =>
           config.host.length > 0
             ? config.host

@@ -28,6 +28,8 @@ const stateSchema = z.object({
   ...gatewayStateSchema.shape,
   ...storedIpamRangeSchema.shape,
   ...dashboardStateSchema.shape,
+  /** The result of `formatHandshakeSettings` in the last run, or null if it is unknown. */
+  handshakeSettings: z.string().nullable().default(null),
   /** The SHA-256 of the Weave Net 2 database that this state is based on. */
   legacyDatabaseDigest: z.string().nullable().default(null),
 });

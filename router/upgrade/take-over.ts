@@ -1,10 +1,14 @@
 /**
  * Implements `--take-over`, with which a new router process replaces a running one with minimal
  * downtime. A wrong setting must not disconnect the host, so the new process makes two checks
- * first. It starts a temporary, isolated router (dry-run.ts), and it makes test connections to the
- * old router's peers. Only if both checks pass does it ask the old router to hand over. The old
- * router then saves its state and releases the lock on the state files. If asked to, it keeps
- * forwarding until the new process is ready to open the TAP device (lingering-router.ts).
+ * first. It starts a temporary, isolated router (dry-run.ts). If the user has changed a setting
+ * that peers check, it also makes test connections to the old router's peers. Only if both checks
+ * pass does it ask the old router to hand over. The old router then saves its state and releases
+ * the lock on the state files. If asked to, it keeps forwarding until the new process is ready to
+ * open the TAP device (lingering-router.ts).
+ *
+ * Any peer, or an attacker on the path, can refuse or ignore a test connection. An upgrade with
+ * unchanged settings therefore makes none, and for changed settings one accepting peer is enough.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StateLock } from '../../host/index.js';
@@ -29,7 +33,7 @@ const ORDINARY_WAIT_MS = 2_000;
  */
 const TAKE_OVER_WAIT_MS = 15_000;
 /**
- * How long the new router keeps retrying when a peer rejects its test connection. After this time,
+ * How long the new router keeps retrying when peers reject its test connections. After this time,
  * it aborts the take-over. The limit allows for a cluster-wide password change, during which some
  * peers keep using the old password for 20 s.
  */
@@ -73,6 +77,8 @@ export interface TakeOverChecks {
    * an empty list.
    */
   readonly newPeers: () => readonly string[];
+  /** Returns whether the settings that peers check differ from those of the running router. */
+  readonly hasNewHandshakeSettings: () => boolean;
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly probePeer: (address: string) => Promise<HandshakeProbeResult>;
 }
@@ -179,26 +185,26 @@ export class RouterTakeOver {
   }
 
   /**
-   * Checks that the running router's peers would accept connections made with the new settings. It
-   * retries until they do, or until the running router exits.
+   * Checks that the host would stay connected with the new settings, if they differ. It retries
+   * until a peer accepts them, or until the running router exits.
    * @throws {WeaveError} With code `trial-failed` if the time limit is reached first.
    */
   async #awaitAcceptance(checks: TakeOverChecks, running: RouterClient): Promise<void> {
     const { newPeers, probePeer } = checks;
     const { clock, log } = this.#env;
     const given = addressesOf(newPeers(), this.#options.port);
-    const accepted = new Set<string>();
     let last: string | null = null;
     for (const startMs = clock.nowMs(); ; await sleep(PROBE_INTERVAL_MS)) {
       const { neighbours, port } = await this.#fetchNeighboursAndPort(running);
+      const probed = checks.hasNewHandshakeSettings() ? neighbours : [];
       const fault =
         neighbours.length > 0 && port !== this.#options.port
           ? {
               reason: `the port cannot be changed, because the other hosts connect to port ${port}`,
               limitMs: REFUSED_LIMIT_MS,
             }
-          : ((await probeNeighbours(neighbours, accepted, probePeer)) ??
-            (neighbours.length > 0 ? await probeNeighbours(given, accepted, probePeer) : null));
+          : ((await probeNeighbours(probed, probePeer)) ??
+            (neighbours.length > 0 ? await probeNeighbours(given, probePeer) : null));
       if (fault === null || this.#lock.tryAcquire()) return;
       const { reason, limitMs } = fault;
       if (clock.nowMs() - startMs >= limitMs) {
@@ -247,17 +253,15 @@ interface TakeOverBlocker {
 }
 
 /**
- * Makes a test connection to each peer, to check that it would accept the new router. Returns null
- * if the takeover can proceed. Otherwise returns the reason why it cannot.
- * @param accepted The addresses that have already accepted a test connection. They are not tested
- *   again, and newly successful addresses are added.
+ * Makes a test connection to each peer. Returns the reason why the host would be cut off, or null
+ * if a peer accepts, because that peer can relay to the others. It also returns null if all peers
+ * are silent and may be behind NAT.
  */
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
-  accepted: Set<string>,
   probe: TakeOverChecks['probePeer'],
 ): Promise<TakeOverBlocker | null> {
-  const open = neighbours.filter(({ address }) => !accepted.has(address));
+  let isAccepted = false;
   let refusal: TakeOverBlocker | null = null;
   let timeout: TakeOverBlocker | null = null;
   const ask = async ({ address, isDialable }: Neighbour): Promise<void> => {
@@ -266,15 +270,12 @@ async function probeNeighbours(
       reason: `cannot connect to ${address}: ${why}`,
       limitMs,
     });
-    if (result.type === 'accepted') accepted.add(address);
+    if (result.type === 'accepted') isAccepted = true;
     else if (result.type === 'refused') refusal = toBlocker(result.reason, REFUSED_LIMIT_MS);
     else if (isDialable) timeout = toBlocker('no response', SILENT_LIMIT_MS);
   };
-  await Promise.all(open.map(ask));
-  // A single peer that does not respond may simply be down. Treat timeouts as a reason to delay the
-  // takeover only if no peer at all accepted a test connection.
-  const isIsolated = !neighbours.some(({ address }) => accepted.has(address));
-  return refusal ?? (isIsolated ? timeout : null);
+  await Promise.all(neighbours.map(ask));
+  return isAccepted ? null : (refusal ?? timeout);
 }
 
 /**

@@ -156,7 +156,7 @@ e2e(
 );
 
 e2e(
-  'the old router pod keeps running if its replacement has the wrong password',
+  'the old router pod keeps running if its replacement has the wrong password, but no peer can hold back a correct one',
   [],
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -193,6 +193,19 @@ e2e(
     );
     lost.kill('SIGTERM');
     assert.ok(old.running());
+
+    // The only neighbour keeps its session, but rejects new connections.
+    lab.nft(
+      h2.netns,
+      `table inet veto {
+        chain input { type filter hook input priority 0; tcp flags syn tcp dport 6783 reject; }
+      }`,
+    );
+    const next = node.start({ LABEL: 'next', KUBE_PEERS: h2.address });
+    await waitFor('the take-over', LIMIT_MS, () =>
+      /taking over from the running/.test(logOf(next)),
+    );
+    assert.doesNotMatch(logOf(next), /is delayed/);
   },
 );
 

@@ -130,13 +130,14 @@ e2e(
  */
 const WRONG: readonly (readonly [string, { password?: string; more?: string[] }, RegExp])[] = [
   ['password', { password: 'another password' }, /do the passwords of both ends differ/],
+  ['cipher', { more: ['--cipher=chacha20-poly1305'] }, /no cipher in common/],
   ['port', { more: ['--port=7000'] }, /the other hosts connect to port 6783/],
 ];
 
-e2e('--take-over is aborted if the new router has the wrong password or port', [], async (lab) => {
+e2e('--take-over is aborted if the new router has a wrong setting', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
-  const args = ['--ipalloc-range=10.40.0.0/16', '--no-expose'];
+  const args = ['--ipalloc-range=10.40.0.0/16', '--no-expose', '--cipher=aes-256-gcm'];
   await startMesh(hosts, { password: PASSWORD, args });
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first reply', RESUME_LIMIT_MS, () => w1.reaches(w2.address));

@@ -112,7 +112,11 @@ test('a worker stays a member across restarts, and discards the password of its 
     assert.equal(readPendingJoin(host.dbPrefix), null);
   }
   assert.equal(statSync(`${host.dbPrefix}members.json`).mode & 0o777, 0o600);
-  assert.deepEqual((await host.create()).peekCredentials(), { psk: issuer.psk, text: null });
+  assert.deepEqual((await host.create()).peekCredentials(), {
+    psk: issuer.psk,
+    text: null,
+    isNew: false,
+  });
 });
 
 test('a worker whose state is corrupt refuses to start every time', async (t) => {

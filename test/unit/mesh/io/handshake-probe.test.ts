@@ -112,6 +112,20 @@ test('a handshake probe does not report success if a v3 peer stalls after its he
   assert.deepEqual(answer, { type: 'silent' });
 });
 
+test('a handshake probe does not report success if a peer offers protocol 2 and proves nothing', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const header = Buffer.from('weave\x02\x02');
+  const server = createServer((socket) => {
+    socket.write(Buffer.concat([header, Buffer.of(1), Buffer.alloc(32, 9)]));
+    socket.on('data', () => socket.bytesRead > header.length && t.mock.timers.runAll());
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const answer = await probeHandshake(address, OPTIONS, { random: systemRandom });
+  assert.deepEqual(answer, { type: 'silent' });
+});
+
 test('a handshake probe that times out while connecting closes its socket', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const destroy = t.mock.method(Socket.prototype, 'destroy');

@@ -60,6 +60,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     hasEnabledForwarding: false,
     routeChoices: {},
     knownGateways: {},
+    handshakeSettings: null,
     legacyDatabaseDigest: null,
     activeGateways: {},
     routes: [],

@@ -20,6 +20,7 @@ const deps = {
   env: testEnv(),
   dryRun: async (): Promise<string | null> => null,
   newPeers: () => [],
+  hasNewHandshakeSettings: () => true,
   probePeer: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
 };
 
@@ -103,12 +104,17 @@ test('a new router requests a take-over from the running router only after it ha
 const OUTBOUND = { Address: '192.0.2.1:7783', Outbound: true };
 const INBOUND = { Address: '192.0.2.2:40000', Outbound: false };
 
-for (const [name, answers, isReplaced] of [
-  ['one peer accepts', { '192.0.2.1:7783': 'silent', '192.0.2.2:6783': 'accepted' }, true],
-  ['one peer refuses', { '192.0.2.1:7783': 'accepted', '192.0.2.2:6783': 'refused' }, false],
-  ['no peer responds', {}, false],
+const ALL_REFUSE = { '192.0.2.1:7783': 'refused', '192.0.2.2:6783': 'refused' } as const;
+
+for (const [name, isChanged, answers, isReplaced] of [
+  ['one peer accepts', true, { '192.0.2.2:6783': 'accepted' }, true],
+  ['one accepts and one refuses', true, { ...ALL_REFUSE, '192.0.2.1:7783': 'accepted' }, true],
+  ['one refuses and none accepts', true, { '192.0.2.2:6783': 'refused' }, false],
+  ['no peer responds', true, {}, false],
+  ['all peers refuse unchanged settings', false, ALL_REFUSE, true],
+  ['all peers ignore unchanged settings', false, {}, true],
 ] as const) {
-  test(`a new router process replaces the running one only if it can connect to the existing peers (${name})`, async (t) => {
+  test(`a take-over is aborted only if changed settings would cut the host off (${name})`, async (t) => {
     const where = tempLocation(t);
     const calls = await running(t, where, 202, [OUTBOUND, INBOUND]);
     let nowMs = 0;
@@ -116,6 +122,7 @@ for (const [name, answers, isReplaced] of [
       { ...where, takeOver: true },
       {
         ...deps,
+        hasNewHandshakeSettings: () => isChanged,
         // This clock step leaves time for two attempts.
         env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
         probePeer: async (address) => ({
