@@ -14,6 +14,7 @@ import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
   type DnsQuery,
+  listRawRecords,
   parseDnsQuery,
   RCODES,
   type Rcode,
@@ -32,6 +33,12 @@ const RA = 0x0080;
 const COPIED_FLAGS = 0x7910;
 /** Compression pointer to the question's name, which directly follows the header. */
 const POINTER = Buffer.from([0xc0, DNS_HEADER_BYTES]);
+
+/**
+ * The record types that are copied from the response for a CNAME's external target: A, TXT, AAAA,
+ * SRV and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
+ */
+const COPIED_TYPES = [1, 16, 28, 33, 65];
 
 /** The contents of a response. An error response has a response code and no records. */
 export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
@@ -83,6 +90,30 @@ export function classifyDnsQuery(
   const content = zone.resolve(query.name, query.type);
   if (content.kind === 'forward') return { kind: 'forward', query };
   return { kind: 'answer', query, content, isError: false };
+}
+
+/**
+ * Completes an answer whose CNAME chain ends at an external name. Stub resolvers such as glibc's do
+ * not follow a CNAME themselves. Further CNAMEs in the upstream response are flattened.
+ * @param response The upstream response to a query for `target`, or the reason why there is none.
+ */
+export function appendExternalRecords(
+  content: DnsResponseContent,
+  target: string,
+  response: Buffer | Rcode,
+): DnsResponseContent {
+  if (typeof response === 'string') return createDnsErrorResponse(response);
+  const all = listRawRecords(response);
+  const rcode = (['NOERROR', 'NXDOMAIN'] as const).find(
+    (name) => RCODES[name] === ((response[3] as number) & 15),
+  );
+  if (all === null || rcode === undefined) return createDnsErrorResponse('SERVFAIL');
+  const records = all
+    .slice(0, response.readUInt16BE(6))
+    .filter(({ type }) => COPIED_TYPES.includes(type))
+    // `dns-packet` writes the data of an unknown type unchanged.
+    .map(({ type, ttl, data }) => ({ owner: target, type: `UNKNOWN_${type}`, ttl, data }));
+  return { ...content, rcode, records: records as DnsZoneRecord[], authorities: [] };
 }
 
 /** Returns the maximum response size for the client, in bytes. */

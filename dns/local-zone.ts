@@ -233,9 +233,19 @@ export class LocalDnsZone {
       if (alias === undefined || at.some(({ type }) => type !== 'CNAME')) return at;
       chain.push(this.#record(owner, 'CNAME', alias.data));
       owner = alias.data;
-      at = [...this.#deps.nameTable.lookUp(alias.data.toLowerCase())];
+      at = this.#lookUpTarget(alias.data);
     }
     return [];
+  }
+
+  /**
+   * Returns the entries for the target of a CNAME or SRV record. An external name has none, even if
+   * a peer has published it.
+   */
+  #lookUpTarget(target: string): DnsNameEntry[] {
+    const { domain } = this.#options;
+    const name = target.toLowerCase() + (isSingleLabel(target) ? domain : '');
+    return isWithinDomain(name, domain) ? [...this.#deps.nameTable.lookUp(name)] : [];
   }
 
   /**
@@ -275,7 +285,7 @@ export class LocalDnsZone {
     const addressTypes: readonly DnsRecordType[] = ['A', 'AAAA'];
     const found: DnsZoneRecord[] = [];
     for (const target of new Set(targets)) {
-      const entries = [...this.#deps.nameTable.lookUp(target.toLowerCase())];
+      const entries = this.#lookUpTarget(target);
       for (const type of addressTypes) {
         for (const record of this.#recordsOf(entries, type, target)) found.push(record);
       }

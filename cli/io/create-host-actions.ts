@@ -225,8 +225,8 @@ async function queryDnsServer(name: string, server: string): Promise<readonly st
       );
     }
   };
-  const [v4, v6] = await Promise.all([ask('resolve4'), ask('resolve6')]);
+  const v4 = await ask('resolve4');
   // Return the IPv6 addresses only if there are no IPv4 addresses, because scripts expect one
   // address per workload.
-  return v4.length > 0 ? v4 : v6;
+  return v4.length > 0 ? v4 : await ask('resolve6');
 }

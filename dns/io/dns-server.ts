@@ -5,16 +5,18 @@
  * 1. If the client is not allowed, it gets a REFUSED response. These responses are rate-limited.
  * 2. The query waits for the client's share of the CPU time, or is dropped if too many are waiting.
  * 3. The query is either answered from the local zone or forwarded to the upstream resolvers.
+ *    A local CNAME with an external target needs both.
  */
-import { encode, RECURSION_DESIRED } from 'dns-packet';
+import { encode, RECURSION_DESIRED, type RecordType } from 'dns-packet';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorFields } from '../../lib/core/errors.js';
 import { FairQueue } from '../../lib/core/io/fair-queue.js';
 import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
 import type { Cidr } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
-import type { Random } from '../../lib/core/random.js';
+import { type Random, randomIntBelow } from '../../lib/core/random.js';
 import {
+  appendExternalRecords,
   classifyDnsQuery,
   createDnsErrorResponse,
   type DnsResponseContent,
@@ -108,7 +110,7 @@ export interface DnsQueryClient {
   readonly container?: {
     readonly zone: Pick<LocalDnsZone, 'resolve'>;
     /** Resolves the query elsewhere, and returns the response or a response code. */
-    readonly forward: () => Promise<Buffer | Rcode>;
+    readonly forward: (message: Buffer) => Promise<Buffer | Rcode>;
   };
 }
 
@@ -278,8 +280,29 @@ export class DnsServer {
           this.#drop('error-rate', client);
           return;
         }
-        this.#sendAnswer(verdict.query, verdict.content, client, startedMs);
     }
+    let { query, content } = verdict;
+    const target = content.cnameChain.at(-1)?.data as string | undefined;
+    const isUnresolved = target !== undefined && content.records.length === 0;
+    if (isUnresolved && zone.resolve(target.toLowerCase(), query.type).kind === 'forward') {
+      const question = this.#encodeQuery(target, query.type);
+      const response = await this.#askUpstream(question, client, MAX_QUERY_BYTES);
+      content = appendExternalRecords(content, target, response);
+    }
+    this.#sendAnswer(query, content, client, startedMs);
+  }
+
+  #encodeQuery(name: string, type: string): Buffer {
+    const id = randomIntBelow(this.#deps.random, 0x10000);
+    const questions = [{ name, type: type as RecordType }];
+    return encode({ type: 'query', id, flags: RECURSION_DESIRED, questions });
+  }
+
+  #askUpstream(message: Buffer, client: DnsQueryClient, maxResponseBytes: number) {
+    return (
+      client.container?.forward(message) ??
+      this.#forwarder.forward(message, { ...client, maxResponseBytes })
+    );
   }
 
   #sendAnswer(
@@ -320,12 +343,8 @@ export class DnsServer {
     client: DnsQueryClient,
     startedMs: number,
   ): Promise<void> {
-    const answer = await (client.container?.forward() ??
-      this.#forwarder.forward(message, {
-        address: client.address,
-        transport: client.transport,
-        maxResponseBytes: query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES,
-      }));
+    const maxResponseBytes = query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES;
+    const answer = await this.#askUpstream(message, client, maxResponseBytes);
     if (typeof answer === 'string') {
       this.#sendAnswer(query, createDnsErrorResponse(answer), client, startedMs);
       return;
@@ -362,8 +381,7 @@ export class DnsServer {
 
   #probeForLoops(): void {
     for (const probe of this.#upstreams.startLoopProbes(this.#deps.clock.nowMs())) {
-      const questions = [{ type: 'TXT', name: probe.name }] as const;
-      const query = encode({ type: 'query', flags: RECURSION_DESIRED, questions: [...questions] });
+      const query = this.#encodeQuery(probe.name, 'TXT');
       void this.#forwarder.sendLoopProbe(probe.address, query).then((isAnswered) => {
         this.#upstreams.noteProbeEnd(probe, isAnswered);
       });

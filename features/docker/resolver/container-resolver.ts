@@ -145,8 +145,8 @@ export class ContainerResolver {
       const local = await this.#findOnOtherNetworks(name, message, transport);
       if (local !== null) return reply(local);
     }
-    const forward = async () =>
-      (await this.#askDocker(message, transport, FORWARD_TIMEOUT_MS)) ?? 'SERVFAIL';
+    const forward = async (query: Buffer) =>
+      (await this.#askDocker(query, transport, FORWARD_TIMEOUT_MS)) ?? 'SERVFAIL';
     await server.handleQuery(message, { ...client, container: { zone, forward } });
   }
 

@@ -10,6 +10,7 @@ import os from 'node:os';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { encode } from 'dns-packet';
+import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
 import { fromHex } from '../../../../lib/core/bytes.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
@@ -18,6 +19,7 @@ import { Mutator } from '../../../fuzz/mutator.js';
 import { querySeeds } from '../../../fuzz/targets-dns.js';
 import { searchSize } from '../../../support/thoroughness.js';
 import { waitFor } from '../../../support/wait.js';
+import { entry } from '../entries.js';
 import { ScriptedUpstream } from './scripted-upstream.js';
 import { DnsServerFixture, decodeAnswer } from './server-rig.js';
 
@@ -332,4 +334,60 @@ test('the DNS server keeps answering when listing network interfaces fails', asy
   assert.ok(failing.mock.callCount() > 0);
   assert.deepEqual(rig.server.status().addresses, before);
   assert.equal((await rig.ask('one.weave.local')).answers?.length, 1);
+});
+
+test('a CNAME resolves wherever its target is', async (t) => {
+  const { rig } = await withUpstream(t);
+  const resolve = async (name: string, data: string, transport: 'udp' | 'tcp' = 'udp') => {
+    rig.names.register(`${name}.weave.local.`, 'c', { type: 'CNAME', data });
+    const { rcode, answers = [] } = await rig.ask(`${name}.weave.local`, 'A', {}, transport);
+    return [rcode, ...answers.map((a) => `${a.name} ${a.type} ${'data' in a && a.data}`)];
+  };
+  rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
+  // A peer must not be able to answer for an external name.
+  rig.names.table.merge([entry({ hostname: 'db.example.com.' })]);
+  for (const transport of ['udp', 'tcp'] as const) {
+    assert.deepEqual(await resolve(transport, 'db.example.com.', transport), [
+      'NOERROR',
+      `${transport}.weave.local CNAME db.example.com`,
+      'db.example.com A 192.0.2.1',
+    ]);
+  }
+  assert.equal((await resolve('chain', 'udp.weave.local.')).at(-1), 'db.example.com A 192.0.2.1');
+  assert.equal((await resolve('cut', 'trunc.example.')).at(-1), 'trunc.example A 192.0.2.1');
+  assert.equal((await resolve('short', 'one.')).at(-1), 'one A 10.0.0.1');
+  assert.deepEqual(await resolve('gone', 'nx.example.'), [
+    'NXDOMAIN',
+    'gone.weave.local CNAME nx.example',
+  ]);
+  assert.deepEqual(await resolve('broken', 'refused.example.'), ['SERVFAIL']);
+});
+
+test("the target of a container's CNAME is resolved by the container's own resolver", async (t) => {
+  const { rig, upstream } = await withUpstream(t);
+  rig.names.register('db.weave.local.', 'c', { type: 'CNAME', data: 'db.example.com.' });
+  const zone = new LocalDnsZone(
+    { domain: rig.names.domain, ttlSeconds: 1 },
+    { nameTable: rig.names.table, overlayNetworks: () => [] },
+  );
+  const forward = async (message: Buffer) =>
+    encode({
+      ...decodeAnswer(message),
+      type: 'response',
+      answers: [
+        { type: 'CNAME', name: 'db.example.com', data: 'edge.example.net' },
+        { type: 'A', name: 'edge.example.net', data: '198.51.100.7' },
+      ],
+      additionals: [{ type: 'A', name: 'ns.example.net', data: '198.51.100.53' }],
+    });
+  const answer = await new Promise<Buffer | null>((reply) => {
+    const client = { address: 'c', transport: 'udp', reply, container: { zone, forward } } as const;
+    void rig.server.handleQuery(query('db.weave.local'), client);
+  });
+  const { answers = [] } = decodeAnswer(answer ?? assert.fail());
+  assert.deepEqual(
+    answers.map((record) => 'data' in record && record.data),
+    ['db.example.com', '198.51.100.7'],
+  );
+  assert.deepEqual(upstream.queries, []);
 });
