@@ -11,6 +11,7 @@ import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-v
 import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
 import { type Cidr, type Ip, joinHostPort, parseCidr } from '../../lib/core/ip.js';
+import { isLoopback } from '../../lib/core/listen-address.js';
 import {
   type ContainerDirectory,
   preferring,
@@ -117,10 +118,19 @@ export class NameServer {
    */
   address(): string {
     const address = this.#servedAddress();
-    if (address !== null) return address;
-    const text =
-      "the DNS server is not listening on any address that workloads can reach; run 'weave expose --closed' to give this host an overlay address";
+    if (address !== null && this.#isUsableByWorkloads(address)) return address;
+    const fix =
+      address === null
+        ? "run 'weave expose --closed' to give this host an overlay address"
+        : 'remove dns-listen-address, or set it to port 53 of an address other than loopback';
+    const text = `the DNS server is not listening on any address that workloads can reach; ${fix}`;
     throw new RequestError('dns-not-served', text, 503);
+  }
+
+  /** A workload has its own loopback interface, and its resolv.conf cannot name a port. */
+  #isUsableByWorkloads(host: string): boolean {
+    const port = this.#context.dns.listen.clientPort;
+    return port === 53 && !isLoopback({ kind: 'tcp', host, port });
   }
 
   /**
@@ -148,23 +158,23 @@ export class NameServer {
    * @param gateway This host's address in the workload's subnet.
    */
   resolverForGateway(gateway: string): ResolvConfSettings | null {
-    const { host, clientPort } = this.#context.dns.listen;
+    const { host } = this.#context.dns.listen;
     const address = isSpecificAddress(host) ? host : gateway;
     const isServed = this.#server.status().addresses.includes(address);
-    return clientPort === 53 && isServed
+    return isServed && this.#isUsableByWorkloads(address)
       ? { nameserver: address, searchDomain: this.#context.nameRegistry.domain }
       : null;
   }
 
   /**
    * Returns the DNS server's address and port for use by local programs.
-   * @throws {RequestError} `dns-not-served` if there is no usable address.
    */
   addressAndPort(): string {
     const { port, clientPort } = this.#context.dns.listen;
     // If port 53 is redirected to the DNS server by NAT, return the server's real port on 127.0.0.1
     // instead. That address works even if a firewall blocks port 53 or another DNS server uses it.
-    return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${this.#server.port}`;
+    const address = port === clientPort ? this.#servedAddress() : null;
+    return address === null ? `127.0.0.1:${this.#server.port}` : this.#withPort(address);
   }
 
   /**
