@@ -7,7 +7,7 @@ import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { CliCommandError } from '../../cli/command-interface.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
-import { errorCode } from '../../lib/core/errors.js';
+import { errorCode, errorText } from '../../lib/core/errors.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { assemblePrograms, fetchNode } from './build-node-programs.js';
@@ -18,13 +18,22 @@ import { normalizeFileModes, writePackageFile, writeSystemFiles } from './packag
 const architecture = process.arch as Architecture;
 
 /**
- * Returns a Node binary that works as a copy. One from a distribution, conda or Homebrew does not,
- * because its libraries may be removed later, or belong to a user.
+ * Returns the Node binary for the service: the release that the packages contain, which each upgrade
+ * brings up to date. The user's Node may be past its end of life, so it is only a fallback.
  */
-function provideNode(cache: string): string {
-  if (!/"node_shared\w*":true/.test(JSON.stringify(process.config))) return process.execPath;
+export function provideNode(cache: string): string {
   console.error('Downloading Node.js for the service …');
-  return join(fetchNode(architecture, cache), 'bin/node');
+  try {
+    return join(fetchNode(architecture, cache), 'bin/node');
+  } catch (error) {
+    // A Node from a distribution, conda or Homebrew does not work as a copy, because its libraries
+    // may be removed later, or belong to a user.
+    if (/"node_shared\w*":true/.test(JSON.stringify(process.config))) throw error;
+    console.error(
+      `Warning: ${errorText(error)}\nThe service will run on a copy of your Node.js ${process.version}, which gets no security updates until you upgrade Weave Net or install its package.`,
+    );
+    return process.execPath;
+  }
 }
 
 /** Runs link-files.sh, which undoes an installation that fails. */

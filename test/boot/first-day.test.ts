@@ -23,7 +23,9 @@ import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 30_000;
 const INTERVAL_MS = 1_000;
-const IN_CLONE = 'export HOME=/root PATH=/home/node/bin:$PATH; cd /home/clone;';
+/** Without `offline`, npm would retry the download of Node.js for over a minute. */
+const IN_CLONE =
+  'export HOME=/root PATH=/home/node/bin:$PATH npm_config_offline=true; cd /home/clone;';
 
 /** Copies the sources and Node, and does the downloads, because the machines have no Internet. */
 const PREPARE_HOME_DIRECTORY = `cd "$1"; mkdir -p clone node/bin

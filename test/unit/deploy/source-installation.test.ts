@@ -1,0 +1,40 @@
+/** Tests which Node.js `npm start` installs. boot/source-installation tests the whole service. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { type Architecture, NODE_RUNTIME } from '../../../deploy/package/executables.js';
+import { provideNode } from '../../../deploy/package/source-installation.js';
+
+/** Creates an empty download cache on a host without npm, and collects the printed messages. */
+function rig(t: TestContext) {
+  const cache = mkdtempSync(join(tmpdir(), 'weave-node-'));
+  const path = process.env['PATH'];
+  process.env['PATH'] = cache;
+  t.after(() => {
+    process.env['PATH'] = path;
+    rmSync(cache, { recursive: true });
+  });
+  const printed: string[] = [];
+  t.mock.method(console, 'error', (text: string) => printed.push(text));
+  return { cache, printed };
+}
+
+test("the service gets the Node.js of the packages, not the user's", (t) => {
+  const { cache } = rig(t);
+  const hash = NODE_RUNTIME.integrity[process.arch as Architecture].slice(0, 20);
+  const name = `node-linux-${process.arch}@${NODE_RUNTIME.version}-${hash}`.replaceAll('/', '+');
+  mkdirSync(join(cache, name, 'package'), { recursive: true });
+  assert.equal(provideNode(cache), join(cache, name, 'package/bin/node'));
+});
+
+test("if the download fails, the user's Node.js is never copied without a warning", (t) => {
+  const { cache, printed } = rig(t);
+  if (/"node_shared\w*":true/.test(JSON.stringify(process.config))) {
+    assert.throws(() => provideNode(cache), /ENOENT/);
+    return;
+  }
+  assert.equal(provideNode(cache), process.execPath);
+  assert.ok(printed.join().includes(`Node.js ${process.version}, which gets no security updates`));
+});
