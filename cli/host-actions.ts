@@ -212,10 +212,10 @@ export interface HostInspector {
   configErrors(): string | null;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
-  /**
-   * Reports whether any process is listening on the default port for peer connections (TCP or UDP).
-   */
-  isMeshPortInUse(): boolean;
+  /** Returns the port for peer connections from the host's configuration file, or the default. */
+  configuredPort(): number;
+  /** Reports whether any process is listening on a port, with TCP or UDP. */
+  isPortInUse(port: number): boolean;
   /**
    * Checks whether IPv4 forwarding is enabled for workloads. Returns null if it is enabled.
    * Otherwise returns the name of the sysctl that is set to 0.

@@ -12,7 +12,6 @@ import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../lib/api/transport.js';
 import { errorText } from '../../lib/core/errors.js';
 import { isPrivateAddress, parseEndpoint } from '../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import {
   formatTargetArgument,
   getTargetPortOrDefault,
@@ -68,21 +67,22 @@ function checkConfigFile(sources: DoctorDataSources): Problem[] {
   ];
 }
 
-const explainHungRouter = ({ message }: RouterUnreachableError): Problem =>
+const explainHungRouter = ({ message }: RouterUnreachableError, port: number): Problem =>
   SELF_TEST_FAILED.create(
     'router',
     `the router is running, but does not respond: ${message}`,
-    "if this persists, find its process with 'ss -lntup sport = :6783', kill it, and run 'weave launch' unless systemd restarts it",
+    `if this persists, find its process with 'ss -lntup sport = :${port}', kill it, and run 'weave launch' unless systemd restarts it`,
   );
 
 /** Explains why no router is running. */
 function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boolean): Problem {
   const text = 'no router is running on this host';
-  if (sources.isMeshPortInUse()) {
+  const port = sources.configuredPort();
+  if (sources.isPortInUse(port)) {
     return NO_ROUTER.create(
       'router',
-      `${text}, and another program is using port 6783`,
-      "find the process with 'ss -lntup sport = :6783' and stop it, or run 'weave launch --port PORT' on all hosts",
+      `${text}, and another program is using port ${port}`,
+      `find the process with 'ss -lntup sport = :${port}' and stop it, or run 'weave launch --port PORT' on all hosts`,
     );
   }
   const last = sources.lastExitReason();
@@ -235,7 +235,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       return [
         createPassedCheck(
           'names',
-          `${text} to workloads, but this host's own programs are not set up to resolve workload names`,
+          `${text}, but this host's own programs are not set up to resolve workload names`,
           'if they need to, use systemd-resolved, unless your resolver already forwards the domain to the router',
         ),
       ];
@@ -268,7 +268,8 @@ async function probeFirewall(
   const probes = buildFirewallProbes({
     report,
     attachments,
-    listeningPorts: sources.listeningPorts,
+    listeningPorts: (family) =>
+      sources.listeningPorts(family).filter((port) => port !== report.Router.Port),
     isGateway,
     underlayCidr: sources.underlayCidr(),
   });
@@ -321,7 +322,7 @@ async function checkPeer(
   const named = report?.WeaveNet?.hosts?.find(
     (host) => host.address === address || host.hostname === memberName,
   );
-  const port = getTargetPortOrDefault(target, report?.Router.Port ?? DEFAULT_MESH_PORT);
+  const port = getTargetPortOrDefault(target, report?.Router.Port ?? sources.configuredPort());
   const hosts = report === null ? [] : assessHostHealth(report);
   const member = hosts.find((host) =>
     named === undefined
@@ -401,7 +402,7 @@ export async function runDoctorChecks(
       report = await sources.report();
     } catch (error) {
       if (!(error instanceof RouterUnreachableError) || error.reason !== 'timeout') throw error;
-      return [explainHungRouter(error)];
+      return [explainHungRouter(error, sources.configuredPort())];
     }
     if (report !== null) return [];
     if (isRoot) await run('leftovers', async () => checkLeftovers(sources));

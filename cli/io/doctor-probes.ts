@@ -4,9 +4,11 @@ import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import {
   DEFAULT_BRIDGE_NAME as BRIDGE,
+  DEFAULT_CONFIG_PATH,
   type RouterExitRecord,
   StateFileName,
 } from '../../lib/api/host-resource-names.js';
+import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/http-transport.js';
 import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
 import { readTextIfExists } from '../../lib/core/io/tolerant-read.js';
@@ -48,12 +50,16 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
     return { exists: true, isUp, mtu: Number(read(`/sys/class/net/${BRIDGE}/mtu`)) };
   },
 
-  /** Looks for a listening TCP socket or an unconnected UDP socket on the mesh port. */
-  isMeshPortInUse: () =>
+  configuredPort() {
+    const settings = parseConfigDocument(readTextIfExists(DEFAULT_CONFIG_PATH) ?? '');
+    return Number(readConfigValue(settings, 'port')) || DEFAULT_MESH_PORT;
+  },
+
+  /** Looks for a listening TCP socket or an unconnected UDP socket. */
+  isPortInUse: (port) =>
     [...readSockets('tcp'), ...readSockets('udp')].some(
       ({ state, localPort }) =>
-        localPort === DEFAULT_MESH_PORT &&
-        (state === SocketState.listening || state === SocketState.closed),
+        localPort === port && (state === SocketState.listening || state === SocketState.closed),
     ),
 
   /**
@@ -96,7 +102,7 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
         (socket) => socket.state === SocketState.listening && wildcards.includes(socket.localIp()),
       )
       .map(({ localPort }) => localPort);
-    return [...new Set(ports)].filter((port) => port !== DEFAULT_MESH_PORT).sort((a, b) => a - b);
+    return [...new Set(ports)].sort((a, b) => a - b);
   },
 
   usesSystemdResolved: () =>

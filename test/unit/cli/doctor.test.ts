@@ -45,7 +45,8 @@ const HEALTHY: DoctorDataSources = {
   lastExitReason: () => null,
   configErrors: () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
-  isMeshPortInUse: () => false,
+  configuredPort: () => 6783,
+  isPortInUse: () => false,
   disabledForwardingSysctl: () => null,
   hasDefaultRoute: () => true,
   underlayCidr: () => null,
@@ -256,7 +257,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
   const stopped = await problemIn({ ...none, lastExitReason: () => 'no space left' });
   assert.match(stopped.message, /no router is running on this host; .* no space left/);
   assert.equal(stopped.fix?.command, null, 'launching again would fail in the same way');
-  const taken = await problemIn({ ...none, isMeshPortInUse: () => true });
+  const taken = await problemIn({ ...none, isPortInUse: () => true });
   assert.match(
     `${taken.message} -> ${taken.fix?.text}`,
     /another program is using port 6783 -> find the process with 'ss -lntup/,
@@ -604,4 +605,19 @@ test('on a Kubernetes node, a closed port is a warning only if the cluster needs
       .map(({ severity, message }) => `${severity} ${message.match(/\d+/g)}`),
     ['warning 6443', 'warning 10250', 'ok 22,6782'],
   );
+});
+
+test('without a router, weave doctor checks the configured port', async () => {
+  const stopped = { report: async () => null, configuredPort: () => 7000 };
+  const taken = await problemIn({ ...stopped, isPortInUse: (port) => port === 7000 });
+  assert.match(`${taken.message} ${taken.fix?.text}`, /using port 7000 .*sport = :7000'/);
+  const free = await problemIn({ ...stopped, isPortInUse: (port) => port === 6783 });
+  assert.equal(free.message, 'no router is running on this host');
+  const probed: string[] = [];
+  const probePeer = async (peer: string) => {
+    probed.push(peer);
+    return null;
+  };
+  await problemsIn({ ...stopped, probePeer }, 'h2');
+  assert.deepEqual(probed, ['h2:7000']);
 });
