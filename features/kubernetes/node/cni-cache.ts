@@ -38,10 +38,14 @@ const cacheSchema = z.object({
   containerId: z.string(),
   ifName: z.string(),
   config: z.string(),
+  /** Missing before libcni 1.2, which includes containerd 1.6 and 1.7. */
   netns: z.string().default(''),
   cniArgs: z.array(z.tuple([z.string(), z.string()])).nullish(),
   capabilityArgs: z.record(z.string(), z.unknown()).nullish(),
   result: z.unknown(),
+});
+const resultSchema = z.object({
+  interfaces: z.array(z.object({ sandbox: z.string().optional() })),
 });
 
 /** One pod interface on the Weave network, with its CNI configuration and the path of its file. */
@@ -61,8 +65,9 @@ export async function readCachedAttachments(hostRoot: string): Promise<CachedAtt
     const cached = cacheSchema.safeParse(parseJsonOrNull(readTextIfExists(path) ?? '')).data;
     const config = Buffer.from(cached?.config ?? '', 'base64').toString('utf8');
     const list = listSchema.safeParse(parseJsonOrNull(config)).data;
-    if (cached && list?.plugins.some(({ type }) => type === CNI_PLUGIN_NAMES[0]))
-      attachments.push({ ...cached, ...list, path });
+    if (!cached || !list?.plugins.some(({ type }) => type === CNI_PLUGIN_NAMES[0])) continue;
+    const inner = resultSchema.safeParse(cached.result).data?.interfaces.find((end) => end.sandbox);
+    attachments.push({ ...cached, ...list, path, netns: inner?.sandbox ?? cached.netns });
   }
   return attachments;
 }
@@ -95,8 +100,9 @@ export class HostPortCheck {
       // A distribution such as k3s may bring its own iptables, whose rules cannot be listed here.
       if (hasRules || hasIptables || previous.has(id)) this.#previous.set(id, hasRules);
       if (hasRules || previous.get(id) !== false) continue;
-      // The cache also lists pods from before a reboot.
-      if ((await this.#tryRun('test', '-e', netns)) === null) continue;
+      // The cache also lists pods from before a reboot. A pod whose namespace is unknown may be
+      // running, so it is reported.
+      if (netns !== '' && (await this.#tryRun('test', '-e', netns)) === null) continue;
       const args = new Map(cniArgs);
       lost.push(`${args.get('K8S_POD_NAMESPACE')}/${args.get('K8S_POD_NAME')}`);
     }

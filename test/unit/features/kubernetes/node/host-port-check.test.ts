@@ -7,6 +7,7 @@ import { type TestContext, test } from 'node:test';
 import { HostPortCheck } from '../../../../../features/kubernetes/node/cni-cache.js';
 
 const ID = 'c0ffee';
+const NETNS = '/run/netns/cni-1';
 
 /** Creates a node with one pod that has a host port. `outputs` has the programs that succeed. */
 function createNode(t: TestContext, outputs: Record<string, string>, second = 'portmap') {
@@ -21,11 +22,15 @@ function createNode(t: TestContext, outputs: Record<string, string>, second = 'p
     config: btoa(JSON.stringify({ cniVersion: '1.0.0', name: 'weave', plugins })),
     cniArgs: Object.entries({ K8S_POD_NAMESPACE: 'shop', K8S_POD_NAME: 'web' }),
     capabilityArgs: { portMappings: [{ HostPort: 80 }] },
-    result: {},
+    // As with containerd 1.6 and 1.7, only the result names the namespace.
+    result: { interfaces: [{ name: 'vethwepl1' }, { name: 'eth0', sandbox: NETNS }] },
   };
   writeFileSync(join(cache, 'web'), JSON.stringify(attachment));
   writeFileSync(join(cache, 'truncated'), '{');
-  const run = async ([program = '']: readonly string[]) => outputs[program] ?? assert.fail();
+  const run = async ([program = '', , path]: readonly string[]) => {
+    if (program === 'test') assert.equal(path, NETNS);
+    return outputs[program] ?? assert.fail();
+  };
   const check = new HostPortCheck({ root, run });
   return async (): Promise<boolean[]> => {
     const problems = [await check.run(), await check.run()];
