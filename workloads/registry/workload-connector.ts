@@ -296,8 +296,10 @@ export class WorkloadConnector {
     if (ipv6Mapping.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, getMulticastFilterChainName(dev));
-      // Routing rules outlive the interface (see features/gateway/lan/workload-routes.ts).
-      ip.syncLanRoutes(netns, { routes: [], sources: [] });
+      // Routing rules outlive the interface (see features/gateway/lan/workload-routes.ts). Those
+      // in the host's namespace, where a Docker endpoint starts out, belong to the host.
+      if (netns.inode !== this.#deps.netns.host.inode)
+        ip.syncLanRoutes(netns, { routes: [], sources: [] });
       return;
     }
     // Enable the `promote_secondaries` sysctl, which is not set on interfaces that Weave Net 2

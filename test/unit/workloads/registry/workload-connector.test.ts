@@ -113,3 +113,31 @@ test('each workload is attached in a separate event loop iteration', async () =>
   while (!(await Promise.race([all, next()]))) turn += 1;
   assert.equal(new Set(turns).size, 50);
 });
+
+test("a failed attach removes the LAN routes of a workload, but not the host's", async () => {
+  for (const netns of [HOST, WORKLOAD]) {
+    const emptied: NetnsHandle[] = [];
+    let created: LinkState | null = null;
+    const deps = {
+      ip: {
+        link: () => created,
+        addVethPair: () => {
+          created = veth({ index: 5 });
+          return created;
+        },
+        remove: async () => {},
+        syncLanRoutes: (where: NetnsHandle) => emptied.push(where) > 0,
+      },
+      offloadGuard: { attach: () => assert.fail('no memory') },
+      netns: { host: HOST },
+      ipv6Mapping: { withoutDerived: () => [] },
+      portSecurity: { delete: async () => {} },
+      env: testEnv(),
+    };
+    const plan = { netns, interfaceName: 'eth0', alias: '', addresses: [], routes: [] };
+    const settings = { mac: null, mtu: null, hairpin: false, pod: null, guardsMulticast: false };
+    const connector = new WorkloadConnector('weave', fake<WorkloadConnectorDeps>(deps));
+    await assert.rejects(connector.attach({ ...plan, ...settings }), /no memory/);
+    assert.deepEqual(emptied, netns === HOST ? [] : [WORKLOAD]);
+  }
+});
