@@ -10,6 +10,12 @@ import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { DockerContext } from './context.js';
 import type { PendingContainerReconnect } from './state.js';
 
+/**
+ * How long a container that is still connected is watched. An engine carries out a request even
+ * after its caller has timed out or restarted, and has no way to ask whether one is outstanding.
+ */
+const LATE_DISCONNECT_MS = 30 * 60_000;
+
 export class ContainerReconnector {
   /**
    * Maps each pending reconnection to its last error message, or to null if no attempt has failed
@@ -17,10 +23,10 @@ export class ContainerReconnector {
    */
   readonly #pendingReconnects = new Map<PendingContainerReconnect, string | null>();
   /**
-   * Reconnections that `start` is still working on. The size is limited by the number of local
-   * containers.
+   * The IDs of the containers that `start` is still working on. The size is limited by the number
+   * of local containers.
    */
-  readonly #reconnectsInProgress = new Set<PendingContainerReconnect>();
+  readonly #reconnectsInProgress = new Set<string>();
   readonly #context: DockerContext;
 
   constructor(context: DockerContext) {
@@ -45,27 +51,20 @@ export class ContainerReconnector {
   /**
    * Disconnects a container from its Docker network, calls the `between` callback, and then
    * connects the container again.
-   * @throws {WeaveError} If a step fails. If connecting fails, `retry` tries it again later.
+   * @throws {WeaveError} If a step fails. `retry` then connects the container later.
    */
-  async start(
-    reconnection: PendingContainerReconnect,
-    between: () => Promise<void>,
-  ): Promise<void> {
-    const { engines } = this.#context;
+  async start(plan: PendingContainerReconnect, between: () => Promise<void>): Promise<void> {
+    const { engines, env } = this.#context;
+    const { id } = plan.container;
+    const reconnection = { ...plan, watchUntilMs: env.clock.wallMs() + LATE_DISCONNECT_MS };
     this.#pendingReconnects.set(reconnection, null);
-    this.#reconnectsInProgress.add(reconnection);
+    this.#reconnectsInProgress.add(id);
     await this.#save();
     try {
-      await engines.disconnect(
-        reconnection.engine,
-        reconnection.network,
-        reconnection.container.id,
-      );
+      await engines.disconnect(plan.engine, plan.network, id);
       await between();
     } finally {
-      await this.#connect(reconnection).finally(() =>
-        this.#reconnectsInProgress.delete(reconnection),
-      );
+      await this.#connect(reconnection).finally(() => this.#reconnectsInProgress.delete(id));
     }
   }
 
@@ -75,21 +74,24 @@ export class ContainerReconnector {
     if (this.#pendingReconnects.size === 0) return;
     const present = await engines.responsiveSockets();
     for (const reconnection of this.list()) {
-      if (!present.includes(reconnection.engine) || this.#reconnectsInProgress.has(reconnection))
-        continue;
-      const isGone =
-        (await engines.container(reconnection.engine, reconnection.container.id)) === null;
+      const { engine, container } = reconnection;
+      if (!present.includes(engine) || this.#reconnectsInProgress.has(container.id)) continue;
+      const isGone = (await engines.container(engine, container.id)) === null;
       if (isGone) await this.#finish(reconnection);
       else await this.#connect(reconnection).catch(() => {});
     }
   }
 
   async #connect(reconnection: PendingContainerReconnect): Promise<void> {
-    const { engines } = this.#context;
-    const { engine, container, network, aliases } = reconnection;
+    const { engines, env } = this.#context;
+    const { engine, container, network, aliases, watchUntilMs = 0 } = reconnection;
     try {
       // The user may have reconnected the container or deleted the network in the meantime.
       const isConnected = (await engines.endpoints(engine, container.id)).has(network);
+      if (isConnected && env.clock.wallMs() < watchUntilMs) {
+        this.#pendingReconnects.set(reconnection, null);
+        return;
+      }
       if (!isConnected && (await engines.network(engine, network)) !== null) {
         await engines.connect(engine, network, container.id, aliases);
       }

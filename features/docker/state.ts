@@ -90,6 +90,8 @@ const reconnection = z.object({
   /** The network ID. */
   network: z.string(),
   aliases: z.array(z.string()).readonly(),
+  /** The Unix time until which the engine may still carry out the request to disconnect. */
+  watchUntilMs: z.number().optional(),
 });
 
 /** A container that the router failed to start, and that has not run since. */

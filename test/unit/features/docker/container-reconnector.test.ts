@@ -23,12 +23,14 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
     isConnected: true,
     exists: true,
     hasNetwork: true,
+    timesOut: false,
+    wallMs: 0,
     fault: null as Error | null,
     sockets: [SOCKET] as string[],
     saved: [] as number[],
     calls: [] as string[],
   };
-  const env = testEnv();
+  const env = testEnv({ clock: { nowMs: () => 0, wallMs: () => state.wallMs } });
   const fail = (): void => {
     if (state.fault !== null) throw state.fault;
   };
@@ -54,6 +56,7 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
           ),
         disconnect: async () => {
           state.calls.push('disconnect');
+          if (state.timesOut) throw new Error('no response');
           state.isConnected = false;
         },
         connect: async (_socket, _network, _container, aliases) => {
@@ -106,4 +109,26 @@ test('a container reconnection interrupted by a router restart is resumed if it 
     await reconnections.retry();
     assert.deepEqual([state.calls, reconnections.list()], [[], []], JSON.stringify(gone));
   }
+});
+
+test('a disconnect that takes effect after its timeout is repaired, also after a restart', async () => {
+  const first = rig();
+  first.state.timesOut = true;
+  await assert.rejects(first.reconnections.start(WEB, assert.fail), /no response/);
+  for (const { state, reconnections } of [rig(first.reconnections.list()), first]) {
+    state.wallMs += 60_000;
+    await reconnections.retry();
+    state.isConnected = false;
+    await reconnections.retry();
+    assert.deepEqual([state.isConnected, reconnections.list()], [true, []]);
+  }
+});
+
+test('a disconnect that never takes effect is forgotten', async () => {
+  const { state, reconnections } = rig();
+  state.timesOut = true;
+  await assert.rejects(reconnections.start(WEB, assert.fail), /no response/);
+  state.wallMs += 3_600_000;
+  await reconnections.retry();
+  assert.deepEqual([state.calls, reconnections.list()], [['disconnect'], []]);
 });
