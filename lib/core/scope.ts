@@ -17,9 +17,13 @@ export class Scope {
     return this.#stopping !== null;
   }
 
-  /** Registers a component. `name` identifies it in log messages, for example `data plane`. */
+  /**
+   * Registers a component. `name` identifies it in log messages, for example `data plane`. If the
+   * scope has already been stopped, the component is stopped too.
+   */
   add(name: string, stop: () => unknown): void {
     this.#components.push({ name, stop });
+    this.#stopping &&= this.#stopping.then(() => this.#stopAll());
   }
 
   /** Returns a scope that stops with this one, but can also be stopped earlier. */
