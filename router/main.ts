@@ -33,7 +33,11 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { ConfigReloader } from './process/config-reloader.js';
-import { createLogger, writeToStandardError } from './process/create-logger.js';
+import {
+  createLogger,
+  isStandardErrorStalled,
+  writeToStandardError,
+} from './process/create-logger.js';
 import { describeStartFailure, ExitReasonRecorder } from './process/exit-reason-recorder.js';
 import { handleSignals } from './process/signals.js';
 import { applyMemorySettings, raiseControlThreadPriority } from './process/tuning.js';
@@ -79,7 +83,7 @@ function readWith(variables: typeof clusterVariables): LoadedConfig {
 const createLog = ({ logLevel, logFormat }: RouterConfig): Logger =>
   createLogger(
     { level: logLevel, format: logFormat },
-    { clock: systemClock, write: writeToStandardError },
+    { clock: systemClock, write: writeToStandardError, isStalled: isStandardErrorStalled },
   );
 
 /** The process in which a router runs: its log, its signals and the ways in which it exits. */

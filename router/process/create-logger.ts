@@ -6,7 +6,7 @@
  * Source: docs/weave-net-2/cli.md 6 "Log line".
  */
 
-import { fstatSync, writeSync } from 'node:fs';
+import { fstatSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import type { Clock } from '../../lib/core/clock.js';
 import type { LogFields, Logger, LogThreshold } from '../../lib/core/log.js';
@@ -21,6 +21,8 @@ interface LogDeps {
   readonly clock: Clock;
   /** Writes one complete line, including its newline. */
   readonly write: (line: string, level: LogThreshold) => void;
+  /** Returns whether the reader is so far behind that lines must be dropped. */
+  readonly isStalled?: () => boolean;
 }
 
 /** Fields whose values are always redacted. */
@@ -31,10 +33,19 @@ const LABELS = { debug: 'DEBU', info: 'INFO', warning: 'WARN', error: 'ERRO' } a
 export function createLogger(options: LogOptions, deps: LogDeps): Logger {
   const emit = options.format === 'json' ? jsonEmitter(deps) : textEmitter(deps);
   const lowest = LEVELS.indexOf(options.level);
+  let droppedLines = 0;
   const at =
     (level: LogThreshold) =>
     (text: string, fields?: LogFields): void => {
-      if (LEVELS.indexOf(level) >= lowest) emit(level, text, fields ?? {});
+      if (LEVELS.indexOf(level) < lowest) return;
+      if (deps.isStalled?.()) {
+        droppedLines++;
+        return;
+      }
+      if (droppedLines > 0)
+        emit('error', 'dropped log lines because their reader stalled', { droppedLines });
+      droppedLines = 0;
+      emit(level, text, fields ?? {});
     };
   return { error: at('error'), warn: at('warning'), info: at('info'), debug: at('debug') };
 }
@@ -115,17 +126,23 @@ const PRIORITIES: Readonly<Record<LogThreshold, number>> = {
 
 const isJournal = isJournalStream(process.env['JOURNAL_STREAM'] ?? '');
 
+/** Maximum amount of text that waits for a stalled reader. */
+const MAX_QUEUED_BYTES = 1 << 20;
+
+export const isStandardErrorStalled = (): boolean =>
+  process.stderr.writableLength > MAX_QUEUED_BYTES;
+
+// A closed pipe or a full disk must not crash the daemon.
+process.stderr.on('error', () => {});
+
 /**
- * Writes one or more complete lines. The write is synchronous so that fatal errors appear before
- * the process exits. For the journal, each line is prefixed with its priority; see sd-daemon(3).
+ * Writes one or more complete lines. Node writes them synchronously, so fatal errors appear before
+ * the process exits. If a pipe or socket is full, it queues them instead of blocking the router.
+ * For the journal, each line is prefixed with its priority; see sd-daemon(3).
  */
 export function writeToStandardError(text: string, level: LogThreshold): void {
-  try {
-    const start = isJournal ? `<${PRIORITIES[level]}>` : '';
-    writeSync(process.stderr.fd, text.replaceAll(/^(?=.)/gm, start));
-  } catch {
-    // A closed pipe or a full disk must not crash the daemon.
-  }
+  const start = isJournal ? `<${PRIORITIES[level]}>` : '';
+  process.stderr.write(text.replaceAll(/^(?=.)/gm, start));
 }
 
 /**

@@ -1,5 +1,8 @@
 /** Tests the text and JSON log formats. */
 import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { createLogger, type LogOptions } from '../../../../router/process/create-logger.js';
 
@@ -71,4 +74,33 @@ test('each JSON log line contains one object with level, time, message and field
     uid: '18446744073709551615',
     message: 'text',
   });
+});
+
+/** Runs `body` in a process that logs as the router does. */
+function spawnLogger(body: string) {
+  const module = new URL('../../../../router/process/create-logger.js', import.meta.url);
+  const code = `const m = await import('${module}');
+    const log = m.createLogger({ level: 'info', format: 'text' }, {
+      clock: { wallMs: Date.now }, write: m.writeToStandardError, isStalled: m.isStandardErrorStalled });
+    ${body}`;
+  return spawn(process.execPath, ['--input-type=module', '-e', code]);
+}
+
+test('a stalled reader gets every line, or the number of those that were dropped', async () => {
+  const child = spawnLogger(`for (let i = 0; i < 3000; i++) log.info('x'.repeat(1000));
+    console.log('logged');
+    process.stderr.once('drain', () => log.info('last'));`);
+  // The child is not blocked, although its log is not read yet.
+  await once(child.stdout, 'data');
+  const output = await text(child.stderr);
+  const dropped = Number(/ droppedLines=(\d+)\n.* last\n$/.exec(output)?.[1]);
+  const written = output.match(/ x{1000}$/gm)?.length ?? 0;
+  assert.ok(written > 1000 && dropped > 0, `${written} written, ${dropped} dropped`);
+  assert.equal(written + dropped, 3000);
+});
+
+test('a reader that has gone does not crash the process', async () => {
+  const child = spawnLogger(`log.info('one'); setTimeout(() => log.info('two'), 10);`);
+  child.stderr.destroy();
+  assert.deepEqual(await once(child, 'exit'), [0, null]);
 });
