@@ -18,8 +18,8 @@ import { normalizeFileModes, writePackageFile, writeSystemFiles } from './packag
 const architecture = process.arch as Architecture;
 
 /**
- * Returns the Node binary for the service: the release that the packages contain, which each upgrade
- * brings up to date. The user's Node may be past its end of life, so it is only a fallback.
+ * Returns the Node binary for the service: the release that the packages contain, which each
+ * upgrade brings up to date. The user's Node may be past its end of life, so it is only a fallback.
  */
 export function provideNode(cache: string): string {
   console.error('Downloading Node.js for the service …');

@@ -81,7 +81,8 @@ function spawnLogger(body: string) {
   const module = new URL('../../../../router/process/create-logger.js', import.meta.url);
   const code = `const m = await import('${module}');
     const log = m.createLogger({ level: 'info', format: 'text' }, {
-      clock: { wallMs: Date.now }, write: m.writeToStandardError, isStalled: m.isStandardErrorStalled });
+      clock: { wallMs: Date.now }, write: m.writeToStandardError,
+      isStalled: m.isStandardErrorStalled });
     ${body}`;
   return spawn(process.execPath, ['--input-type=module', '-e', code]);
 }
