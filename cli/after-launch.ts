@@ -3,6 +3,7 @@
 import { FirewallProbeEndpoints } from '../lib/api/probe-endpoints.js';
 import { ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
 import { areaOf } from '../lib/core/problem.js';
+import { sh } from '../lib/core/shell.js';
 import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
 import { isEstablished, listConnections } from '../lib/health/list-connections.js';
@@ -94,10 +95,10 @@ export async function waitAndDescribeOverlayAddress({
       // Suggest pinging the other host by name only if the name resolves on this host. Otherwise
       // fall back to its IP address.
       if ((await host.resolveIpv4(dnsName(other))) === other.address) {
-        return `${text} Try: ping ${dnsName(other)}`;
+        return `${text} Try: ${sh`ping ${dnsName(other)}`}`;
       }
       if (isOver) {
-        return `${text} The names of other hosts do not resolve to their overlay addresses here. Try: ping ${other.address}`;
+        return `${text} The names of other hosts do not resolve to their overlay addresses here. Try: ${sh`ping ${other.address}`}`;
       }
     }
     if (isOver) {

@@ -10,6 +10,7 @@ import type {
   RotationSummary,
 } from '../lib/api/membership-endpoints.js';
 import { formatLocalTime } from '../lib/api/overview-format.js';
+import { sh } from '../lib/core/shell.js';
 import { joinLabels } from '../lib/core/untrusted-text.js';
 import { formatTable } from './format-table.js';
 
@@ -242,10 +243,8 @@ function describeTokenReplacement({ issuer, details }: RevokedJoinToken): string
   const options = [
     ...(details.role === 'admin' ? ['--admin'] : []),
     ...(removeAfterSeconds
-      ? [`--ephemeral --remove-after ${formatSeconds(removeAfterSeconds)}`]
+      ? ['--ephemeral', '--remove-after', formatSeconds(removeAfterSeconds)]
       : []),
-    `--ttl ${formatSeconds(seconds)}`,
-    `--uses ${Math.min(details.maxUses ?? MAX_USES, MAX_USES)}`,
   ];
-  return `To replace it, run 'weave join-token ${options.join(' ')}'.`;
+  return sh`To replace it, run 'weave join-token ${[...options, '--ttl', formatSeconds(seconds)]} --uses ${Math.min(details.maxUses ?? MAX_USES, MAX_USES)}'.`;
 }

@@ -1,4 +1,5 @@
 /** Issues join tokens and formats the command that redeems them. */
+
 import {
   JOIN_TOKEN_ENDPOINT,
   type JoinTokenReply,
@@ -14,6 +15,7 @@ import {
   parseTargetPort,
   replaceTargetPort,
 } from '../lib/core/peer-target-address.js';
+import { sh } from '../lib/core/shell.js';
 import type { CommandContext } from './command-interface.js';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
@@ -35,7 +37,11 @@ export async function requestJoinInvitation(
 ): Promise<JoinInvitation> {
   const { port: _, ...issued } = await context.router.call(JOIN_TOKEN_ENDPOINT, limits);
   const peer = address ?? formatJoinAddresses(await context.router.report(), context);
-  return { peer, command: `echo ${issued.token} | ${formatJoinCommand(peer, context)}`, ...issued };
+  return {
+    peer,
+    command: sh`echo ${issued.token} | ` + formatJoinCommand(peer, context),
+    ...issued,
+  };
 }
 
 /**
@@ -85,10 +91,10 @@ const withPort = (host: string, port: number): string =>
     ? formatTargetHost(host)
     : replaceTargetPort(formatTargetHost(host), port);
 
-/** Returns this host's public address as a shell word, or a placeholder if it is unknown. */
+/** Returns this host's public address, or a placeholder if it is unknown. */
 export function formatPublicAddress(port: number, context: CommandContext): string {
   const [address = PLACEHOLDER] = isBehindNat(context) ? [] : context.host.underlayAddresses();
-  return shellQuote(withPort(address, port));
+  return withPort(address, port);
 }
 
 /**
@@ -127,10 +133,4 @@ export function formatJoinAddresses(
  * from a source checkout, the command assumes that the new host does too.
  */
 export const formatJoinCommand = (peer: string, context: CommandContext): string =>
-  `${context.host.isPackaged ? 'weave' : 'npm start --'} join ${shellQuote(peer)}`;
-
-// Quotes the words of the shell commands that `weave` prints.
-
-/** Quotes a value so that a shell can safely evaluate it. */
-export const shellQuote = (text: string): string =>
-  /^[\w.:/@=,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  `${context.host.isPackaged ? 'weave' : 'npm start --'} ${sh`join ${peer}`}`;

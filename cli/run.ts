@@ -30,7 +30,6 @@ import {
   listCompletions,
 } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { SECRET } from './io/hide-secret-arguments.js';
 import { findOptionValue } from './router-arguments.js';
 import { withProgramPath } from './source-checkout-program-path.js';
 
@@ -105,7 +104,7 @@ function usageError(message: string, name: string): string {
 
 /** Hides tokens and generated passwords that were typed in place of another argument. */
 function hideSecrets(message: string, argv: readonly string[]): string {
-  const secrets = argv.filter((arg) => arg.match(SECRET)?.[0] === arg);
+  const secrets = argv.filter((arg) => /^weave\d?-[\w-]{32,}$/.test(arg));
   return secrets.reduce((text, secret) => text.replaceAll(secret, '[secret]'), message);
 }
 

@@ -10,6 +10,7 @@ import {
 } from '../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
 import { formatProblem, type Problem } from '../lib/core/problem.js';
+import { sh } from '../lib/core/shell.js';
 import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
 import { listSpareSubnets } from './allocation/blocks.js';
 import type { IpamStatus } from './allocator-types.js';
@@ -261,8 +262,8 @@ function adviseOnAbsentOwner(inputs: IpamStatusInputs, peer: PeerName, nowMs: nu
   if (findReasonToRefusePeerRemoval(peer, view, true, nowMs) !== null) return reconnect;
   const name = formatPeerName(peer);
   return findReasonToRefusePeerRemoval(peer, view, false, nowMs) === null
-    ? `${reconnect}; if it is permanently gone, run 'weave rmpeer ${name}' on an admin`
-    : `${reconnect}; only if you are sure that it is permanently down and not just disconnected, run 'weave rmpeer --force ${name}' on an admin`;
+    ? `${reconnect}; if it is permanently gone, run '${sh`weave rmpeer ${name}`}' on an admin`
+    : `${reconnect}; only if you are sure that it is permanently down and not just disconnected, run '${sh`weave rmpeer --force ${name}`}' on an admin`;
 }
 
 function explainClaims(inputs: IpamStatusInputs, status: IpamStatus): Problem[] {
@@ -335,7 +336,7 @@ function explainAddressConflicts(inputs: IpamStatusInputs, status: IpamStatus): 
     return ADDRESS_CONFLICT.create(
       `addresses/${text}`,
       `${text} is excluded from allocation: the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`,
-      `remove ${text} from that workload, or attach the workload with 'weave attach ${text}/PREFIX WORKLOAD'`,
+      `remove ${text} from that workload, or attach the workload with '${sh`weave attach ${text}/PREFIX WORKLOAD`}'`,
     );
   });
   const problems = [...duplicates, ...unmanaged];

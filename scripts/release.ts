@@ -14,7 +14,6 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { shellQuote } from '../cli/request-join-invitation.js';
 import {
   buildReleaseManifest,
   buildRepository,
@@ -25,6 +24,7 @@ import {
 } from '../deploy/package/release-files.js';
 import { errorText } from '../lib/core/errors.js';
 import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
+import { sh } from '../lib/core/shell.js';
 
 const dist = dirname(import.meta.dirname);
 const root = dirname(dist);
@@ -88,7 +88,7 @@ function release(): void {
   mkdirSync(built, { recursive: true });
   // The commit may not have its tag yet.
   const exactVersion = `WEAVE_BUILD_VERSION=${version}`;
-  run(`${exactVersion} npm run package -- --architecture all --out ${shellQuote(built)}`);
+  run(`${exactVersion} npm run package -- --architecture all --out ${sh`${built}`}`);
   const files = readdirSync(built, { withFileTypes: true }).filter((entry) => entry.isFile());
   for (const { name } of files) copyFileSync(join(built, name), join(out, toAssetName(name)));
   for (const architecture of ['x64', 'arm64']) {
@@ -103,9 +103,8 @@ function release(): void {
   // apt and dnf refuse an unsigned repository.
   if (isSigned) buildRepository(out, version, readFileSync(key, 'utf8'));
   const image = `type=oci,dest=${out}/weave-net-${version}.oci.tar`;
-  const platforms = '--platform linux/amd64,linux/arm64';
   const source = `--build-arg ${exactVersion} --file deploy/kubernetes/Dockerfile --tag weave-net:${version} .`;
-  run(`docker buildx build ${platforms} --output ${shellQuote(image)} ${source}`);
+  run(sh`docker buildx build --platform linux/amd64,linux/arm64 --output ${image} ` + source);
   writeFileSync(join(out, 'weave-net.yaml'), manifest);
   packHelmChart(root, out, version, imageRepository);
   writeFileSync(join(out, 'release-notes.md'), notes);

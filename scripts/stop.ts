@@ -2,6 +2,7 @@
  * `npm stop [-- --purge]`: stops the router and disables its service, and optionally removes
  * everything that `npm start` created.
  */
+
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -24,6 +25,7 @@ import {
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.js';
 import { errorCode } from '../lib/core/errors.js';
+import { sh } from '../lib/core/shell.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const args = process.argv.slice(2);
@@ -49,7 +51,7 @@ async function retireService(isRunning: boolean): Promise<void> {
       if (Driver !== 'weavemesh') continue;
       if (await engines.hasContainers(socket, Name)) {
         throw new CliCommandError(
-          `Nothing was stopped, because containers use the Docker network "${Name}", and Docker would hang at boot without the router. Remove them first; 'docker ps -a -f network=${Name}' lists them.\nTo stop the router only until the next boot, run 'weave stop'. To upgrade, run only 'npm start'.`,
+          `Nothing was stopped, because containers use the Docker network "${Name}", and Docker would hang at boot without the router. Remove them first; '${sh`docker ps -a -f network=${Name}`}' lists them.\nTo stop the router only until the next boot, run 'weave stop'. To upgrade, run only 'npm start'.`,
         );
       }
       unused.push({ socket, Name });
@@ -167,7 +169,7 @@ async function main(): Promise<number> {
     return EXIT_CODES.ok;
   }
   if (!context.host.isRoot) {
-    const command = `sudo env "PATH=$PATH" npm stop${isPurge ? ' -- --purge' : ''}`;
+    const command = sh`sudo env "PATH=$PATH" npm ${isPurge ? ['stop', '--', '--purge'] : 'stop'}`;
     throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
   if (hasService) await warnIfDockerIsStopped();

@@ -7,6 +7,7 @@ import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { mayImport } from './import-rules.js';
+import { findUnquotedValues } from './support/unquoted-values.js';
 import { projectRoot } from './support/vectors.js';
 
 const GENERATED_DIRECTORIES = ['node_modules', 'dist', 'dist-packages'];
@@ -46,6 +47,14 @@ const imports = files
 test('every import follows the rules in import-rules.ts', () => {
   const wrong = imports.filter(({ path, imported }) => !mayImport(path, imported));
   assertNone(wrong.map(({ path, imported }) => `${path} imports ${imported}`));
+});
+
+test('every value in a shell command is quoted by the sh tag', () => {
+  assertNone(
+    files
+      .filter(({ path }) => isProduct(path))
+      .flatMap(({ path, text }) => findUnquotedValues(path, text).map((at) => `${path}: ${at}`)),
+  );
 });
 
 test('a feature can be imported by neither another feature nor the layers below it', () => {

@@ -2,6 +2,7 @@
 
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { formatProblem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { value } from '../argument-types.js';
 import {
   type CommandContext,
@@ -81,7 +82,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     await part('weave status', () => router.statusView(null)),
   ];
   for (const view of REPORT_FIELD_BY_STATUS_VIEW.keys()) {
-    sections.push(await part(`weave status ${view}`, () => router.statusView(view)));
+    sections.push(await part(sh`weave status ${view}`, () => router.statusView(view)));
   }
   return [
     ...sections,

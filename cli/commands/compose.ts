@@ -2,6 +2,8 @@
  * `weave compose` writes an override file that puts a Compose project's networks on Weave Net, and
  * prints the command that applies it. It changes no container or network itself.
  */
+import { sh } from '../../lib/core/shell.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { list, repeatedValue, value } from '../argument-types.js';
 import {
   CliCommandError,
@@ -16,7 +18,6 @@ import {
   readProject,
   writeOverride,
 } from '../io/compose-project.js';
-import { shellQuote } from '../request-join-invitation.js';
 
 const BRIDGE_NAME = 'com.docker.network.bridge.name';
 const GATEWAY_BRIDGE = 'docker_gwbridge';
@@ -63,17 +64,22 @@ export const compose = defineChangeCommand({
       if (network.ipam?.config)
         lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
       const bridge = network.driver_opts?.[BRIDGE_NAME];
-      if (bridge) lines.push(`  Firewall rules for the interface ${bridge} will no longer apply.`);
+      if (bridge)
+        lines.push(
+          `  Firewall rules for the interface ${toSafeWord(bridge)} will no longer apply.`,
+        );
     }
     for (const [name, { network_mode: mode }] of Object.entries(project.services)) {
       if (mode && !/^(none$|service:)/.test(mode))
-        lines.push(`Service ${name} is on none of these networks: it has network_mode ${mode}.`);
+        lines.push(
+          `Service ${name} is on none of these networks: it has network_mode ${toSafeWord(mode)}.`,
+        );
     }
     if (networks.length === 0) throw new CliCommandError(`${joinLines(lines)}No network can move.`);
 
     const { changed, options, note } = writeOverride(project, networks);
     const next = planMove(project, networks, ['docker', 'compose', ...options])
-      .map((words) => words.map(shellQuote).join(' '))
+      .map((words) => sh`${words}`)
       .join(' && ');
     lines.push(note, 'Next, run this, which recreates the services that it names:', `  ${next}`);
     lines.push('Leave out those that belong on another host, and repeat these steps there.');
@@ -93,7 +99,7 @@ function findObstacle(
   const other = [driver, ipam?.driver ?? 'default'].find(
     (each) => !['bridge', 'default', 'weavemesh'].includes(each),
   );
-  if (other) return `Weave Net cannot replace its driver, ${other}`;
+  if (other) return `Weave Net cannot replace its driver, ${toSafeWord(other)}`;
   // Other projects may publish ports on an external network.
   const mayHaveIpv6Clients =
     network.external ||
@@ -104,7 +110,8 @@ function findObstacle(
     return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
   if (network.external) return explainExternal(name, project);
   const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
-  if (option && driver === 'bridge') return `Weave Net would ignore its option ${option[0]}`;
+  if (option && driver === 'bridge')
+    return `Weave Net would ignore its option ${toSafeWord(option[0])}`;
   const hasFixedMac = Object.values(project.services).some(
     ({ mac_address, networks = {} }) =>
       key in networks && (networks[key]?.mac_address ?? mac_address),
@@ -122,12 +129,10 @@ function explainExternal(name: string, { containers, outsiders, drivers }: Compo
   const command = [
     ...[...containers, ...outsiders]
       .filter(({ networks }) => networks.includes(name))
-      .map((each) => `disconnect ${name} ${each.name}`),
-    ...(drivers.has(name) ? [`rm ${name}`] : []),
-    `create --driver=weavemesh --ipam-driver=weavemesh ${name}`,
-  ]
-    .map((step) => `docker network ${step}`)
-    .join(' && ');
+      .map((each) => sh`docker network disconnect ${name} ${each.name}`),
+    ...(drivers.has(name) ? [sh`docker network rm ${name}`] : []),
+    sh`docker network create --driver=weavemesh --ipam-driver=weavemesh ${name}`,
+  ].join(' && ');
   return `it is external; move the project that defines it. If none does, run '${command}', adding its --subnet and --internal, if any. That cuts off its containers until you recreate them: use 'weave compose' again in each project`;
 }
 

@@ -1,6 +1,7 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
+import { sh } from '../../lib/core/shell.js';
 import { flag, list } from '../argument-types.js';
 import { CommandUsageError, defineChangeCommand } from '../command-interface.js';
 
@@ -20,7 +21,7 @@ export const connect = defineChangeCommand({
     const warnings = peers.map(async (peer) => {
       const { ip, host } = parseTargetAddress(peer);
       if (ip !== null || (await context.host.resolveAllAddresses(host)).length > 0) return [];
-      return `Warning: cannot resolve ${host}. The router keeps trying; if the name is wrong, run 'weave forget ${peer}'`;
+      return `Warning: cannot resolve ${host}. The router keeps trying; if the name is wrong, run '${sh`weave forget ${peer}`}'`;
     });
     return { changed, text: '', fields: {}, notes: (await Promise.all(warnings)).flat() };
   },

@@ -27,6 +27,7 @@ import {
   parseTargetHost,
   replaceTargetPort,
 } from '../../lib/core/peer-target-address.js';
+import { sh } from '../../lib/core/shell.js';
 import { problemsOf } from '../../lib/health/problem-list.js';
 import { HOST_UNREACHABLE } from '../../lib/health/problems.js';
 import { waitForFirstPeerConnection } from '../after-launch.js';
@@ -148,7 +149,7 @@ async function confirmEphemeral(plan: JoinPlan, context: CommandContext): Promis
   if (compareTokenWithMembership(token, standing) !== 'permanent') return;
   const { Name } = (await context.router.report()).Router;
   throw new CliCommandError(
-    `this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${Name}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
+    sh`this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${Name}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
   );
 }
 
@@ -303,7 +304,7 @@ async function dialOrListen(
   const issuerPort = parseTargetAddress(plan.addresses[0] as string).port;
   const port = Number(findOptionValue('port', plan.options) ?? issuerPort ?? DEFAULT_MESH_PORT);
   printNote(
-    `If the host that issued the token is behind NAT, run this on it, with the public address of this host, where TCP and UDP port ${port} must be open:\n\n    weave connect ${formatPublicAddress(port, context)}\n\nOtherwise press Ctrl+C, check that a member is running with that port open, and join through its public address.\nWaiting for that connection for ${LISTEN_MINUTES} minutes.`,
+    `If the host that issued the token is behind NAT, run this on it, with the public address of this host, where TCP and UDP port ${port} must be open:\n\n    ${sh`weave connect ${formatPublicAddress(port, context)}`}\n\nOtherwise press Ctrl+C, check that a member is running with that port open, and join through its public address.\nWaiting for that connection for ${LISTEN_MINUTES} minutes.`,
   );
   const listener = { port, timeoutMs: LISTEN_MINUTES * 60_000, printNote };
   return await host.askToJoin(listener, plan.token, local).catch((error: unknown) => {

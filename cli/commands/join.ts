@@ -4,6 +4,7 @@
  * that line on the new host. The token is passed on stdin because command-line arguments are
  * visible to all local users. The protocol is in lib/api/join/exchange.ts.
  */
+
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import {
   LIST_JOIN_TOKENS_ENDPOINT,
@@ -23,6 +24,7 @@ import {
   isPrivateTarget,
   parseTargetAddress,
 } from '../../lib/core/peer-target-address.js';
+import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
@@ -251,7 +253,7 @@ export const join = defineChangeCommand({
       .positional(
         'TOKEN',
         optional(
-          "the token from 'weave join-token' (default: read from standard input); a token on the command line is briefly visible to other local users",
+          "the token from 'weave join-token' (default: read from standard input); other local users can see a token on the command line",
         ),
       )
       .positional('OPTION', list("any option of 'weave launch'"))
@@ -337,6 +339,6 @@ function explainNameSuffix(router: RouterStatusReport['Router']): string[] {
   if (!hasPassword || !name.endsWith(suffix)) return [];
   const requested = name.slice(0, -suffix.length);
   return [
-    `This host is named ${name}, because the name ${requested} is in use or reserved. It does not get the access that rules grant to ${requested}. If it replaces a host of that name, make sure that the old host is removed, then run 'weave rename ${name} ${requested}' on an admin.`,
+    `This host is named ${name}, because the name ${requested} is in use or reserved. It does not get the access that rules grant to ${requested}. If it replaces a host of that name, make sure that the old host is removed, then run '${sh`weave rename ${name} ${requested}`}' on an admin.`,
   ];
 }

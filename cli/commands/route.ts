@@ -17,6 +17,7 @@ import {
 import { DEFAULT_DB_PREFIX, StateFileName } from '../../lib/api/host-resource-names.js';
 import { readServiceUnit } from '../../lib/api/io/service-unit.js';
 import { formatProblem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { flag, required, value } from '../argument-types.js';
 import {
   type ChangeOutcome,
@@ -152,7 +153,7 @@ async function listRoutes(context: CommandContext): Promise<void> {
   const lines = routes.flatMap(routeLines);
   for (const { name, nickname } of exitNodes) {
     lines.push(
-      `${nickname} is an exit node. To use it from another host, run: weave route use ${name}`,
+      `${nickname} is an exit node. To use it from another host, run: ${sh`weave route use ${name}`}`,
     );
   }
   if (lines.length === 0) lines.push(NO_ROUTES);
@@ -171,10 +172,10 @@ const EXIT_REMOVED = "This host no longer forwards other hosts' traffic to publi
 function describeApproval(network: string, info: RouteGatewayInfo): string {
   const { gateway, isOffered, approvedBy } = info;
   if (approvedBy === null) {
-    return `${gateway} offers it and is waiting for approval. Run this on an admin: weave route approve ${network} ${gateway}`;
+    return `${gateway} offers it and is waiting for approval. Run this on an admin: ${sh`weave route approve ${network} ${gateway}`}`;
   }
   if (isOffered) return `${gateway} was approved by ${approvedBy}.`;
-  return `${gateway} was approved by ${approvedBy}, but is unreachable or does not offer it. If it is permanently gone, run this on an admin: weave route revoke ${network} ${gateway}`;
+  return `${gateway} was approved by ${approvedBy}, but is unreachable or does not offer it. If it is permanently gone, run this on an admin: ${sh`weave route revoke ${network} ${gateway}`}`;
 }
 
 function describeRoute(info: AdvertisedRouteInfo): string {
@@ -204,7 +205,7 @@ function describeReturnRoutes({ network, gateways, returnRoutes }: AdvertisedRou
     ),
     ...masquerading.map(
       (host) =>
-        `${host} masquerades this route, so source addresses depend on the gateway. Run this on ${host}, with its --site option if it has one: weave route add ${network} --no-masquerade`,
+        `${host} masquerades this route, so source addresses depend on the gateway. Run this on ${host}, with its --site option if it has one: ${sh`weave route add ${network} --no-masquerade`}`,
     ),
   ];
 }
@@ -215,7 +216,7 @@ const routeLines = (info: AdvertisedRouteInfo): string[] => [
   ...describeReturnRoutes(info).map((text) => `  ${text}`),
   ...info.otherSites.map(
     (host) =>
-      `  ${host} is not used, because it may lead to a different LAN with the same addresses. If it leads to the same machines, run this on each gateway: weave route add ${info.network} --site NAME`,
+      `  ${host} is not used, because it may lead to a different LAN with the same addresses. If it leads to the same machines, run this on each gateway: ${sh`weave route add ${info.network} --site NAME`}`,
   ),
   ...info.exceptions.map((text) => `  ${text}.`),
 ];

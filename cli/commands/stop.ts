@@ -3,6 +3,7 @@
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
 import { errorText } from '../../lib/core/errors.js';
+import { sh } from '../../lib/core/shell.js';
 import { isRevokedStatus } from '../../lib/health/connection-problems.js';
 import { getMembershipState } from '../../lib/health/host-health.js';
 import { flag } from '../argument-types.js';
@@ -76,7 +77,7 @@ export const reset = defineChangeCommand({
       if (keepsRanges) {
         context.printNote(
           'Warning: no other host could be notified that this host has left. ' +
-            `Unless it was already removed, free its addresses by running 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
+            sh`Unless it was already removed, free its addresses by running 'weave rmpeer ${router.name}' on an admin, five minutes after this host was last seen.`,
         );
       }
     } else {

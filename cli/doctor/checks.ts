@@ -29,6 +29,7 @@ import {
   removeDuplicateProblems,
 } from '../../lib/core/problem.js';
 import { CONFIG_INVALID } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
@@ -185,7 +186,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
       .map(({ cidr, masquerade }) =>
         createPassedCheck(
           'isolation',
-          `${formatOpenSubnet(cidr)}; to close it, run 'weave expose ${cidr} --closed${masquerade ? '' : ' --without-masquerade'}'`,
+          `${formatOpenSubnet(cidr)}; to close it, run '${sh`weave expose ${[cidr, '--closed', ...(masquerade ? [] : ['--without-masquerade'])]}`}'`,
         ),
       );
   },
@@ -359,7 +360,7 @@ async function checkPeer(
           subject,
           'a Weave router responds, but this host is not connected to it',
           // Without a password, connecting would merge this network with any other.
-          `if it belongs to this network, run 'weave connect ${formatTargetArgument(name)}'`,
+          sh`if it belongs to this network, run 'weave connect ${formatTargetArgument(name)}'`,
         ),
   ];
 }

@@ -28,6 +28,7 @@ import { MAX_LANES } from '../../lib/core/limits.js';
 import { getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import {
   getPeerUdpPort,
   isConnectionOverTcp,
@@ -434,10 +435,11 @@ export function diagnoseFirewallDrops(
 
 /** The output of `sysctl -w` has the format of sysctl.d(5), so the setting survives a reboot. */
 export const formatForwardingCommand = (sysctl: string): string =>
-  `sysctl -w ${sysctl}=1 | tee -a /etc/sysctl.d/90-forwarding.conf`;
+  sh`sysctl -w ${sysctl}=1 | tee -a /etc/sysctl.d/90-forwarding.conf`;
 
+/** Joins the phrases that apply into a command, and quotes each of their words. */
 const joinWords = (...words: readonly (string | false | null | undefined)[]): string =>
-  words.filter(Boolean).join(' ');
+  sh`${words.filter(Boolean).join(' ').split(' ')}`;
 
 /**
  * Maps each kind of firewall to a function that builds the command to allow the traffic, or returns
@@ -449,15 +451,15 @@ const ALLOW_COMMANDS = {
     'sysctl -w net.ipv4.conf.all.rp_filter=2 | tee /etc/sysctl.d/99-rp-filter.conf',
   firewalld(match) {
     const { direction, from, service, isReply } = match;
-    const permanently = (rule: string): string =>
-      `firewall-cmd --permanent ${rule} && firewall-cmd --reload`;
+    const permanently = (...rule: string[]): string =>
+      sh`firewall-cmd --permanent ${rule} && firewall-cmd --reload`;
     // Only a zone can match an interface. `--add-port` would open the port to all networks.
-    if (involvesBridge(match)) return permanently('--zone=trusted --change-interface=weave');
+    if (involvesBridge(match)) return permanently('--zone=trusted', '--change-interface=weave');
     if (direction !== 'in' || isReply || service === undefined) return undefined;
     const ports = service.ports.join('-');
     return permanently(
       from
-        ? `--add-rich-rule='rule family=ipv${detectFamily(from)} source address=${from} port port=${ports} protocol=${service.protocol} accept'`
+        ? `--add-rich-rule=rule family=ipv${detectFamily(from)} source address=${from} port port=${ports} protocol=${service.protocol} accept`
         : `--add-port=${ports}/${service.protocol}`,
     );
   },
@@ -488,14 +490,15 @@ const ALLOW_COMMANDS = {
   },
   nft: ({ isFromBridge, isToBridge, from, to, service, isReply }, { chain }) =>
     joinWords(
-      `nft 'insert rule ${chain}`,
-      isFromBridge && 'iifname "weave"',
-      isToBridge && 'oifname "weave"',
+      'nft insert rule',
+      chain,
+      isFromBridge && 'iifname weave',
+      isToBridge && 'oifname weave',
       from && `${detectFamily(from) === 6 ? 'ip6' : 'ip'} saddr ${from}`,
       to && `${detectFamily(to) === 6 ? 'ip6' : 'ip'} daddr ${to}`,
       service && `${service.protocol} ${isReply ? 's' : 'd'}port ${service.ports.join('-')}`,
       isReply && 'ct state established,related',
-      "accept'",
+      'accept',
     ),
 } as const satisfies Readonly<
   Record<string, (match: RuleMatch, refusal: FirewallDrop) => string | undefined>

@@ -1,18 +1,30 @@
 /**
  * Reads the Compose project in the working directory through the `docker` command, and writes its
  * override file. The resolved configuration contains secrets, so it is never printed or stored.
+ *
+ * This runs as root, and the project's author may be hostile. Names must match a grammar, no file is
+ * written through a link, and the project cannot choose the directory that is written to.
  */
+
 import { spawnSync } from 'node:child_process';
 import {
-  appendFileSync,
+  closeSync,
+  constants,
   existsSync,
+  fchownSync,
+  fstatSync,
+  ftruncateSync,
+  lstatSync,
+  openSync,
   readFileSync,
   realpathSync,
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { dirname } from 'node:path';
+import { basename, dirname } from 'node:path';
 import { parseEnv } from 'node:util';
+import { sh } from '../../lib/core/shell.js';
+import { truncateText } from '../../lib/core/untrusted-text.js';
 import { CliCommandError, joinLines } from '../command-interface.js';
 
 export interface ComposeNetwork {
@@ -50,19 +62,66 @@ const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
   `${stem}.override.yaml`,
 ]);
 const HEADER = "# Written by 'weave compose'.\nnetworks:\n";
-const SETTINGS = ': { driver: weavemesh, ipam: { driver: weavemesh } }';
+const formatEntry = (key = '') => `  "${key}": { driver: weavemesh, ipam: { driver: weavemesh } }`;
+/** Matches a name that means nothing to YAML or a shell, and that is not an option. */
+const NAME = /^[\w.][\w.-]*$/;
 
-const fail = (message: string) => new CliCommandError(message);
-// `.env` may be the directory of a Python environment.
-const isFile = (path: string) => existsSync(path) && statSync(path).isFile();
-const read = (path: string): string => (isFile(path) ? readFileSync(path, 'utf8') : '');
+/** The message may quote the project, so it is kept to one line, which cannot imitate advice. */
+const fail = (message: string) =>
+  new CliCommandError(truncateText(message, 1000).replace(/\s+/g, ' '));
 const repeat = (option: string, values: string[]) => values.flatMap((value) => [option, value]);
 
-/** Runs `docker`, and returns the lines of its output. */
+/**
+ * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the directory
+ * of a Python environment. FIFOs, devices and files in /proc, which can block, have a size of zero.
+ */
+function read(path: string): string {
+  const stats = statSync(path, { throwIfNoEntry: false });
+  return stats?.isFile() && stats.size > 0 && stats.size < 1e6 ? readFileSync(path, 'utf8') : '';
+}
+
+/** Returns whether a file is absent, or is a regular file that has no other name. */
+function isWritable(path: string, stats = lstatSync(path, { throwIfNoEntry: false })): boolean {
+  return stats === undefined || (stats.isFile() && stats.nlink === 1);
+}
+
+/**
+ * Writes a file, and checks it again once it is open, because another user may have swapped it. A
+ * new file in the working directory belongs to that directory's owner.
+ */
+function write(path: string, text: string, mode: 'replace' | 'append'): void {
+  const { O_WRONLY, O_APPEND, O_NOFOLLOW, O_NONBLOCK } = constants;
+  const isNew = !existsSync(path);
+  const fd = openSync(path, isNew ? 'wx' : O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK);
+  try {
+    if (!isWritable(path, fstatSync(fd))) throw fail(sh`${path} was replaced; try again`);
+    const { uid, gid } = statSync('.');
+    if (isNew && dirname(path) === '.' && process.geteuid?.() === 0) fchownSync(fd, uid, gid);
+    if (mode === 'replace') ftruncateSync(fd);
+    writeFileSync(fd, text);
+  } finally {
+    closeSync(fd);
+  }
+}
+
+/**
+ * Runs `docker`, and returns the lines of its output. Compose reads every file that a project names,
+ * even a FIFO or /dev/zero, so it gets 30 s and 1 GB. Unless the user's environment says otherwise,
+ * it may not fetch a remote `include`, which runs Git or unpacks an archive as root.
+ */
 function docker(...args: string[]): string[] {
-  const result = spawnSync('docker', args, { encoding: 'utf8', maxBuffer: Infinity });
-  if (result.status === 0) return result.stdout.split('\n').filter(Boolean);
-  throw fail(`'docker ${args[0]}' failed: ${result.error?.message ?? result.stderr.trim()}`);
+  const script = 'ulimit -d 1000000; exec timeout -s KILL 30 docker "$@"';
+  const { status, stdout, stderr } = spawnSync('sh', ['-c', script, 'sh', ...args], {
+    encoding: 'utf8',
+    maxBuffer: Infinity,
+    env: {
+      COMPOSE_EXPERIMENTAL_GIT_REMOTE: 'false',
+      COMPOSE_EXPERIMENTAL_OCI_REMOTE: 'false',
+      ...process.env,
+    },
+  });
+  if (status === 0) return stdout.split('\n').filter(Boolean);
+  throw fail(`docker ${args[0]} failed: ${stderr?.trim() || 'it did not finish'}`);
 }
 
 /** @throws {CliCommandError} If the arguments do not describe the project as it was started. */
@@ -74,6 +133,12 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     query(files, '--profile=*', 'config', '--format=json').join('');
   const config = render(givenFiles);
   const { name, services, networks = {} } = JSON.parse(config) as ComposeConfig;
+  const invalid = [
+    ...Object.keys(services),
+    ...Object.entries(networks).flatMap(([key, network]) => [key, network.name]),
+  ].find((each) => !NAME.test(each));
+  if (invalid !== undefined)
+    throw fail(sh`cannot use the name ${invalid}; use letters, digits and _.-, and no leading -`);
 
   // Compose does not say which files it read, so repeat its search, and compare the results.
   const envFile = envFiles.at(-1) ?? '.env';
@@ -130,7 +195,7 @@ function listContainers() {
   // An image can set these labels, and an unescaped newline in one would forge a container.
   const format = `[{{json .Names}},{{json .State}},{{json .Networks}}${labels}]`;
   return docker('ps', '-a', `--format=${format}`).map((line) => {
-    const [name, state, networks = '', project, service = '', oneOff, ...files] = JSON.parse(
+    const [name = '', state, networks = '', project, service = '', oneOff, ...files] = JSON.parse(
       line,
     ) as string[];
     return {
@@ -148,11 +213,11 @@ function listContainers() {
 const readEntries = (file: string): string[] =>
   read(file)
     .split('\n')
-    .filter((line) => line.endsWith(SETTINGS));
+    .filter((line) => line === formatEntry(/"([\w.-]+)"/.exec(line)?.[1]));
 
 /** Returns whether a file is absent, or has nothing but what this command writes. */
 const isGenerated = (file: string): boolean =>
-  !existsSync(file) || read(file) === HEADER + joinLines(readEntries(file));
+  isWritable(file) && (!existsSync(file) || read(file) === HEADER + joinLines(readEntries(file)));
 
 /**
  * Adds networks to the override file, and makes later Compose commands read it where possible.
@@ -163,11 +228,11 @@ export function writeOverride({ invocation, networks }: ComposeProject, keys: st
   const [base = '', override = base.replace(/\.ya?ml$/, '.override$&')] = files;
   // Compose finds only one override file automatically.
   const isAutomatic = !isListed && isGenerated(override);
-  const file = isAutomatic ? override : base.replace(/(\.ya?ml)?$/, '.weave$&');
-  if (!isGenerated(file)) throw fail(`${file} has your own changes; move them to another file`);
-  const added = keys
-    .filter((key) => !networks[key]?.external)
-    .map((key) => `  "${key}"${SETTINGS}`);
+  // A path from the project's own COMPOSE_FILE could lead anywhere.
+  const sibling = isExplicit ? base : basename(base);
+  const file = isAutomatic ? override : sibling.replace(/(\.ya?ml)?$/, '.weave$&');
+  if (!isGenerated(file)) throw fail(sh`${file} is a link or has your own changes; rename it`);
+  const added = keys.filter((key) => !networks[key]?.external).map(formatEntry);
   const entries = [...new Set([...readEntries(file), ...added])];
   if (entries.length === 0)
     return {
@@ -177,19 +242,19 @@ export function writeOverride({ invocation, networks }: ComposeProject, keys: st
     };
   const text = HEADER + joinLines(entries);
   const changed = read(file) !== text;
-  writeFileSync(file, text);
+  write(file, text, 'replace');
 
   const all = [...files.filter((each) => each !== file), file];
   if (!isExplicit && (isAutomatic || files.at(-1) === file))
-    return { changed, options, note: `Wrote ${file}.` };
+    return { changed, options, note: sh`Wrote ${file}.` };
   // Other projects may share an environment file in another directory, and lack these files.
-  const isOwn =
-    !existsSync(envFile) || (isFile(envFile) && dirname(realpathSync(envFile)) === process.cwd());
-  if (isExplicit || !isOwn) {
-    const note = `Wrote ${file}. Always include it in -f or COMPOSE_FILE, or Compose moves the project back.`;
+  const isOwn = isWritable(envFile) && realpathSync(dirname(envFile)) === process.cwd();
+  // Compose would interpret other characters in the value, such as `$` and quotes.
+  if (isExplicit || !isOwn || /[^\w ./:-]/.test(all.join(':'))) {
+    const note = sh`Wrote ${file}. Always include it in -f or COMPOSE_FILE, or Compose moves the project back.`;
     return { changed, options: [...options, ...repeat('-f', all)], note };
   }
-  // Appending preserves the file's mode and any symlink, and the last assignment wins.
-  appendFileSync(envFile, `\nCOMPOSE_FILE="${all.join(':')}"\n`);
-  return { changed: true, options, note: `Wrote ${file}, and set COMPOSE_FILE in ${envFile}.` };
+  // Appending preserves the file's mode and owner, and the last assignment wins.
+  write(envFile, `\nCOMPOSE_FILE="${all.join(':')}"\n`, 'append');
+  return { changed: true, options, note: sh`Wrote ${file}, and set COMPOSE_FILE in ${envFile}.` };
 }

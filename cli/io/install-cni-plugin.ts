@@ -18,6 +18,7 @@ import {
 } from '../../lib/api/host-resource-names.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { replaceFileSync } from '../../lib/core/io/replace-file.js';
+import { sh } from '../../lib/core/shell.js';
 import type { CniInstallResult } from '../host-actions.js';
 
 /** Path of the compiled plugin, dist/workloads/cni/plugin/weave-net.cjs. */
@@ -27,9 +28,9 @@ const PLUGIN = resolvePackageFile(import.meta.url, 'dist/workloads/cni/plugin/we
  * The shell script that is installed as the CNI plugin and starts Node.js. It uses absolute paths,
  * because container runtimes run plugins with their own PATH.
  */
-const SCRIPT = `#!/bin/sh
+const SCRIPT = sh`#!/bin/sh
 # Written by weave setup.
-exec '${process.execPath}' '${PLUGIN}' "\${0##*/}"
+exec ${process.execPath} ${PLUGIN} "\${0##*/}"
 `;
 
 /** Directories in which distributions install the CNI reference plugins. */

@@ -3,6 +3,7 @@
  * steps that Docker does not perform: setting interface sysctls, adding the IPv6 address, sending a
  * gratuitous ARP and registering DNS names. It then watches their interfaces.
  */
+
 import { basename } from 'node:path/posix';
 import { hasFlapped, readCarrierChanges } from '../../host/linux/ip-configurator.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
@@ -16,6 +17,7 @@ import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/promises.js';
+import { sh } from '../../lib/core/shell.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import { type DockerContext, isOpen } from './context.js';
@@ -323,7 +325,7 @@ function explainLostAlias({ container, endpoint }: DockerLease): Problem | [] {
   return COMPOSE_ALIAS_LOST.create(
     `Docker/${container.name}`,
     `container ${container.name} was reconnected without its aliases, such as ${endpoint.lostAlias}`,
-    `in its project's directory, run 'docker compose up -d --no-deps --force-recreate ${endpoint.lostAlias}' with your usual -f and -p options`,
+    sh`in its project's directory, run 'docker compose up -d --no-deps --force-recreate ${endpoint.lostAlias}' with your usual -f and -p options`,
   );
 }
 
@@ -332,6 +334,6 @@ function explainLostLease({ target }: AttachedWorkload): Problem {
   return WORKLOAD_SETTINGS_LOST.create(
     `docker/${id}`,
     `the networks and DNS names of container ${id} are missing from the router's saved state, so it may be blocked`,
-    `to register them again, run 'docker restart ${id}'`,
+    sh`to register them again, run 'docker restart ${id}'`,
   );
 }

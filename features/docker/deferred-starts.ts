@@ -14,6 +14,7 @@ import { errorText, RequestError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/promises.js';
+import { sh } from '../../lib/core/shell.js';
 import { type DockerContext, isWatched } from './context.js';
 import type { DockerEngineClient, ListedContainer } from './engine-client.js';
 import { type DockerLease, getOwnerKey } from './leases.js';
@@ -180,11 +181,11 @@ export class DeferredStarts {
 }
 
 function explainFailedStart({ id, name, engine, error }: FailedStart): Problem {
-  const docker = DEFAULT_SOCKETS.includes(engine) ? 'docker' : `docker -H unix://${engine}`;
+  const docker = DEFAULT_SOCKETS.includes(engine) ? 'docker' : sh`docker -H unix://${engine}`;
   return DOCKER_START_FAILED.create(
     `Docker/${name}`,
     `failed to start container ${name}, which was waiting for the router: ${error}`,
-    `fix the cause, and then run '${docker} start ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}'`,
+    `fix the cause, and then run '${docker} ${sh`start ${id.slice(0, SHORT_CONTAINER_ID_LENGTH)}`}'`,
   );
 }
 

@@ -3,6 +3,7 @@
  * are persistent, so a dead host's subnets stay reserved until that host is removed. This file also
  * finds conflicts between the networks, and defines the records' wire format.
  */
+
 import type { DockerNetworkReport } from '../../lib/api/status-report.js';
 import {
   ByteReader,
@@ -24,6 +25,7 @@ import {
 } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
@@ -263,9 +265,8 @@ export function explainConflict(
   const isMovable =
     local.kind === 'automatic' &&
     (kind === 'split' ? other.kind === 'automatic' : kind === 'blocked');
-  const list = containers.join(' ');
   const fix = isMovable
-    ? `on only one of the hosts, stop all containers of that network and then start them; here, run 'docker stop ${list} && docker start ${list}'`
+    ? sh`on only one of the hosts, stop all containers of that network and then start them; here, run 'docker stop ${containers} && docker start ${containers}'`
     : undefined;
   return DOCKER_NETWORK_CONFLICT.create(`Docker/${local.network}`, text, fix);
 }

@@ -13,6 +13,7 @@ import type {
   RevokedJoinToken,
 } from '../../lib/api/membership-endpoints.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { sh } from '../../lib/core/shell.js';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
@@ -254,7 +255,7 @@ function describeRenames({ members }: MemberContext, kept: ReadonlySet<PeerName>
     const peer = formatPeerName(name);
     return formerNames.map(
       (former) =>
-        `${former} was renamed to ${current ?? peer}; to undo that, run 'weave rename ${peer} ${former}' afterwards`,
+        `${former} was renamed to ${current ?? peer}; to undo that, run '${sh`weave rename ${peer} ${former}`}' afterwards`,
     );
   });
 }

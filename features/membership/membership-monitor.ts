@@ -6,12 +6,14 @@
  * repeated after a restart, and changes made while this host was offline are reported when it
  * receives them.
  */
+
 import { createHostLabeler } from '../../lib/api/host-labels.js';
 import type { NetworkEvent } from '../../lib/api/network-overview.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import {
   adviseMergingSides,
@@ -335,12 +337,12 @@ export function listMembershipWarnings(
   const denied = certifiedKeys.filter(({ status }) => status === 'denied').map(({ name }) => name);
   if (denied.length > 0) {
     const hosts = joinLabels(denied.map(displayNameOf), MAX_NAMED);
-    const peers = denied.slice(0, MAX_NAMED).map(formatPeerName).join(' ');
+    const peers = denied.slice(0, MAX_NAMED).map(formatPeerName);
     warnings.push(
       REMOVAL_INCOMPLETE.create(
         'membership/keys',
         `the admin that last changed the password had missed the removal of ${hosts}, so other hosts may still accept that key`,
-        `run 'weave remove ${peers}' on an admin`,
+        sh`run 'weave remove ${peers}' on an admin`,
       ),
     );
   }

@@ -21,6 +21,7 @@ import { errorText, RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { formatProblem } from '../../lib/core/problem.js';
 import type { RangeOwnerStatus } from '../../lib/core/protocol-status.js';
+import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
@@ -156,7 +157,7 @@ export class RemovalAndRotationService {
       // A removed node would read the new password from the Kubernetes Secret and rejoin.
       const node = kubernetes?.nodeOf(formatPeerName(name)) ?? null;
       if (node === null) continue;
-      const text = `${node} is a node of this cluster and would rejoin within seconds; run 'kubectl delete node ${node}' instead, which removes it from the network a minute later`;
+      const text = `${node} is a node of this cluster and would rejoin within seconds; run '${sh`kubectl delete node ${node}`}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
     }
     const problem = force ? null : explainLocalMemberStatus(members);

@@ -2,10 +2,12 @@
  * Defines the notices in which hosts share what they know about the names in access rules. Peers
  * send codes and validated parameters, and each host writes the warnings for its own user.
  */
+
 import * as z from 'zod';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { isSafeWord } from '../../lib/core/untrusted-text.js';
 import { RULE_NAME_IGNORED, RULE_NAME_KEPT } from './problems.js';
 import {
@@ -82,7 +84,7 @@ export function describeRuleNameWarning(warning: RuleNameWarning, domain: string
     case 'former-workload':
       return kept(
         `the workload ${warning.holder} is still protected under its former name ${name}`,
-        `to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; otherwise, add rules for its new name`,
+        sh`to give it that name again, run 'weave dns-add ${warning.holder} -h ${name}.${domain.slice(0, -1)}' on its host; otherwise, add rules for its new name`,
       );
     case 'host-renamed':
       return ignored(
@@ -96,7 +98,7 @@ export function describeRuleNameWarning(warning: RuleNameWarning, domain: string
     case 'vm-name-taken':
       return kept(
         `the VM ${warning.holder} asked to be named ${name} and is protected by the rules for ${name}, but that name resolves to another machine`,
-        `if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`,
+        sh`if it replaces a stopped VM, run 'weave detach ${name}' on the stopped VM's host, and otherwise change its hostname`,
       );
     case 'vm-name-free':
       return kept(

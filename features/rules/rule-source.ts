@@ -6,6 +6,7 @@
 import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { sh } from '../../lib/core/shell.js';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
@@ -155,16 +156,15 @@ const createRuleFormat = (domain: string): PolicyFormat => ({
   describeUnsigned: ({ text, status }) => {
     const rule = toEnforcedRule({ text });
     const shown = formatAllowRule(rule);
-    // The advice puts each command in single quotes, which cannot be nested.
-    const args = formatRuleFileLine(rule, domain);
+    const args = formatRuleFileLine(rule, domain).split(' ');
     const problem =
       status === 'lost'
         ? `the rule ${shown} was lost when the network password changed, and is no longer enforced`
         : `the rule ${shown} is not signed with the current network password, but this host still enforces it`;
-    const restore = `restore it on an admin with 'weave allow ${args}'`;
+    const restore = sh`restore it on an admin with 'weave allow ${args}'`;
     // Discarding a rule that is still enforced could open its target.
     const discard =
-      status === 'lost' ? `, or discard it here with 'weave allow --remove ${args}'` : '';
+      status === 'lost' ? sh`, or discard it here with 'weave allow --remove ${args}'` : '';
     return RULE_UNSIGNED.create(`rules/${shown}`, problem, restore + discard);
   },
 });

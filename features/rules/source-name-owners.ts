@@ -15,6 +15,7 @@ import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/cor
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { RULE_NAME_IGNORED } from './problems.js';
 import {
   type DnsNameLookup,
@@ -83,7 +84,7 @@ export class SourceNameOwners {
           RULE_NAME_IGNORED.create(
             `rules/${name} ${data}`,
             `${data} has taken the name ${name} from ${previous}, so it does not get the access that rules grant to ${name}`,
-            `if you intended that name, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
+            sh`if you intended that name, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
           ),
         );
     });

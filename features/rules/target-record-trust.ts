@@ -18,6 +18,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { sh } from '../../lib/core/shell.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { RulesContext } from './context.js';
@@ -106,8 +107,8 @@ export function formatDnsCommand(
   domain: string,
 ): string {
   const qualify = (label: string): string => `${label}.${domain.slice(0, -1)}`;
-  const record = parseIpOrNull(data) === null ? `--cname ${qualify(data)}` : data;
-  return `weave dns-${verb} ${record} -h ${qualify(name)}`;
+  const record = parseIpOrNull(data) === null ? ['--cname', qualify(data)] : data;
+  return sh`weave dns-${verb} ${record} -h ${qualify(name)}`;
 }
 
 /** The saved `weave dns-add` records, oldest first and indexed by name. */

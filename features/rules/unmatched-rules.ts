@@ -7,6 +7,7 @@
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { cidrsOverlap } from '../../lib/core/ip.js';
+import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import type { KnownTargets } from './known-targets.js';
 import {
@@ -95,7 +96,7 @@ function explainUnnamedNamespace(name: string, known: KnownTargets) {
   if (!known.isLocalNamespace(name)) return null;
   return {
     reason: `the namespace ${name} is attached on this host, but does not have that DNS name`,
-    fix: `if the rule is meant for it, run 'weave attach --name ${name} ${name}'`,
+    fix: sh`if the rule is meant for it, run 'weave attach --name ${name} ${name}'`,
   };
 }
 
@@ -164,7 +165,7 @@ function adviseProjectRules(
     }))
     .filter((meant) => !present.has(formatCanonicalRule(meant)))
     .slice(0, MAX_SUGGESTED_RULES)
-    .map((meant) => `'weave allow ${formatRuleFileLine(meant, known.domain)}'`);
+    .map((meant) => sh`'weave allow ${formatRuleFileLine(meant, known.domain).split(' ')}'`);
   if (commands.length === 0) return null;
   return `a Compose service is named with its project, so use ${commands.join(' or ')} instead, and then delete this rule`;
 }

@@ -2,12 +2,14 @@
  * Manages this host's bridge and the TAP device that connects it to the data plane. The methods are
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
+
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { fixByRunning, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
 import {
   DEFAULT_TAP_NAME,
@@ -266,12 +268,12 @@ export class Bridge {
       if (name === this.#overlayPortName && link.hairpin) {
         // This message must start with the same words as the equivalent Weave Net 2 message.
         const text = `Hairpin mode enabled on "${name}": frames from other hosts are reflected back and will loop`;
-        const fix = fixByRunning(`bridge link set dev ${name} hairpin off`);
+        const fix = fixByRunning(sh`bridge link set dev ${name} hairpin off`);
         return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, fix);
       }
       if (!isDisabledWorkloadPort(link)) return [];
       const text = `the port ${name} is down, so its workload is cut off`;
-      const advice = `if that is not intended, run 'ip link set ${name} up'`;
+      const advice = sh`if that is not intended, run 'ip link set ${name} up'`;
       return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, advice);
     });
   }

@@ -17,6 +17,7 @@ import { errorText } from '../../lib/core/errors.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
 import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import type { IptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -190,7 +191,7 @@ export class ThirdPartyChainManager {
       return FIREWALL_LOCKED.create('firewall/firewalld rpfilter', text, fix);
     }
     const fix = runAll(
-      `firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload`,
+      sh`firewall-cmd --permanent --zone=trusted --change-interface=${bridge} && firewall-cmd --reload`,
     );
     return FIREWALL_LOCKED.create('firewall/firewalld', text, fix);
   }

@@ -4,6 +4,7 @@
  * addresses to disk before it reports success.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import {
   cidrListIncludesAddress,
@@ -13,6 +14,7 @@ import {
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
+import { sh } from '../../lib/core/shell.js';
 import type { Bridge } from '../bridge/bridge.js';
 import { buildNeighbourSysctls } from '../bridge/sysctls.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
@@ -72,7 +74,7 @@ export class ExposedAddressManager {
           OVERLAY_SHADOWED.create(
             `addresses/${cidr}`,
             `cannot restore an exposed address on this host: ${why}`,
-            `if the address is no longer needed, run 'weave hide ${cidr}'`,
+            sh`if the address is no longer needed, run 'weave hide ${cidr}'`,
           ),
         ),
     );

@@ -1,4 +1,5 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
+
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
@@ -16,6 +17,7 @@ import {
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import { syncContainerRoutes } from '../linux/policy-routing.js';
@@ -331,7 +333,7 @@ export class Ipv6ForwardingChecker {
       .map((device) => `net/ipv6/conf/${device}/accept_ra`)
       .filter((key) => this.#read(key) === '1')
       .map((key) => `${key}=2`);
-    return `IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${[...settings, `${IPV6_FORWARDING}=1`].join(' ')}"`;
+    return sh`IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${[...settings, `${IPV6_FORWARDING}=1`]}"`;
   }
 
   #read(key: string): string | null {

@@ -5,6 +5,7 @@
 
 import { formatDuration } from '../../lib/core/duration.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+import { sh } from '../../lib/core/shell.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { AllocationState } from '../allocation/allocation-state.js';
@@ -139,7 +140,7 @@ export class PeerDepartureHandler {
 
 /** Explains why a peer was not removed, what to do next, and the risk of forcing the removal. */
 function formatObjection(objection: PeerRemovalRefusalReason, name: string): string {
-  const risk = `If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
+  const risk = sh`If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
   switch (objection.kind) {
     case 'alone':
       return `this host cannot reach any other host, so the problem is probably local. Check its link ('ip -br link'), routes ('ip route') and firewall ('weave doctor'). ${risk}`;

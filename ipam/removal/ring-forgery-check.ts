@@ -2,7 +2,9 @@
  * Finds signs of forgery in the IPAM ring, for `weave remove`. Ring entries have Weave Net 2's
  * format, which has neither an author nor a deletion, so they outlast the host that wrote them.
  */
+
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { sh } from '../../lib/core/shell.js';
 import type { IpamStatus } from '../allocator-types.js';
 import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
 import { MAX_RING_ENTRY_VERSION } from '../ring/ring.js';
@@ -17,7 +19,7 @@ export function describeRingLeftovers(
   const unknown = owners.filter(({ peer }) => !isAccountedFor(peer));
   const warnings = unknown.slice(0, MAX_LISTED_OWNERS).map(({ peer, addresses }) => {
     const name = formatPeerName(peer);
-    return `${name} has no certificate, but will keep ${addresses} addresses; unless it is one of your Weave Net 2 hosts, run 'weave rmpeer ${name}' five minutes after the removal`;
+    return `${name} has no certificate, but will keep ${addresses} addresses; unless it is one of your Weave Net 2 hosts, run '${sh`weave rmpeer ${name}`}' five minutes after the removal`;
   });
   const unlisted = unknown.length - warnings.length;
   if (unlisted > 0) {

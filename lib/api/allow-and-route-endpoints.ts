@@ -1,6 +1,8 @@
 /** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
+
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
+import { sh } from '../core/shell.js';
 import type { PolicyExplanationReply } from './network-policy-endpoints.js';
 
 export const AllowRuleEndpoints = {
@@ -200,7 +202,7 @@ export interface ReturnRoute {
 /** Returns the instruction for adding a return route, as a clause to embed in a sentence. */
 export function formatReturnRouteAdvice({ gateway, subnets, via }: ReturnRoute): string {
   const advice = `add a static route to ${subnets.join(' and ')} via ${via ?? gateway} on that network's router or VPN clients`;
-  const command = subnets.map((subnet) => `ip route replace ${subnet} via ${via}`).join('; ');
+  const command = subnets.map((subnet) => sh`ip route replace ${subnet} via ${via}`).join('; ');
   return via === null ? advice : `${advice}; on Linux, '${command}' adds it until the next reboot`;
 }
 

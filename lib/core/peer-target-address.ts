@@ -84,14 +84,9 @@ export function parseTargetAddress(text: string): ParsedPeerAddress {
 export const formatTargetHost = (host: string): string =>
   WITH_PORT.test(host) ? `[${host}]` : host;
 
-/**
- * Formats a host or peer address as an argument of a suggested command. Shells expand brackets, so
- * they are quoted, with double quotes because messages put commands in single quotes.
- */
-export function formatTargetArgument(target: string): string {
-  const text = target.startsWith('[') ? target : formatTargetHost(target);
-  return text.startsWith('[') ? `"${text}"` : text;
-}
+/** Formats a host or peer address as a command expects it. */
+export const formatTargetArgument = (target: string): string =>
+  target.startsWith('[') ? target : formatTargetHost(target);
 
 /**
  * Normalises a peer address so that it can be used to look up a connection target. Invalid input is

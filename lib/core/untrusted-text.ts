@@ -1,6 +1,6 @@
 /**
  * The grammars for strings that come from peers and workloads. Decoders apply them, so the rest of
- * the program can put such a string in a message, a suggested command or a file without quoting it.
+ * the program can put such a string in a message or a file without escaping it.
  *
  * A string that has its own syntax, such as an address or a DNS name, goes through its parser
  * instead. A peer never sends a sentence: it sends a code, and the receiver chooses the words.

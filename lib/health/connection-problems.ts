@@ -5,6 +5,7 @@ import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem, ProblemKind } from '../core/problem.js';
+import { sh } from '../core/shell.js';
 import type { Connection, ConnectionDetails } from './list-connections.js';
 import {
   CONNECTION_FAILED,
@@ -61,7 +62,7 @@ const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): strin
     new:
       `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
       `If both hosts are new and this one should be the admin, do it the other way round. ` +
-      `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${formatTargetArgument(host)}' here instead`,
+      `If ${host} runs Weave Net 2, run 'weave stop' and '${sh`weave launch --password=PASSWORD ${formatTargetArgument(host)}`}' here instead`,
     'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
     connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
   })[membership];
@@ -92,7 +93,7 @@ const diagnoseRemoteHost = ({ host }: FixParameters): string =>
 
 /** Formats a quoted `weave forget` command, with the target written as `weave status` shows it. */
 const forget = (host: string, port: number): string =>
-  `'weave forget ${formatTargetArgument(port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port }))}'`;
+  sh`'weave forget ${formatTargetArgument(port === DEFAULT_MESH_PORT ? host : formatEndpoint({ ip: host as Ip, port }))}'`;
 
 /**
  * Builds the advice for a host that answers over TCP but not over UDP. Something drops the
@@ -139,13 +140,13 @@ export const CONNECTION_ERRORS = {
     kind: HOST_NOT_FOUND,
     message: 'the hostname does not resolve',
     fix: ({ host }) =>
-      `if the hostname is wrong, run 'weave forget ${host}', then run 'weave connect' with the correct hostname`,
+      sh`if the hostname is wrong, run 'weave forget ${host}', then run 'weave connect' with the correct hostname`,
   },
   'lookup-failed': {
     kind: CONNECTION_FAILED,
     message: 'the hostname does not resolve, because the lookup failed; the host may still exist',
     fix: ({ host }) =>
-      `check the name servers in /etc/resolv.conf; if the hostname is wrong, run 'weave forget ${host}'`,
+      sh`check the name servers in /etc/resolv.conf; if the hostname is wrong, run 'weave forget ${host}'`,
   },
   'not-weave': {
     kind: CONNECTION_FAILED,
@@ -222,7 +223,7 @@ export const CONNECTION_ERRORS = {
     kind: PEER_INCOMPATIBLE,
     message: 'the peer runs Weave Net 2, so only admin hosts can connect to it directly',
     fix: ({ host }) =>
-      `run 'weave connect ${formatTargetArgument(host)}' on an admin, and keep that admin running`,
+      sh`run 'weave connect ${formatTargetArgument(host)}' on an admin, and keep that admin running`,
   },
   'legacy-over-ipv6': {
     kind: PEER_INCOMPATIBLE,
@@ -250,7 +251,7 @@ export const CONNECTION_ERRORS = {
   'connected-to-self': {
     kind: CONNECTION_FAILED,
     message: 'the peer address is a local address of this host',
-    fix: ({ host }) => `check the route with 'ip route get ${host}'`,
+    fix: ({ host }) => sh`check the route with 'ip route get ${host}'`,
   },
 } as const satisfies Readonly<Record<string, ConnectionErrorExplanation>>;
 
@@ -387,7 +388,7 @@ export function explainConnectionFault(
   // the user's peer list. In that case, also suggest removing that entry.
   const isUnknown = outbound && peer === null && /^tcp-/.test(code);
   const removal =
-    node === undefined ? `${forget(host, port)} here` : `'kubectl delete node ${node}'`;
+    node === undefined ? `${forget(host, port)} here` : sh`'kubectl delete node ${node}'`;
   const orForget = `; if that host no longer exists, run ${removal}`;
   const parameters = { host, port, membership, node };
   const { fix, ...problem } = explainConnectionError(code, subject, parameters);

@@ -2,6 +2,7 @@
  * Classifies the health of each host from one router's point of view. `weave doctor`, `weave top`,
  * the dashboard and the metrics all use this classification, so they always agree.
  */
+
 import type { HealthLevel, HostState, LinkSummary } from '../api/network-overview.js';
 import type {
   ClusterNodeReport,
@@ -13,6 +14,7 @@ import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem } from '../core/problem.js';
+import { sh } from '../core/shell.js';
 import { joinLabels } from '../core/untrusted-text.js';
 import {
   adviseOnBlockedUdp,
@@ -102,7 +104,7 @@ export const ABSENT_STATES: readonly HostState[] = [
 const ok = (state: HostState): HostAssessment => ({ state, problem: null });
 
 const adviseMeasuringLoss = (host: string): string =>
-  `run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`;
+  sh`run 'weave ping ${host} --sweep' to see whether loss depends on packet size, and 'ip -s link' to check for NIC errors`;
 
 /**
  * Returns the health of every host. The local host comes first, followed by the other peers sorted
@@ -201,7 +203,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     const condition = weaveNet?.podNetwork
       ? 'A replaced Kubernetes node is removed automatically. If a host outside the cluster'
       : 'If the host';
-    const fix = `${problem.fix?.text}. ${condition} was reinstalled, wait until its old peer name has been unreachable for five minutes, then run 'weave rmpeer ${name}' on an admin`;
+    const fix = `${problem.fix?.text}. ${condition} was reinstalled, wait until its old peer name has been unreachable for five minutes, then run '${sh`weave rmpeer ${name}`}' on an admin`;
     return { ...host, problem: { ...problem, message, fix: { text: fix, command: null } } };
   };
   const ephemeral = new Set<string | null>(
@@ -397,7 +399,7 @@ function assessEstablished(
     return lossy(`${lossPercentOf(connection)} % packet loss`, adviseMeasuringLoss(host));
   if (ms !== null && ms >= SLOW_MS) {
     const text = `${Math.round(ms)} ms round-trip time`;
-    const fix = `measure it with 'weave ping ${host}'; if it is high only during uploads, limit their rate, or enable smart queue management (SQM) on the sender's home router`;
+    const fix = sh`measure it with 'weave ping ${host}'; if it is high only during uploads, limit their rate, or enable smart queue management (SQM) on the sender's home router`;
     return { state: 'slow', problem: POOR_LINK.create(subject, text, fix) };
   }
   return ok(

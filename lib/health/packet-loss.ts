@@ -1,6 +1,7 @@
 /** Interprets the loss measurements of a connection, and detects that UDP may be throttled. */
 
 import type { RouterStatusReport } from '../api/status-report.js';
+import { sh } from '../core/shell.js';
 import { isTcpForced } from './connection-problems.js';
 import type { ConnectionDetails } from './list-connections.js';
 
@@ -75,6 +76,6 @@ export function adviseForcingTcp(
   const host = /^(?!all$)[a-z][\w.-]*$/i.test(nickname) ? nickname : peer;
   const hosts = [...(extras?.forceTcp ?? []), host].join(',');
   return extras?.podNetwork == null
-    ? `if UDP is throttled on this path, run 'weave launch --force-tcp=${hosts}'`
+    ? sh`if UDP is throttled on this path, run 'weave launch --force-tcp=${hosts}'`
     : `if UDP is throttled on this path, set WEAVE_FORCE_TCP=${hosts} in the DaemonSet, which moves every node's link to ${host} to TCP`;
 }

@@ -13,6 +13,7 @@ import {
   type Problem,
   removeDuplicateProblems,
 } from '../core/problem.js';
+import { sh } from '../core/shell.js';
 import { joinLabels, truncateText } from '../core/untrusted-text.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
 import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
@@ -133,7 +134,8 @@ function findNetworkRejection(
  * Returns the command that changes the MTU of the bridge and its workloads, and saves the setting
  * for later starts.
  */
-export const formatSetMtuCommand = (mtu: number): string => `weave launch --take-over --mtu=${mtu}`;
+export const formatSetMtuCommand = (mtu: number): string =>
+  sh`weave launch --take-over --mtu=${mtu}`;
 
 /**
  * Returns a warning for each workload whose multicast traffic is being dropped. The warning names

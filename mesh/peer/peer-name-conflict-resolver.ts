@@ -31,6 +31,7 @@ import { DecodeError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { sh } from '../../lib/core/shell.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
@@ -419,7 +420,7 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
           ? PEER_NAME_CONFLICT.create(
               'membership',
               "another host has this host's peer name and host key, so this host allocates no addresses",
-              `${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run 'weave remove ${name}' on an admin`,
+              `${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run '${sh`weave remove ${name}`}' on an admin`,
             )
           : PEER_NAME_CONFLICT.create(
               'membership',

@@ -4,6 +4,7 @@
  * that decides which host keeps the name is in mesh/peer/decide-identity-reset.ts. A host whose key
  * was revoked takes only a new key.
  */
+
 import { rmSync } from 'node:fs';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { readPendingJoin, removePendingJoin } from '../../lib/api/join/io/join-files.js';
@@ -15,6 +16,7 @@ import {
 } from '../../lib/core/peer-name.js';
 import { parseTargetHost } from '../../lib/core/peer-target-address.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
 import type { RouterContext } from '../context.js';
@@ -140,7 +142,7 @@ export function assertNoPeerNameConflict(
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run '${resetCommand}' and start again, or in a network with a password, join with a token from 'weave join-token --replace ${lost.name}'`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.ownerDescription}. Remove the option to let this host choose its own name. If this host is a permanent replacement for the other one, run '${resetCommand}' and start again, or in a network with a password, join with a token from '${sh`weave join-token --replace ${lost.name}`}'`,
   );
 }
 

@@ -11,6 +11,7 @@ import { replaceFileSync } from '../../lib/core/io/replace-file.js';
 import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
 import { formatTargetArgument } from '../../lib/core/peer-target-address.js';
 import type { Random } from '../../lib/core/random.js';
+import { sh } from '../../lib/core/shell.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
@@ -27,7 +28,7 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
   if (peer !== undefined) {
     throw new WeaveError(
       'password-missing',
-      `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: weave launch --password= ${formatTargetArgument(peer)}`,
+      `this host doesn't have the password of ${peer}'s network; run 'weave join-token' on ${peer}, then run the printed command on this host. If that network has no password, run: ${sh`weave launch --password= ${formatTargetArgument(peer)}`}`,
     );
   }
   if (isUnprivilegedRelay()) {

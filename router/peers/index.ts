@@ -1,4 +1,5 @@
 /** Creates the mesh and its connections to peers, and serves commands such as `weave connect`. */
+
 import { createAuthority, findForkWarning } from '../../features/membership/index.js';
 import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
@@ -6,6 +7,7 @@ import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { escapeUnprintable, joinLabels } from '../../lib/core/untrusted-text.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
@@ -126,7 +128,7 @@ function findForwardingLoopWarning(
   return FORWARDING_LOOP.create(
     'bridge',
     `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND} frames per second`,
-    `unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`,
+    sh`unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`,
   );
 }
 

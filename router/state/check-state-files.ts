@@ -6,6 +6,7 @@
  * its memory. A path may also turn out to be a directory, because container engines create one when
  * a bind-mounted file is missing.
  */
+
 import {
   closeSync,
   existsSync,
@@ -23,6 +24,7 @@ import { checkStateVersion } from '../../lib/core/io/durable-file.js';
 import { renameToBackup } from '../../lib/core/io/replace-file.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import { STATE_DAMAGED } from '../problems.js';
 
 /** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
@@ -99,7 +101,7 @@ export function findDamagedStateFiles(dbPrefix: string): Problem[] {
       STATE_DAMAGED.create(
         `router/${path}`,
         `${dbPrefix}${name} was damaged or deleted, so the router started without ${loss}`,
-        `set them again, and then run 'rm -r ${path}'`,
+        sh`set them again, and then run 'rm -r ${path}'`,
       ),
     ),
   );
@@ -135,15 +137,12 @@ function findProblem(path: string): string | null {
 
 const RESET = 'weave reset --force';
 
-const quotePath = (path: string): string =>
-  /^[\w./-]+$/.test(path) ? path : `"${path.replace(/["$`\\]/g, '\\$&')}"`;
-
 /**
  * Returns a shell command that discards the stored state. Without a running router, `weave reset`
  * does not know a prefix that was given on the router's command line, so the files are listed.
  */
 export function formatResetCommand(dbPrefix: string): string {
   if (dbPrefix === DEFAULT_DB_PREFIX) return RESET;
-  const paths = listStateFiles(dbPrefix).map((path) => quotePath(resolve(path)));
-  return `${RESET} && rm -rf ${paths.join(' ')}`;
+  const paths = listStateFiles(dbPrefix).map((path) => resolve(path));
+  return RESET + sh` && rm -rf ${paths}`;
 }

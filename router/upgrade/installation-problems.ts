@@ -5,6 +5,7 @@ import type { ServiceUnit } from '../../lib/api/io/service-unit.js';
 import type { InstallationReport } from '../../lib/api/status-report.js';
 import { fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
 import { CONFIG_INVALID } from '../../lib/core/problems.js';
+import { sh } from '../../lib/core/shell.js';
 import { NOT_AT_BOOT, OUTSIDE_SERVICE, UPGRADE_FAILED, VERSION_DIFFERS } from '../problems.js';
 
 export interface InstallationFacts {
@@ -99,7 +100,7 @@ function findUnitProblem(
     preparation === null ? fixByRunning(command) : `${preparation}, then run '${command}'`;
   if (overridesPackage) {
     const text = `${path} starts another copy of Weave Net instead of the installed package`;
-    const command = `mv ${path} ${path}.old && systemctl daemon-reload && systemctl reenable weave && systemctl restart weave`;
+    const command = sh`mv ${path} ${path}.old && systemctl daemon-reload && systemctl reenable weave && systemctl restart weave`;
     return [NOT_AT_BOOT.create('installation', text, fixBy(command))];
   }
   const unmask = state === 'masked' ? 'systemctl unmask weave && ' : '';

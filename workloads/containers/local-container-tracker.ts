@@ -10,6 +10,7 @@ import { errorText } from '../../lib/core/errors.js';
 import { RateLimitedLog } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { SerialQueue } from '../../lib/core/promises.js';
+import { sh } from '../../lib/core/shell.js';
 import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.js';
 import type { ContainerEvent } from '../registry/container-engine-api.js';
 import type { InspectedContainer } from '../registry/container-inspector.js';
@@ -169,7 +170,7 @@ export class LocalContainerTracker implements WorkloadListener {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
-        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run 'docker stop ${name} && docker rm ${name}' on the wrong host, which keeps its volumes, and always pass --no-deps to Compose`,
+        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run '${sh`docker stop ${name} && docker rm ${name}`}' on the wrong host, which keeps its volumes, and always pass --no-deps to Compose`,
       );
     });
   }
@@ -263,6 +264,6 @@ function describeAmbiguity({ name, ambiguousLabel }: LocalSummary): Problem | []
   return CONTAINER_LABEL_AMBIGUOUS.create(
     `Docker/${name}`,
     `ignoring the label ${ambiguousLabel} of container ${name}, because it may come from the image; if the network has access rules, the container accepts no connections unless a rule selects it`,
-    `recreate it with '--label=${ambiguousLabel}=' to drop the label; to use the label, set it yourself and use an image that does not have it`,
+    `recreate it with '${sh`--label=${ambiguousLabel}=`}' to drop the label; to use the label, set it yourself and use an image that does not have it`,
   );
 }

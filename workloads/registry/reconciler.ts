@@ -32,6 +32,7 @@ import {
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { SerialQueue } from '../../lib/core/promises.js';
+import { sh } from '../../lib/core/shell.js';
 import { NO_HOST_ADDRESS } from '../problems.js';
 import {
   computeDesiredNetworkConfig,
@@ -293,7 +294,8 @@ export class WorkloadReconciler {
  */
 export function describeMissingGateway(workloadName: string, [first]: readonly string[]): Problem {
   const network = first === undefined ? null : formatCidr(networkOf(parseCidr(first)));
-  const command = `weave expose --closed${network === null ? '' : ` net:${network}`}`;
+  const command =
+    network === null ? 'weave expose --closed' : sh`weave expose --closed net:${network}`;
   return NO_HOST_ADDRESS.create(
     'workloads',
     `${workloadName}: no default route or DNS server, because this host has no address in ${network ?? 'its subnet'}`,

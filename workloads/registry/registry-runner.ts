@@ -28,6 +28,7 @@ import {
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { Scope } from '../../lib/core/scope.js';
+import { sh } from '../../lib/core/shell.js';
 import type { WorkloadsConfig } from '../options.js';
 import { WORKLOAD_SETTINGS_LOST } from '../problems.js';
 import type { WorkloadsState } from '../state.js';
@@ -226,7 +227,7 @@ export class WorkloadRegistryRunner {
     // The port may belong to another interface of the same namespace.
     const other = await this.#context.interfaceManager.identify(former.netnsPath).catch(() => null);
     if (other === null || other.portName === portName) return;
-    const text = `the name "${ident}" belongs to an earlier network namespace that is still attached; stop its processes, or run "weave detach ${former.netnsPath}"`;
+    const text = `the name "${ident}" belongs to an earlier network namespace that is still attached; stop its processes, or run "${sh`weave detach ${former.netnsPath}`}"`;
     throw new RequestError('name-in-use', text, 409);
   }
 

@@ -13,6 +13,7 @@ import {
   fixByCommand,
   type Problem,
 } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
 import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
 import type { DhcpService } from './dhcp-service.js';
 import {
@@ -129,7 +130,7 @@ function checkPortSettings(
   bridgeMtu: number,
 ): Problem | null {
   const subject = subjectOfPort(name);
-  const setLink = `ip link set dev ${name}`;
+  const setLink = sh`ip link set dev ${name}`;
   // An operator may have confined the VM on purpose, so these fixes have no command.
   const confined = (text: string, setting: string): Problem =>
     VM_PORT_RESTRICTED.create(

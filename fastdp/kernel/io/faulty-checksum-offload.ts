@@ -2,8 +2,10 @@
  * Works around NICs that advertise checksum offload for VXLAN but corrupt the inner packets. With
  * such a NIC, ping and heartbeats work but TCP does not.
  */
+
 import { errorCode } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
+import { sh } from '../../../lib/core/shell.js';
 import {
   getDriverName,
   hasTxChecksumOffload,
@@ -37,7 +39,7 @@ export function disableFaultyChecksumOffload(
     if (!hasTxChecksumOffload(name)) return null;
     setTxChecksumOffload(name, false);
   } catch (error) {
-    const hint = `run "ethtool -K ${name} tx off" if TCP connections between hosts fail`;
+    const hint = sh`run "ethtool -K ${name} tx off" if TCP connections between hosts fail`;
     log.warn('failed to disable checksum offload', { device: name, code: errorCode(error), hint });
     return null;
   }

@@ -3,9 +3,11 @@
  * host has a row and a column. Stronger shades mean higher latency, and problems are highlighted in
  * colour.
  */
+
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { OverviewLinkState } from '../../../lib/api/network-overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
+import { sh } from '../../../lib/core/shell.js';
 import { Command, type Palette, usePalette, useWidth } from './controls.js';
 import { type DiagramProps, truncateToWidth } from './network-map.js';
 import { hostId, type NetworkStatus } from './use-network-status.js';
@@ -128,7 +130,7 @@ function PairDetails({ network, pair }: { network: NetworkStatus; pair: Pair }) 
       <p>{describe(network, pair)}</p>
       {isPlain && (
         <p>
-          <Command text={`weave trace ${names.join(' ')}`} />
+          <Command text={sh`weave trace ${names}`} />
         </p>
       )}
     </>

@@ -12,6 +12,7 @@
 
 import { errorText } from '../../../lib/core/errors.js';
 import { fixByCommand, type Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import { toSafeWord } from '../../../lib/core/untrusted-text.js';
 import {
   type AttachSpec,
@@ -133,6 +134,6 @@ function createLegacyRouterWarning(router: DockerContainerConfig): Problem {
   return LEGACY_ROUTER_RESTARTS.create(
     'Docker',
     `Docker will keep restarting the Weave Net 2 router in container "${router.name}", including at boot`,
-    fixByCommand(`docker rm -f ${router.name}`, `remove it with "docker rm -f ${router.name}"`),
+    fixByCommand(sh`docker rm -f ${router.name}`, sh`remove it with "docker rm -f ${router.name}"`),
   );
 }

@@ -9,6 +9,7 @@ import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
 import type { NetnsHandle } from '../../../host/linux/netns-manager.js';
 import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import { type DockerContext, isOpen } from '../context.js';
 import type { DockerLease } from '../leases.js';
 import type { NetworkDirectory } from '../network-directory.js';
@@ -279,7 +280,7 @@ export class ResolverManager {
       return CONTAINER_DNS_FAILED.create(
         `Docker/${container.name}`,
         `container ${container.name} cannot resolve the names of other hosts' containers: ${failure}`,
-        `free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
+        sh`free port 6787 in the container if a program uses it, and run 'docker restart ${container.name}'`,
       );
     }
     if (netns === null || zone === null) return null;

@@ -40,6 +40,7 @@ import { readSockets, SocketState } from '../../../lib/core/io/socket-table.js';
 import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
 import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.js';
 import { fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import { RouteChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
 import type { KernelRouteEntry, RoutingRule } from '../../../lib/sys/netlink/route-messages.js';
 import type { GatewayContext } from '../context.js';
@@ -269,7 +270,7 @@ export function findStrictUplinks(
         `exit node/${device}`,
         `while an exit node is in use, strict reverse path filtering on ${device} drops connections from public addresses to any published ports`,
         fixByRunning(
-          `sysctl -w net/ipv4/conf/${device}/src_valid_mark=1 | tee -a /etc/sysctl.d/90-src-valid-mark.conf`,
+          sh`sysctl -w net/ipv4/conf/${device}/src_valid_mark=1 | tee -a /etc/sysctl.d/90-src-valid-mark.conf`,
         ),
       ),
     );

@@ -1,6 +1,8 @@
 /** Decides whether the chosen exit node may be used. This file performs no I/O. */
+
 import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.js';
+import { sh } from '../../../lib/core/shell.js';
 
 /**
  * How long to keep the route to an exit node after it becomes unreachable. This grace period lets
@@ -71,7 +73,8 @@ export function adviseOnBlock(
 ): string {
   const repair = chosen === null ? [] : (block.repair?.(chosen) ?? []);
   const [other] = usable.toSorted();
-  const change = other === undefined ? [] : `if you trust ${other}, run 'weave route use ${other}'`;
+  const change =
+    other === undefined ? [] : `if you trust ${other}, run '${sh`weave route use ${other}`}'`;
   const unblock = `if this host may use its own Internet connection, run 'weave route use ${NO_EXIT_NODE}'`;
   return [repair, change, block === BLOCKS.unreachable ? [] : unblock].flat().join('; or ');
 }

@@ -10,6 +10,7 @@ import {
   isIpv6,
 } from '../../../lib/core/ip.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.js';
 import { type Offer, parseRoutedNetwork } from '../route-record.js';
 
@@ -122,7 +123,7 @@ export function planOffer(local: LocalOffer, host: HostSnapshot, isForwarding: b
 /** Returns why this host cannot act as a gateway for the network, or null if it can. */
 export function findOfferObstacle(host: HostSnapshot, network: Cidr): OfferObstacle | null {
   const name = formatCidr(network);
-  const withdraw = `withdraw the offer with 'weave route remove ${name}'`;
+  const withdraw = sh`withdraw the offer with 'weave route remove ${name}'`;
   if (overlapsOverlay(host, network))
     return { reason: `${name} overlaps the overlay network`, fix: withdraw };
   if (host.exposedCidrs.length === 0) return NO_ADDRESS;
@@ -141,5 +142,5 @@ export const describeObstacle = (
 
 export const forwardingObstacle = (bridge: string): OfferObstacle => ({
   reason: 'IP forwarding is disabled, and the router is not allowed to enable it',
-  fix: `run 'sysctl -w net/ipv4/ip_forward=1 net/ipv4/conf/${bridge}/forwarding=1 | tee -a /etc/sysctl.d/90-forwarding.conf' on the host`,
+  fix: sh`run 'sysctl -w net/ipv4/ip_forward=1 net/ipv4/conf/${bridge}/forwarding=1 | tee -a /etc/sysctl.d/90-forwarding.conf' on the host`,
 });

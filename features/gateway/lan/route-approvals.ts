@@ -15,6 +15,7 @@ import { RequestError } from '../../../lib/core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import { parseOrNull, truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
 import {
   EnforcedPolicies,
@@ -251,7 +252,7 @@ function describeUnsigned({ text, status }: SavedPolicy): Problem {
   return ROUTE_UNSIGNED.create(
     `routes/${args}`,
     problem,
-    `restore the route on an admin with 'weave route approve ${args}'; if the route is no longer wanted, discard it here with 'weave route revoke ${args}'`,
+    sh`restore the route on an admin with 'weave route approve ${args.split(' ')}'; if the route is no longer wanted, discard it here with 'weave route revoke ${args.split(' ')}'`,
   );
 }
 

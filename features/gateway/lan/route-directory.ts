@@ -23,6 +23,7 @@ import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpo
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { sh } from '../../../lib/core/shell.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
 import { type GatewayContext, listExposedCidrs } from '../context.js';
 import {
@@ -271,7 +272,7 @@ export class RouteDirectory {
   /** Returns a message for each host that cannot fully use the route to a network. */
   #describeExceptions(network: string): string[] {
     const { mesh } = this.#context;
-    const accept = `run 'weave route accept ${network}' on that host`;
+    const accept = sh`run 'weave route accept ${network}' on that host`;
     return mesh.listPeers().flatMap(({ name, nickname }) => {
       const record = this.#records.get(name) ?? EMPTY_RECORD;
       if (!mesh.records.publishesRecords(name))

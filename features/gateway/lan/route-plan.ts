@@ -28,6 +28,7 @@ import {
 } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
 import {
   EMPTY_RECORD,
   type Gateway,
@@ -193,7 +194,7 @@ function planNetwork(
 const adviseOnForwarding = (network: string, { settings, host }: RouteSnapshot): Fix | string =>
   Object.values(settings.routeChoices).includes('accept')
     ? forwardingObstacle(host.bridge).fix
-    : fixByRunning(`weave route accept ${network}`);
+    : fixByRunning(sh`weave route accept ${network}`);
 
 /** Returns the networks that have a gateway with `--no-masquerade`. */
 export const listUnmasqueradedNetworks = (selections: RouteSnapshot['selections']): string[] =>

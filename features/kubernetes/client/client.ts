@@ -12,6 +12,7 @@ import { basename } from 'node:path';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { joinHostPort } from '../../../lib/core/ip.js';
+import { sh } from '../../../lib/core/shell.js';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import {
   fdOf,
@@ -125,7 +126,7 @@ export class KubernetesClient {
   /** The directory with `token` and `ca.crt`, or null. Both rotate, so each request reads them. */
   readonly #credentials: string | null;
   /** The arguments with which `kubectl delete pod` selects this pod. */
-  readonly #ownPod: string;
+  readonly #ownPod: readonly string[];
   #isTokenRejected = false;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
@@ -138,7 +139,7 @@ export class KubernetesClient {
     this.#server = new URL(url);
     this.#credentials = credentials;
     const { POD_NAMESPACE: namespace = 'kube-system', POD_NAME: name = 'POD' } = env;
-    this.#ownPod = `-n ${namespace} ${name}`;
+    this.#ownPod = ['-n', namespace, name];
   }
 
   /**
@@ -147,7 +148,7 @@ export class KubernetesClient {
    */
   get tokenAdvice(): string | undefined {
     if (!this.#isTokenRejected) return undefined;
-    return `the API server rejects this pod's token; to get a new one, run 'kubectl delete pod ${this.#ownPod}'`;
+    return sh`the API server rejects this pod's token; to get a new one, run 'kubectl delete pod ${this.#ownPod}'`;
   }
 
   /** The API server's URL, for display. */

@@ -24,6 +24,7 @@ import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
 import { errorFields, WeaveError } from '../../../lib/core/errors.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import { sh } from '../../../lib/core/shell.js';
 import { systemRandom } from '../../../lib/sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import { decodeClusterRecord } from './cluster-record.js';
@@ -87,7 +88,7 @@ export async function waitForNetworkPassword(
 
 /** Returns the advice for a deleted Secret. `uninstall.sh` finds the Secret by its label. */
 export const adviseRecreatingSecret = ({ namespace, name }: PasswordSecret): string =>
-  `run 'kubectl -n ${namespace} create secret generic ${name} && kubectl -n ${namespace} label secret ${name} name=weave-net', and a node will store the password in it`;
+  sh`run 'kubectl -n ${namespace} create secret generic ${name} && kubectl -n ${namespace} label secret ${name} name=weave-net', and a node will store the password in it`;
 
 /**
  * Reads the network password from the Secret, generating it if necessary. The password is empty if

@@ -32,6 +32,7 @@ import { toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
 import type { Random } from '../../../lib/core/random.js';
+import { sh } from '../../../lib/core/shell.js';
 import { tryLock } from '../../../lib/sys/files.js';
 import { IpamFileStore } from '../../../workloads/index.js';
 import { LEGACY_DATABASE_NEWER } from '../../problems.js';
@@ -198,10 +199,9 @@ export async function checkLegacyDatabase(
   }
   if (imported === digest) return null;
   const files = [StateFileName.router, StateFileName.addresses, StateFileName.addressJournal];
-  const remove = `rm -f ${files.map((name) => dbPrefix + name).join(' ')}`;
   return LEGACY_DATABASE_NEWER.create(
     'migration',
     `Weave Net 2 has changed ${path} since this router's state was created, so the addresses and peers that it added are unknown here`,
-    `to import it again, which discards this host's routes and other saved state, run 'weave stop && ${remove} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,
+    sh`to import it again, which discards this host's routes and other saved state, run 'weave stop && rm -f ${files.map((name) => dbPrefix + name)} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,
   );
 }

@@ -523,7 +523,7 @@ for (const family of [4, 6] as const) {
         await reachesInternet();
         const { stdout } = await h1.weave('doctor');
         assert.doesNotMatch(stdout, /weave-exit|not checked|cause is unknown/);
-        const fixes = stdout.match(/nft 'insert rule inet own .*'/g) ?? [];
+        const fixes = stdout.match(/nft insert rule inet own .* accept/g) ?? [];
         assert.equal(fixes.length, 2, stdout);
         for (const fix of fixes) await lab.exec(h1.netns, ['sh', '-c', fix]);
         await h1.waitEstablished(h2, 60_000);

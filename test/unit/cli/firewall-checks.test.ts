@@ -136,15 +136,15 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   assert.match(fixFor(3, denied, true), /^ufw prepend allow in from /);
   assert.equal(
     fixFor(1, policyOf('inet firewalld filter_INPUT')),
-    "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=192.0.2.3 port port=6783 protocol=tcp accept' && firewall-cmd --reload",
+    'firewall-cmd --permanent "--add-rich-rule=rule family=ipv4 source address=192.0.2.3 port port=6783 protocol=tcp accept" && firewall-cmd --reload',
   );
   assert.equal(
     fixFor(4, policyOf('inet own in')),
-    `nft 'insert rule inet own in iifname "weave" tcp dport 22 accept'`,
+    'nft insert rule inet own in iifname weave tcp dport 22 accept',
   );
   assert.match(fixFor(5, { ...input, isReply: true }), /-o weave -m conntrack .*ESTABLISHED/);
   const early = { ...policyOf('inet own pre'), isRouted: false };
-  assert.equal(fixFor(6, early), `nft 'insert rule inet own pre iifname "weave" accept'`);
+  assert.equal(fixFor(6, early), 'nft insert rule inet own pre iifname weave accept');
   assert.match(
     fixFor(5, { ...early, chain: null }),
     /^sysctl -w .*rp_filter=2 \| tee \/etc\/sysctl\.d\//,

@@ -300,7 +300,7 @@ test('join-token prints every address, and quotes the brackets that a shell woul
   const { host, weave } = await fixture(t);
   host.underlayAddresses = () => ['10.0.2.15', '2001:db8::1:1234'];
   const { stdout } = await weave(['join-token']);
-  assert.match(stdout, / join '10\.0\.2\.15,\[2001:db8::1:1234\]'\n$/);
+  assert.match(stdout, / join "10\.0\.2\.15,\[2001:db8::1:1234\]"\n$/);
 });
 
 test('join-token points out that its command has only private addresses', async (t) => {

@@ -1,4 +1,4 @@
-/** Tests that other users cannot read join tokens from the process list. */
+/** Tests where a join token appears in the process list, and that a caller's arguments are kept. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { readdirSync, readFileSync } from 'node:fs';
@@ -56,12 +56,22 @@ async function watchJoin(
   return { shown: first, stderr: (await ended).stderr };
 }
 
-test('a join token passed as an argument is hidden from the process list before the join starts', async (t) => {
+test('a join token passed as an argument is removed from our own command line only', async (t) => {
   if (!requireRoot(t)) return;
-  // Like sudo, the parent shell keeps running with the token in its own arguments.
   const { shown, stderr } = await watchJoin(t, (line) => run(['bash', '-c', line]), TOKEN);
-  assert.deepEqual(shown, []);
+  assert.deepEqual(
+    shown.map((line) => line.split(' ')[0]),
+    ['bash'],
+  );
   assert.match(stderr, /closed the connection|ECONNRESET/, 'the token itself has arrived');
+});
+
+test("a calling script's arguments stay as they are", async (t) => {
+  if (!requireRoot(t)) return;
+  const script = '"$2" "$3" --socket /none dns-lookup "$1"; echo "$1"; cat /proc/$$/cmdline; exit';
+  const weave = join(projectRoot, 'dist/cli/weave.js');
+  const { stdout } = await run(['sh', '-c', script, 'sh', TOKEN, process.execPath, weave]);
+  assert.equal(stdout.split(TOKEN).length - 1, 2, stdout);
 });
 
 test('a join token read from standard input does not appear in the process list', async (t) => {

@@ -25,6 +25,7 @@ import {
 } from '../../../core/peer-target-address.js';
 import type { Random } from '../../../core/random.js';
 import { computeRateLimitKey } from '../../../core/rate-limits.js';
+import { sh } from '../../../core/shell.js';
 import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/http-transport.js';
 import {
   JoinExchange,
@@ -173,7 +174,7 @@ export async function redeemJoinToken(
       hostKeySeed = newSeed();
       if (error.code === 'join-key-revoked') continue;
       if (isNameConfigured) {
-        const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from 'weave join-token --replace ${name}'`;
+        const text = `${error.message}. Remove the "name" option, so that this host can choose another name, or use a token from '${sh`weave join-token --replace ${name}`}'`;
         throw new WeaveError(error.code, text);
       }
       name = formatPeerName(toLocallyAdministeredPeerName(random.bytes(6)));

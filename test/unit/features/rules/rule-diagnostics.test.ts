@@ -38,7 +38,7 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
   start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
   start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
   assert.deepEqual(env.health.list()[0]?.fix?.text.match(/'[^']*'/g), [
-    "'weave allow web [fd00::/64]:80'",
+    `'weave allow web "[fd00::/64]:80"'`,
   ]);
 });
 
