@@ -36,6 +36,10 @@ export async function readJoinToken(file: string | null): Promise<string> {
     throw new CliCommandError(`--token-file: ${errorText(error)}`, EXIT_CODES.badInput);
   }
   if (process.stdin.isTTY) return await ask('Join token: ');
-  for await (const line of createInterface({ input: process.stdin })) return line.trim();
+  for await (const line of createInterface({ input: process.stdin })) {
+    // Otherwise the command would not exit until the writer closes the pipe.
+    process.stdin.destroy();
+    return line.trim();
+  }
   return '';
 }

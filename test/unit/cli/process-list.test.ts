@@ -1,5 +1,6 @@
 /** Tests where a join token appears in the process list, and that a caller's arguments are kept. */
 import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readdirSync, readFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
@@ -10,6 +11,7 @@ import { systemRandom } from '../../../lib/sys/random.js';
 import { requireRoot } from '../../support/requirements.js';
 import { type RunResult, run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
+import { waitFor } from '../../support/wait.js';
 
 const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
 const TOKEN = formatJoinToken({ id, secret, issuer } as Parameters<typeof formatJoinToken>[0]);
@@ -80,4 +82,13 @@ test('a join token read from standard input does not appear in the process list'
   const { shown, stderr } = await watchJoin(t, typed, `<<< ${TOKEN}`);
   assert.deepEqual(shown, []);
   assert.match(stderr, /closed the connection|ECONNRESET/);
+});
+
+test('weave join exits although standard input stays open after the token', async (t) => {
+  if (!requireRoot(t)) return;
+  const weave = join(projectRoot, 'dist/cli/weave.js');
+  const child = spawn(process.execPath, [weave, '--socket', '/none', 'join', '127.0.0.1:1']);
+  t.after(() => child.kill());
+  child.stdin.write('not a token\n');
+  await waitFor('the command to exit', 10_000, () => child.exitCode !== null);
 });
