@@ -72,7 +72,7 @@ const explainHungRouter = ({ message }: RouterUnreachableError, port: number): P
   SELF_TEST_FAILED.create(
     'router',
     `the router is running, but does not respond: ${message}`,
-    `if this persists, find its process with 'ss -lntup sport = :${port}', kill it, and run 'weave launch' unless systemd restarts it`,
+    `if this persists, find its process with '${sh`ss -lntup sport = :${port}`}', kill it, and run 'weave launch' unless systemd restarts it`,
   );
 
 /** Explains why no router is running. */
@@ -83,7 +83,7 @@ function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boole
     return NO_ROUTER.create(
       'router',
       `${text}, and another program is using port ${port}`,
-      `find the process with 'ss -lntup sport = :${port}' and stop it, or run 'weave launch --port PORT' on all hosts`,
+      `find the process with '${sh`ss -lntup sport = :${port}`}' and stop it, or run 'weave launch --port PORT' on all hosts`,
     );
   }
   const last = sources.lastExitReason();

@@ -182,8 +182,8 @@ export class FlushGuard {
   }
 
   /**
-   * Stops maintaining the guard but leaves it in the kernel, where a flush then blocks traffic until
-   * the returned function removes it.
+   * Stops maintaining the guard but leaves it in the kernel, where a flush then blocks traffic
+   * until the returned function removes it.
    */
   freeze(): () => Promise<void> {
     if (this.#running === null) return async () => {};

@@ -124,7 +124,7 @@ export const buildPortInputChain = (hook: string, otherRules: string[] = []): Nf
 });
 
 /**
- * Returns the table that stops the host from answering ARP requests, and caching senders, on a port.
+ * Returns the table that stops the host from answering ARP, and caching senders, on a port.
  * @param hidden The overlay addresses that the host must reveal only on the bridge. Linux answers
  *   for all of its addresses on every interface.
  */

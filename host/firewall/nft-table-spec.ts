@@ -42,8 +42,8 @@ export const OIF = `oif | ${INDEX_KEY_BIT}`;
 export const toIndexKey = (index: number): number => index | INDEX_KEY_BIT;
 
 /**
- * Matches a frame that has two VLAN tags, of which the outer one has ID 0. The second tag is read by
- * offset, because on recent kernels `meta protocol` skips it.
+ * Matches a frame that has two VLAN tags, of which the outer one has ID 0. The second tag is read
+ * by offset, because on recent kernels `meta protocol` skips it.
  */
 export const HAS_STACKED_PRIORITY_TAG =
   'ether type { 0x8100, 0x88a8 } @ll,116,12 0 @ll,128,16 { 0x8100, 0x88a8 }';

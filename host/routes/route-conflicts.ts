@@ -137,8 +137,8 @@ export function findConflictWithSupernetRoute(
 }
 
 /**
- * Returns a warning for each route that claims part of the overlay range for another interface. VPNs
- * and Wi-Fi networks can add such routes at any time. ../linux/overlay-routes.ts overrides most.
+ * Returns a warning for each route that claims part of the overlay range for another interface.
+ * VPNs and Wi-Fi networks can add such routes at any time. overlay-routes.ts overrides most.
  * @param exposed This host's overlay addresses.
  * @param deviceTo Returns the egress interface for an address.
  */
