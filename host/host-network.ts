@@ -229,7 +229,15 @@ export class HostNetwork {
 
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
   setLans(lans: RoutedLanSubnets): Promise<void> {
-    return this.#queue.run(() => this.#firewall.setLans(lans));
+    return this.#queue.run(async () => {
+      this.routes.setServedNetworks(lans);
+      await this.#firewall.setLans(lans);
+    });
+  }
+
+  /** Filters the other interfaces of a container. Call this before its new port is brought up. */
+  filterAttachedContainers(): Promise<void> {
+    return this.#firewall.applyTransitRules();
   }
 
   /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */

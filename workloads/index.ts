@@ -72,7 +72,11 @@ export async function startWorkloads(
   const { bridge, dbPrefix, dns } = config;
 
   // Interfaces, and the registry of the workloads that have them.
-  const connector = new WorkloadConnector(bridge, { ...hostDeps, portSecurity: host.portSecurity });
+  const connector = new WorkloadConnector(bridge, {
+    ...hostDeps,
+    portSecurity: host.portSecurity,
+    beforePortOpens: () => host.filterAttachedContainers(),
+  });
   const interfaceManager = new WorkloadInterfaceManager(connector, hostDeps);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
   scope.add('workload store', () => workloadStore.close());

@@ -31,6 +31,7 @@ import {
   type ExposedHostAddress,
   listContainerBridges,
   listLanBridges,
+  listUnattachedPorts,
 } from './isolation-rules.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
@@ -160,7 +161,7 @@ export class HostFirewall {
     if (this.#context.env.clock.nowMs() >= this.#dnsRedirectRetryAtMs)
       this.#dnsRedirectError = null;
     await this.#managedTables.settle();
-    await this.#applyTransitRules();
+    await this.applyTransitRules();
     return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
   }
 
@@ -206,7 +207,7 @@ export class HostFirewall {
     // The router's own rules depend on whether other programs use NAT. If that has just changed,
     // apply the router's rules again.
     if (this.#thirdPartyChains.hasNat !== knewNat) await this.#managedTables.settle();
-    await this.#applyTransitRules();
+    await this.applyTransitRules();
   }
 
   #findDnsRedirectProblem(): Problem | null {
@@ -251,7 +252,7 @@ export class HostFirewall {
   }
 
   /** A failure is reported as a fault, and is retried. */
-  async #applyTransitRules(): Promise<void> {
+  async applyTransitRules(): Promise<void> {
     // A router that is stopping must not start the tables again.
     if (this.#managedTables.isRunning) this.#transitTables.start();
     await this.#transitTables.settle().catch(() => {});
@@ -280,6 +281,7 @@ export class HostFirewall {
       hasIpv6,
       overlayCidrs: [...exposures.map(({ cidr }) => cidr), ...this.#bridgeAddresses],
       otherAddresses,
+      unattachedPorts: listUnattachedPorts(this.#context.bridge.links(), bridge),
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
       lans: this.#lans,
       usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),

@@ -83,17 +83,18 @@ export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12',
 /**
  * The IPv4 ranges that are not the Internet, so that an exit node opens them only if it also offers
  * them. IPv4 has no single global prefix, so this is IANA's registry of special-purpose addresses
- * (RFC 6890), except for the documentation and benchmark ranges, which stand for the Internet.
+ * (RFC 6890), except for the documentation ranges, which stand for the Internet.
  */
-const NON_PUBLIC_NETWORKS = [
+export const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
   '0.0.0.0/8',
   '127.0.0.0/8',
   '169.254.0.0/16',
   '192.0.0.0/24',
+  '198.18.0.0/15',
   '224.0.0.0/3',
   // Azure serves instance metadata at this address.
-  '168.63.129.16',
+  '168.63.129.16/32',
 ];
 export const NON_PUBLIC_SET = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offeredLans: [], reachedLans: [] };

@@ -12,7 +12,7 @@
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge, isPodmanBridge } from '../../lib/core/containers.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
-import type { BridgeNames } from '../linux/interface-names.js';
+import { type BridgeNames, DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import { matchServedLans, type UnmasqueradedLan } from './unmasqueraded-lan-rules.js';
@@ -371,5 +371,23 @@ export function listAttachedPorts(links: readonly LinkState[], bridge: string): 
   );
   return ports
     .filter(({ master, peerNetnsId }) => master !== bridge && attached.has(peerNetnsId))
+    .map(({ index }) => index);
+}
+
+/**
+ * Returns the indexes of the ports of other bridges that do not lead to an attached container. Any
+ * container may be about to be attached while Docker has not yet moved a new interface into it.
+ */
+export function listUnattachedPorts(links: readonly LinkState[], bridge: string): number[] {
+  const attached = listAttachedPorts(links, bridge);
+  const isAttaching = links.some(
+    ({ name, peerNetnsId }) =>
+      name.startsWith(DOCKER_VETH_NAME_PREFIXES[0]) && peerNetnsId === null,
+  );
+  return links
+    .filter(
+      ({ master, index }) => master !== null && master !== bridge && !attached.includes(index),
+    )
+    .filter(({ kind }) => kind !== 'veth' || !isAttaching)
     .map(({ index }) => index);
 }

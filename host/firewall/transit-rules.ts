@@ -33,8 +33,10 @@ import { matchOverlaySubnets, renderAttachedMarkRules } from './isolation-rules.
 import {
   dynamicSet,
   HAS_STACKED_PRIORITY_TAG,
+  IIF,
   type NftChains,
   type NftTableSpec,
+  toIndexKey,
 } from './nft-table-spec.js';
 
 export interface TransitRulesInput {
@@ -46,6 +48,8 @@ export interface TransitRulesInput {
   readonly overlayCidrs: readonly Cidr[];
   /** The addresses of this host's other interfaces. */
   readonly otherAddresses: readonly Cidr[];
+  /** The indexes of the ports of other bridges that are known to lead to no attached container. */
+  readonly unattachedPorts: readonly number[];
   readonly lans: RoutedLanSubnets;
   /** Whether the rules may use conntrack. Without it, replies and DNAT traffic are dropped too. */
   readonly usesConntrack: boolean;
@@ -96,13 +100,17 @@ const ON_LINK_NETWORKS = {
 export function buildTransitTables(input: TransitRulesInput): NftTableSpec[] {
   const name = TRANSIT_NFT_TABLE;
   const sets = { 'remote-senders': dynamicSet('ether_addr', '2s') };
-  // A workload can hold a packet for some seconds, while it resolves the next hop.
-  const flows = {
+  const bridgeSets = {
+    'unattached-ports': {
+      declaration: 'type iface_index;',
+      elements: input.unattachedPorts.map((index) => `${toIndexKey(index)}`),
+    },
+    // A workload can hold a packet for some seconds, while it resolves the next hop.
     'remote-flows4': dynamicSet('ipv4_addr . ipv4_addr', '10s'),
     'remote-flows6': dynamicSet('ipv6_addr . ipv6_addr', '10s'),
   };
   const tables: NftTableSpec[] = [
-    { family: 'bridge', name, sets: flows, chains: bridgeChains(input) },
+    { family: 'bridge', name, sets: bridgeSets, chains: bridgeChains(input) },
     { family: 'ip', name, sets, chains: ipChains(4, input) },
   ];
   if (input.hasIpv6) tables.push({ family: 'ip6', name, sets, chains: ipChains(6, input) });
@@ -161,6 +169,8 @@ function bridgeChains(input: TransitRulesInput): NftChains {
     },
     'from-local-port': {
       rules: [
+        // Otherwise a forged packet could block the traffic of a NIC or an unrelated container.
+        `${IIF} @unattached-ports accept`,
         'meta pkttype 0 goto drop-remote-flows',
         // A workload may route to a subnet behind another workload, but not into a container
         // engine's network.

@@ -9,6 +9,7 @@
  *
  *    sent by this host, on the router's ports   main      peers behind a more specific route
  *    from 0.0.0.0, or from the overlay address  OVERLAY   the connections that this host opens
+ *    from a network that this host serves       OVERLAY   a gateway's replies to other hosts
  *    sent by this host                          main      replies; only more specific routes
  *    sent by this host                          REPLY     replies; a copy of the default route
  *    all others                                 OVERLAY   forwarded packets
@@ -47,6 +48,8 @@ export interface OverlayRoutingPlan {
   readonly bridge: string;
   /** This host's overlay addresses, in both families. */
   readonly addresses: readonly Cidr[];
+  /** The networks in which other hosts may reach this host's own addresses over the overlay. */
+  readonly servedNetworks: readonly Cidr[];
   /** The router's base port number (`--port`). */
   readonly meshPort: number;
   /** Whether replies from this host's other addresses may follow the default route. */
@@ -109,7 +112,7 @@ function listOverlayRoutes(
   ];
 }
 
-function buildRules(cidr: Cidr, { meshPort }: OverlayRoutingPlan): RoutingRule[] {
+function buildRules(cidr: Cidr, { meshPort, servedNetworks }: OverlayRoutingPlan): RoutingRule[] {
   const { address, prefixLength } = cidr;
   const rule = (step: number, table: number, fields: Partial<RoutingRule> = {}): RoutingRule =>
     createRoutingRule(ipFamily(address), {
@@ -125,8 +128,9 @@ function buildRules(cidr: Cidr, { meshPort }: OverlayRoutingPlan): RoutingRule[]
   return [
     rule(0, RT_TABLE_MAIN, { isLocalOrigin, sourcePorts: ports }),
     rule(0, RT_TABLE_MAIN, { isLocalOrigin, destinationPorts: ports }),
-    rule(1, OVERLAY_ROUTING_TABLE, { source: NO_SOURCE }),
-    rule(1, OVERLAY_ROUTING_TABLE, { source: toHostCidr(address) }),
+    ...[NO_SOURCE, toHostCidr(address), ...servedNetworks].map((source) =>
+      rule(1, OVERLAY_ROUTING_TABLE, { source }),
+    ),
     rule(2, RT_TABLE_MAIN, { isLocalOrigin, suppressPrefixLength: prefixLength }),
     rule(3, REPLY_ROUTING_TABLE, { isLocalOrigin }),
     last,

@@ -10,13 +10,16 @@ import {
   formatEndpoint,
   getAddressBitLength,
   type Ip,
+  isIpv6,
   networkOf,
+  parseCidr,
   toHostCidr,
 } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
+import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from '../firewall/host-ruleset.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import { syncContainerRoutes } from '../linux/policy-routing.js';
@@ -49,6 +52,7 @@ export class HostRouteManager {
   #hasTooManyRoutes = false;
   #isStopped = false;
   #neighbours: readonly Ip[] = [];
+  #servedNetworks: readonly Cidr[] = [];
   /** The routes and rules that diverted overlay traffic at the last `check`. */
   #conflicts: readonly Problem[] = [];
   readonly #update: WatchedOperation;
@@ -88,6 +92,15 @@ export class HostRouteManager {
     const matchable = ports.filter((port) => port !== UNMATCHABLE_PORT);
     this.#peerPorts = [...new Set(matchable)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
     if (`${this.#peerPorts}` !== before) this.check();
+  }
+
+  /** Records which of this host's other addresses `weave route add` has opened to the overlay. */
+  setServedNetworks({ offeredLans, attachedNetworks = [] }: RoutedLanSubnets): void {
+    const isPublic = ({ address }: Cidr): boolean =>
+      !NON_PUBLIC_NETWORKS.some((network) => cidrContains(parseCidr(network), address));
+    const served = [...offeredLans, ...attachedNetworks.filter(isPublic)];
+    this.#servedNetworks = served.filter(({ address }) => !isIpv6(address));
+    this.repair();
   }
 
   /** The peers that the router has dialled on a port other than the default, in a stable order. */
@@ -138,6 +151,7 @@ export class HostRouteManager {
 
   /** Restores the overlay's rules, and repeats a check that failed. Call this every few seconds. */
   repair(): void {
+    if (this.#isStopped) return;
     if (this.#update.hasFailed() && !this.#hasTooManyRoutes) this.check();
     else this.#update.attempt(() => this.#syncOverlayRoutes(false));
   }
@@ -208,6 +222,7 @@ export class HostRouteManager {
     const plan = {
       bridge: this.#bridge,
       addresses: this.#exposedCidrs(),
+      servedNetworks: this.#servedNetworks,
       meshPort: config.port,
       // After `weave expose`, the host may be routing traffic for workloads, and would mistake them
       // for external clients.

@@ -113,6 +113,8 @@ export type WorkloadConnectorDeps = Pick<
   'ip' | 'nft' | 'offloadGuard' | 'netns' | 'sysctl' | 'ipv6Mapping' | 'env'
 > & {
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
+  /** Called before the port of a workload that is not a pod is brought up. */
+  readonly beforePortOpens: () => Promise<void>;
 };
 
 /**
@@ -399,7 +401,7 @@ export class WorkloadConnector {
       // send unfiltered traffic.
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
-    }
+    } else await this.#deps.beforePortOpens();
     offloadGuard.attach(port);
     sysctl.writeAll(netns.host, buildBridgePortSysctls(name));
     ip.change(netns.host, [

@@ -36,7 +36,11 @@ export class FixtureNetwork extends HostNetwork {
     super(deps);
     const { portSecurity } = this;
     const { bridge } = deps.config;
-    const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
+    const connector = new WorkloadConnector(bridge, {
+      ...deps,
+      portSecurity,
+      beforePortOpens: () => this.filterAttachedContainers(),
+    });
     this.interfaceManager = new WorkloadInterfaceManager(connector, deps);
     this.pods = new PodNetwork(
       fake({ config: { bridge, procPath: '/proc' }, hostDeps: deps, connector }),

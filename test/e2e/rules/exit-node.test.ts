@@ -27,7 +27,7 @@ const HTTPS = 443;
 const HOME_RESOLVER = '192.168.1.1';
 const HOME_RESOLVER6 = 'fd00:1::1';
 const STUB = '127.0.0.53';
-const EXIT_NEIGHBOUR = '198.18.2.1';
+const EXIT_NEIGHBOUR = '198.20.2.1';
 const AZURE_METADATA = '168.63.129.16';
 /** The answers of the client's resolver and of the exit nodes' resolver. */
 const HOME_ANSWER = '192.0.2.1';
@@ -54,7 +54,7 @@ function startResolver(lab: Lab, netns: string, address: string, ...args: string
 /** Captures what leaves h1's uplink. Returns a function that lists the new plaintext packets. */
 async function captureUplink(h1: Host, client: NamespaceSockets) {
   const expected = [
-    'net 198.18.0.0/16 or dst net 2001:db8:2::/47',
+    'net 198.20.0.0/16 or dst net 2001:db8:2::/47',
     `tcp src port ${SSH} or tcp src port ${PUBLISHED}`,
     'arp or igmp or (ip6 and ip6[6] = 0) or (icmp6 and ip6[40] >= 133)',
     // The router's own NAT-PMP requests and LAN discovery stay on the LAN.
@@ -349,7 +349,7 @@ e2e(
 
     await scenario('traffic to the exit node is blocked if encryption is disabled', async () => {
       await h1.stopRouter();
-      await start(h1, '--trusted-subnets', '198.18.0.0/16');
+      await start(h1, '--trusted-subnets', '198.20.0.0/16');
       await shows('status', /blocked.*--trusted-subnets/);
       await isBlocked();
       await h1.stopRouter();
@@ -438,7 +438,7 @@ for (const family of [4, 6] as const) {
       const h1 = createHost(lab, internet, 1);
       const h2 = createHost(lab, internet, 2);
       const [before, after, prefix] =
-        family === 4 ? [h2.address, '198.18.2.3', 24] : ['2001:db8:2::2', '2001:db8:2::3', 64];
+        family === 4 ? [h2.address, '198.20.2.3', 24] : ['2001:db8:2::2', '2001:db8:2::3', 64];
       lab.ip(internet, [`addr add ${SERVER} dev lo`]);
       lab.sysctl(internet, 'net/ipv4/ip_forward', '1');
       lab.sysctl(internet, 'net/ipv6/conf/all/forwarding', '1');

@@ -2,7 +2,7 @@
  * Tests what a gateway forwards, and what its clients are told. The scenarios that share this
  * topology build on each other. The upgrade tests at the end attach every gateway to the office.
  *
- *   web ── [h1] ─┬─ underlay ─┬─ [h2] .2 ── office: 192.168.1.9, 169.254.169.254, 198.18.0.9
+ *   web ── [h1] ─┬─ underlay ─┬─ [h2] .2 ── office: 192.168.1.9, 169.254.169.254, 198.20.0.9
  *                             └─ [h3] .3 ── branch: another 192.168.1.9
  *
  * @safety
@@ -20,8 +20,8 @@ import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
 const METADATA = '169.254.169.254';
-const PUBLIC_RANGE = '198.18.0.0/16';
-const PUBLIC_ADDRESS = '198.18.0.9';
+const PUBLIC_RANGE = '198.20.0.0/16';
+const PUBLIC_ADDRESS = '198.20.0.9';
 const FORWARDING = 'net/ipv4/ip_forward';
 
 async function setUp(lab: Lab) {
@@ -163,6 +163,25 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
       );
     }
 
+    // A forged packet does not block a container that is not attached.
+    const bystander = { from: '172.18.0.3', to: '172.18.0.1' };
+    const forged = ipv4(bystander, Protocol.udp, udp(bystander, [IPP, IPP], Buffer.from('x')));
+    await waitFor('the bystander', 15_000, async () => {
+      attacker.sendFrame(
+        ethernet({ from: attacker.mac, to: 'ff:ff:ff:ff:ff:ff' }, EtherType.ipv4, forged),
+      );
+      await reaches(attacker, host.ipv4);
+      return await database.reaches(bystander.to, IPP);
+    });
+    // Once it is attached, its first interface is filtered too.
+    await h2.weaveOk('attach', sibling);
+    const latecomer = new Member(lab, sibling, []);
+    routeVia(latecomer);
+    attacker.send(nas, IPP, 'through the latecomer');
+    await reaches(latecomer, host.ipv4);
+    assert.equal(await attacker.reaches(nas, IPP), false);
+    assert.ok(!lan.heard.has('through the latecomer'));
+
     // A subnet behind a workload, a floating address and deliberate masquerading keep working.
     const behind = lab.addNetns('behind');
     lab.addVethPair({ netns: idle.netns, device: 'vpn' }, { netns: behind, device: 'eth0' }, 1500);
@@ -222,6 +241,15 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     lab.nft(h2.netns, 'delete table ip engine');
   },
 
+  "a gateway's replies from its LAN address stay in the overlay": async ({ h1, h3 }, lab) => {
+    Member.of(h3, [IPP]);
+    lab.ip(h3.netns, ['addr add 192.168.7.3/24 dev lan', `route add default via ${PRINTER}`]);
+    await h3.weaveOk('route', 'add', '192.168.7.0/24');
+    await reaches(Member.of(h1), '192.168.7.3');
+    await h3.weaveOk('route', 'remove', '192.168.7.0/24');
+    lab.ip(h3.netns, ['route del default', 'addr del 192.168.7.3/24 dev lan']);
+  },
+
   'disabled IP forwarding is reported, and the printed fix works': async (fixture) => {
     const { h1, web, waitForOutput } = fixture;
     await waitForOutput('route', /host1 has IP forwarding disabled/);
@@ -251,7 +279,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
   ) => {
     const { h1, h2, web, pathTo, waitForPath, waitForOutput } = fixture;
     await h2.weaveOk('route', 'add', PUBLIC_RANGE);
-    await waitForOutput('route', /198\.18\.0\.0\/16 is a public range/);
+    await waitForOutput('route', /198\.20\.0\.0\/16 is a public range/);
     assert.equal(await pathTo(PUBLIC_ADDRESS), 'eth0');
     await h1.weaveOk('route', 'accept', PUBLIC_RANGE);
     await reaches(web, PUBLIC_ADDRESS);

@@ -4,7 +4,7 @@ import type { Lab } from './lab.js';
 
 /** Creates a dual-stack host that does not forward. Only host 1 has a private IPv4 address. */
 export function createInternetHost(lab: Lab, internet: string, index: number): Host {
-  const ipv4 = index === 1 ? '192.168.1.' : `198.18.${index}.`;
+  const ipv4 = index === 1 ? '192.168.1.' : `198.20.${index}.`;
   const ipv6 = `2001:db8:${index}::`;
   const netns = lab.addNetns(`h${index}`);
   const device = `h${index}`;

@@ -111,6 +111,7 @@ function hostWithOverlay(t: TestContext) {
 const OVERLAY_PLAN = {
   bridge: 'br0',
   addresses: [parseCidr('10.2.0.1/16')],
+  servedNetworks: [],
   meshPort: 6783,
   repliesOverUplink: true,
 };

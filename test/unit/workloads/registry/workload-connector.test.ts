@@ -132,6 +132,7 @@ test("a failed attach removes the LAN routes of a workload, but not the host's",
       netns: { host: HOST },
       ipv6Mapping: { withoutDerived: () => [] },
       portSecurity: { delete: async () => {} },
+      beforePortOpens: async () => {},
       env: testEnv(),
     };
     const plan = { netns, interfaceName: 'eth0', alias: '', addresses: [], routes: [] };
