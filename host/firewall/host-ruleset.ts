@@ -316,9 +316,8 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
       // address of reply packets.
       hook: 'type filter hook input priority 110; policy accept;',
       rules: [
-        // Filter external packets that are addressed to 127.0.0.0/8. The kernel accepts such
-        // packets if `route_localnet` is enabled, and kube-proxy enables it. IPv6 has no equivalent
-        // setting.
+        // Close the API to external packets that are addressed to 127.0.0.0/8. The kernel accepts
+        // them if `route_localnet` is enabled, as kube-proxy does. IPv6 has no such setting.
         ...(family === 4 ? ['ip daddr 127.0.0.0/8 iif != lo goto loopback'] : []),
         ...fastVxlan(family, input, bridges),
         // Prevent workloads from connecting to the router's TCP and UDP ports. A workload could
@@ -329,7 +328,9 @@ function buildTable(family: Family, input: HostRulesetInput): NftTableSpec {
       ],
     },
     ...(dnsPort !== null && buildDnsRateLimitChain(ip)),
-    ...(family === 4 && loopbackChain(apiPorts, fromWorkloads, isTracking)),
+    ...(family === 4 && {
+      loopback: { rules: apiPorts.map((port) => `tcp dport ${port} counter drop`) },
+    }),
     forward: {
       hook: 'type filter hook forward priority filter; policy accept;',
       rules: [
@@ -409,27 +410,6 @@ function isolationRules(family: Family, input: HostRulesetInput) {
       ((input.hasLocalBridge || input.isWorkloadGateway) && exposures.length > 0),
   });
 }
-
-/**
- * Returns the chain that filters external packets addressed to 127.0.0.0/8. Without this chain,
- * hosts on the same link could reach the API, and workloads could reach any service bound to
- * loopback. Replies through a published container port have a source in 127.0.0.0/8 after NAT, and
- * must pass. The chain `port-input` drops a workload's packets that have such an address before NAT.
- */
-const loopbackChain = (
-  apiPorts: readonly number[],
-  fromWorkloads: string,
-  isTracking: boolean,
-): NftChains => ({
-  loopback: {
-    rules: [
-      ...apiPorts.map((port) => `tcp dport ${port} counter drop`),
-      // Allow traffic that this host redirects to loopback, as kind and k3d nodes do for DNS.
-      ...(isTracking ? ['ct status dnat return'] : []),
-      `${fromWorkloads} ip saddr != 127.0.0.0/8 counter drop`,
-    ],
-  },
-});
 
 /**
  * Returns an nftables rule that accepts VXLAN packets from the underlay interface, so that they

@@ -201,7 +201,7 @@ test("a workload cannot reach services on the host's loopback address", async (t
   assert.deepEqual(await seen(), ['0', '0']);
   // Stop the router first, or it would repair the chain.
   await rig.end();
-  await rig.inside(rig.host, 'nft', 'flush chain ip weave loopback');
+  await rig.inside(rig.host, 'nft', 'flush chain ip weave port-input');
   assert.deepEqual(await seen(), ['0', '1'], 'the packet passes once the chain is flushed');
 });
 
