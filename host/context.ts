@@ -25,8 +25,17 @@ export interface MeshContext<Config = unknown, State = unknown> extends HostCont
   readonly members: NetworkMembership | null;
   /** The certificate authority that signs rules and routes, or null without a password. */
   readonly authority: PolicyAuthority | null;
-  /** Returns whether the peers have had time to send their state since the router started. */
+  /**
+   * Returns whether this router is known to have the network's records. Check it before deleting
+   * anything because a record is missing. Never wait for it, because it stays false on a host that
+   * is offline or has only Weave Net 2 neighbours.
+   */
   readonly isSynced: () => boolean;
+  /**
+   * Returns whether the router has caught up with its neighbours, or has stopped waiting for them.
+   * It always becomes true, after at most about 30 s. Work that deletes nothing proceeds then.
+   */
+  readonly hasWaitedForPeers: () => boolean;
   /** Asks for frequent liveness probes of a host, so that its failure is noticed sooner. */
   readonly watchHost: (peer: PeerName) => void;
 }

@@ -24,6 +24,7 @@ import type { SessionAdmissionMeshView } from './admission-control.js';
 import { buildMeshStatus } from './build-mesh-status.js';
 import { CONTROL_TAG } from './control-message.js';
 import { ForcedTcpList } from './forced-tcp.js';
+import { CatchUpTracker } from './gossip/catch-up-tracker.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import { TrustRecordChannel } from './members/trust-record-channel.js';
@@ -134,6 +135,8 @@ export class Mesh {
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
   readonly endpoints: HostEndpoints;
+  /** Whether this router has the network's records yet. The owner must poll it. */
+  readonly catchUp: CatchUpTracker;
   /**
    * A callback that can delay data traffic to newly connected peers. It returns a message that
    * explains the delay, or null if traffic may flow. The code that sets this callback must call
@@ -364,6 +367,19 @@ export class Mesh {
     for (const component of [this.#nameConflicts, keyExchange, holePuncher, this.#trustRecords]) {
       if (component !== null) component.sender = gossip.register(component);
     }
+    this.catchUp = new CatchUpTracker({
+      neighbours: () =>
+        [...sessionTable.admitted()]
+          .filter(({ connId }) => gossip.comparesDigests(connId))
+          .map(({ introduction }) => introduction.name),
+      members: () => members?.list() ?? [],
+      hasAnnouncement: (host) => records.recordsFrom(host, HOST_RECORD_TYPE.host).length > 0,
+      pollMatch: () => {
+        const isMatch = gossip.pollMatch([records, this.#trustRecords ?? []].flat());
+        onPending();
+        return isMatch;
+      },
+    });
   }
 
   /**

@@ -27,7 +27,7 @@ export async function startGateway(context: GatewayContext) {
         ...(exitNodes !== null && { exitNodes }),
       };
     },
-    takeEvents: () => (context.isSynced() ? events.poll(lans.directory.listOffers()) : []),
+    takeEvents: () => (context.hasWaitedForPeers() ? events.poll(lans.directory.listOffers()) : []),
   });
   return { lans, exitNode, scope };
 }

@@ -13,7 +13,7 @@ import { readMemberDirectory } from './member-directory.js';
 /** The words that have a meaning of their own where commands expect a host. */
 const KEYWORDS: readonly string[] = ['any', 'nobody', 'none'];
 
-/** The number of polls for which a new admin receives names before it confirms its own. */
+/** The number of polls for which a new admin waits for Weave Net 2's names, which have no digest. */
 const NAME_SYNC_POLLS = 2;
 const POLL_INTERVAL_MS = 1_000;
 
@@ -36,7 +36,7 @@ export function isNameWithheld(
 
 /** Makes an admin's provisional name permanent, once it has received the names in use. */
 export function confirmOwnNameWhenSynced(context: MemberContext): void {
-  const { config, env, store, members, mesh, peers, isSynced } = context;
+  const { config, env, store, members, mesh, peers, hasWaitedForPeers } = context;
   const certified = members.hostNames.nameOf(members.name);
   if (certified !== null && certified !== toDnsLabel(config.nickname)) {
     const text =
@@ -49,7 +49,8 @@ export function confirmOwnNameWhenSynced(context: MemberContext): void {
     const hasPeers = mesh.topology.peers.size > 1;
     const isFounder = !hasPeers && peers.targetCount() + store.state.neighbours.length === 0;
     pollsWithPeers = hasPeers ? pollsWithPeers + 1 : 0;
-    if (isSynced() && (isFounder || pollsWithPeers > NAME_SYNC_POLLS))
+    if (!hasWaitedForPeers() || mesh.catchUp.isPending) return;
+    if (isFounder || pollsWithPeers > NAME_SYNC_POLLS)
       members.confirmOwnName((label) => isInUse(context, label, members.name));
   });
 }

@@ -394,8 +394,8 @@ export class JoinService {
    * host could otherwise keep trying, and join in the moment before that revocation arrives.
    */
   #mayLackRevocations(): boolean {
-    const { members, isSynced } = this.#context;
-    if (!members?.isAdmin || isSynced()) return false;
+    const { members, mesh, hasWaitedForPeers } = this.#context;
+    if (!members?.isAdmin || (hasWaitedForPeers() && !mesh.catchUp.isPending)) return false;
     return members.list().some(({ name, isAdmin }) => isAdmin && name !== members.name);
   }
 

@@ -36,13 +36,13 @@ export class RuleDiagnostics {
 
   /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): AllowRulesReport | null {
-    const { enforcement, source, faults, isSynced, env } = this.#context;
+    const { enforcement, source, faults, hasWaitedForPeers, env } = this.#context;
     if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
     return {
       rules: enforcement.rules.map(formatAllowRule),
       origins: source.describeOrigins(),
       unmatched:
-        hasDns(this.#context) && isSynced()
+        hasDns(this.#context) && hasWaitedForPeers()
           ? findUnmatchedRules(this.#createEvaluator(), new KnownTargets(this.#context))
           : [],
       unenforced: faults.listUnenforcingHosts(),

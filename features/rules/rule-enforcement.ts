@@ -6,6 +6,7 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
@@ -33,6 +34,8 @@ export class RuleEnforcement implements WorkloadRules {
   /** Serialises the starting and stopping of the enforcer. */
   #enforcerSync: Promise<void> = Promise.resolve();
   #hasTables = false;
+  /** Whether the kernel's tables are the previous router's, and no saved rule explains them. */
+  #hasOrphanedTables = false;
   #isStopped = false;
   #stopWatch: (() => Promise<void>) | null = null;
 
@@ -78,7 +81,8 @@ export class RuleEnforcement implements WorkloadRules {
     const isFresh = !this.#hasTables;
     this.#rules = parseAndSortRules(listSavedRules(store.state));
     // Tables without saved rules show that `state.json` was lost.
-    if (!isFresh && this.#rules.length === 0) recordLostVmNames(this.#context);
+    this.#hasOrphanedTables = !isFresh && this.#rules.length === 0;
+    if (this.#hasOrphanedTables) recordLostVmNames(this.#context);
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
@@ -86,7 +90,16 @@ export class RuleEnforcement implements WorkloadRules {
   /** Subscribes to changes in the DNS name table. Call this before the mesh starts. */
   connect(network: RulesContext): void {
     this.#network = network;
-    const { names, workloads, authority } = network;
+    const { names, workloads, authority, env } = network;
+    env.health.watch(() =>
+      network.hasWaitedForPeers() && !this.#mayDeleteTables && this.#enforcer === null
+        ? OPERATION_FAILED.create(
+            'rules',
+            "this host has no saved access rules and has not heard from every member, so the previous router's rules still apply and may block new workloads",
+            "connect this host to the other members, or replace those rules with 'weave allow'",
+          )
+        : null,
+    );
     if (names === null || authority === null) return;
     names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
     workloads.subscribe({
@@ -111,8 +124,11 @@ export class RuleEnforcement implements WorkloadRules {
   /** Retries what failed, and polls for changes to the host. Call this twice a second. */
   async check(): Promise<void> {
     const isUsed = this.#rules.length > 0 || this.#hasTables;
-    if (this.#enforcer === null && isUsed) await this.#syncEnforcer();
-    if (this.#network?.isSynced()) this.#enforcer?.enforce();
+    if (isUsed && (this.#enforcer === null || this.#rules.length === 0)) await this.#syncEnforcer();
+    if (this.#enforcer !== null && this.#network?.hasWaitedForPeers()) {
+      this.#enforcer.enforce();
+      this.#hasOrphanedTables = false;
+    }
     this.#enforcer?.check();
     this.lostVmPorts = updateLostVmNames(this.#context, this.#network?.vms ?? null);
   }
@@ -162,8 +178,11 @@ export class RuleEnforcement implements WorkloadRules {
    * previous router's tables must keep filtering until the rules have returned from the network.
    */
   get #mayDeleteTables(): boolean {
-    if (this.#enforcer !== null || this.exemption !== null) return true;
-    return this.#network?.isSynced() ?? false;
+    if (!this.#hasOrphanedTables || this.exemption !== null) return true;
+    const network = this.#network;
+    if (network === null) return false;
+    // A network without a password has no rules that could return.
+    return network.authority === null ? network.hasWaitedForPeers() : network.isSynced();
   }
 
   #syncEnforcer(): Promise<void> {
@@ -190,6 +209,7 @@ export class RuleEnforcement implements WorkloadRules {
         const filter = { setBridge: config.bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;
+        this.#hasOrphanedTables = false;
       }
     };
     this.#enforcerSync = this.#enforcerSync.then(work, work);

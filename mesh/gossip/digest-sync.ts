@@ -16,6 +16,9 @@
  * or the state changes during a comparison, the next comparison makes up for it. A peer that only
  * relays the channel requests the complete state.
  *
+ * A `compare` with several buckets is answered even if they all match, with an empty `ask`. That is
+ * how a router that has just started learns that it has caught up.
+ *
  * On a new connection, only the initiator starts comparisons. The initiator's last message,
  * `others`, lists the channels that it has compared. The responder then starts comparisons for any
  * remaining channels.
@@ -148,6 +151,8 @@ export interface DigestResponse {
   readonly channel: string;
   readonly state: GossipData | null;
   readonly reply: GossipData | null;
+  /** After an `ask`, the keys of all the neighbour's parts that this router lacks or that differ. */
+  readonly wanted?: ReadonlySet<number>;
 }
 
 /**
@@ -185,7 +190,7 @@ export const createStateRequestForKeys = (
   keys: ReadonlySet<number>,
 ): GossipData => toGossipData({ step: 'want', channel, bucketCount: 0, differingBuckets: keys });
 
-function bucketsFor({ digestSync }: PartialGossipChannel): number {
+export function bucketsFor({ digestSync }: PartialGossipChannel): number {
   const wanted = Math.ceil((digestSync?.digests().size ?? 0) / PARTS_PER_BUCKET);
   return Math.min(2 ** Math.ceil(Math.log2(Math.max(1, wanted))), MAX_BUCKETS);
 }
@@ -250,10 +255,10 @@ function respondToStep(
     for (let i = 0; i < bucketCount; i++) if (reader.u64be() !== sums[i]) differingBuckets.add(i);
     if (differingBuckets.size === 0) {
       channel.digestSync.onDigestsMatch?.();
-      return nothing;
+      if (bucketCount === 1) return nothing;
     }
     const buckets = bucketsFor(channel);
-    if (bucketCount < buckets)
+    if (differingBuckets.size > 0 && bucketCount < buckets)
       return { ...nothing, reply: createDigestSyncRequest(channel, buckets) };
     return {
       ...nothing,
@@ -280,6 +285,7 @@ function respondToStep(
   return {
     channel: name,
     state,
+    wanted,
     reply: wanted.size === 0 ? null : createStateRequestForKeys(channel, wanted),
   };
 }

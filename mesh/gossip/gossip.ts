@@ -3,12 +3,14 @@
  * outgoing messages (docs/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
+import { getOrInsert } from '../../lib/core/caches.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/rate-limits.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {
+  bucketsFor,
   createDigestSyncRequest,
   createRemainingChannelsSyncRequest,
   createStateRequestForKeys,
@@ -107,6 +109,11 @@ export class Gossip {
    */
   readonly #pendingConnIds = new Set<number>();
   readonly #largeMessages = new LargeMessageQueue();
+  /**
+   * The keys of the parts that have differed in every comparison since `pollMatch` started one, by
+   * connection ID and channel. It has at most COMPARED_NEIGHBOURS connections.
+   */
+  readonly #unmatchedParts = new Map<number, Map<string, readonly number[]>>();
   readonly #initialSync = new InitialSyncTracker();
   readonly counters = {
     'gossip-received': 0,
@@ -176,6 +183,7 @@ export class Gossip {
   removeConnection(connId: number): void {
     this.#queues.delete(connId);
     this.#digestReplyLimiters.delete(connId);
+    this.#unmatchedParts.delete(connId);
     this.#pendingConnIds.delete(connId);
     this.#largeMessages.forget(connId);
   }
@@ -227,6 +235,27 @@ export class Gossip {
         }
       }
     }
+  }
+
+  /**
+   * Returns true if every part that the first few neighbours have in these channels has matched
+   * this router's copy. Otherwise, it starts another comparison. The parts need not match at the
+   * same time, which they may never do in a busy network.
+   */
+  pollMatch(channels: readonly PartialGossipChannel[]): boolean {
+    let isMatch = true;
+    for (const connId of [...this.#digestReplyLimiters.keys()].slice(0, COMPARED_NEIGHBOURS)) {
+      const unmatched = getOrInsert(this.#unmatchedParts, connId, () => new Map());
+      for (const channel of channels) {
+        if (unmatched.get(channel.name)?.length === 0) continue;
+        isMatch = false;
+        if (this.#initialSync.isDownloading(channel.name)) continue;
+        const request = createDigestSyncRequest(channel, Math.max(2, bucketsFor(channel)));
+        this.#queueStateForConnection(connId, DIGEST_CHANNEL_NAME, request);
+      }
+    }
+    if (isMatch) this.#unmatchedParts.clear();
+    return isMatch;
   }
 
   /** Processes a received message. Takes ownership of the payload, which may be queued. */
@@ -289,6 +318,11 @@ export class Gossip {
       this.#handleUnicast(connId, channel, source, message.destination, payload, nowMs);
     } else if (message.kind === 'gossip') this.#handleGossip(channel, source, payload, nowMs);
     else this.#handleBroadcast(channel, source, payload, nowMs);
+  }
+
+  /** Returns whether the connection's neighbour compares digests. */
+  comparesDigests(connId: number): boolean {
+    return this.#digestReplyLimiters.has(connId);
   }
 
   /** Returns the connections for which `takeNextMessage` may return a message. */
@@ -359,7 +393,13 @@ export class Gossip {
       this.counters['gossip-digests-too-often']++;
       return;
     }
-    for (const { channel, state, reply } of respondToDigests(payload, this.#channels)) {
+    const unmatched = this.#unmatchedParts.get(connId);
+    for (const { channel, state, reply, wanted } of respondToDigests(payload, this.#channels)) {
+      if (wanted !== undefined && unmatched !== undefined) {
+        // The neighbour's copy of this router's own part is out of date whenever that part is busy.
+        const isOpen = (key: number): boolean => wanted.has(key) && key !== this.#localPeer;
+        unmatched.set(channel, (unmatched.get(channel) ?? [...wanted]).filter(isOpen));
+      }
       if (state !== null) this.counters['gossip-digests-different']++;
       this.#queueStateForConnection(connId, channel, state);
       this.#queueStateForConnection(connId, DIGEST_CHANNEL_NAME, reply);

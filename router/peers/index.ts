@@ -43,6 +43,7 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
   const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
   env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
+  env.scheduler.every(500, 'digest comparison', () => mesh.catchUp.poll(env.clock.nowMs()));
 
   env.health.watch(() => {
     const status = runner.status();
@@ -68,7 +69,8 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
     peers,
     members,
     authority: members && createAuthority({ ...context, mesh }, members),
-    isSynced: () => peers.isInitialSyncDone(),
+    isSynced: () => peers.isSynced(),
+    hasWaitedForPeers: () => peers.hasWaitedForPeers(),
     watchHost: (peer: PeerName) => liveness.watch(peer),
     routerInfo,
     networkOptions: collectNetworkOptions(config, members?.psk ?? null),

@@ -41,8 +41,8 @@ import { readMachineFingerprint } from './system-ids.js';
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;
 /**
- * Time limits for the initial sync at startup. The router waits up to FIRST_CONNECTION_WAIT_MS for
- * its first peer connection, and then up to RECORDS_WAIT_MS for peers to send their state.
+ * The router waits up to FIRST_CONNECTION_WAIT_MS for its first peer connection. It then waits at
+ * least RECORDS_WAIT_MS, for further peers to connect and for Weave Net 2 to send its state.
  */
 const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
@@ -77,8 +77,11 @@ export class PeerConnectionService {
   readonly #machineBinding: MachineBinding | undefined;
   /** Whether this host has joined but met no member yet. It may have no peer to dial. */
   readonly #isNewMember: boolean;
+  /** Whether the saved state shows that the network has no other host. Lost state shows nothing. */
+  readonly #isOnlyHost: boolean;
   #isConnecting = false;
-  #syncDoneAtMs = Infinity;
+  #hasWaited = false;
+  #waitEndMs = Infinity;
 
   constructor(context: PeersContext) {
     this.#context = context;
@@ -90,6 +93,8 @@ export class PeerConnectionService {
       this.#isNewMember ||
       neighbours.some(({ hasLeft }) => !hasLeft) ||
       members.some(({ name }) => name !== context.localPeer);
+    this.#isOnlyHost =
+      context.store.state.peerName !== null && !this.hasStoredPeers && targets.length === 0;
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
@@ -118,21 +123,23 @@ export class PeerConnectionService {
     return this.mesh.targetCount() + this.hostnameResolver.texts.length;
   }
 
-  /**
-   * Returns whether the router has waited long enough after startup to have received the network's
-   * current state from its peers. The result depends only on elapsed time, not on which state has
-   * actually arrived. If the router has no peers to connect to, there is no wait.
-   */
-  isInitialSyncDone(): boolean {
+  /** See `MeshContext.isSynced`. */
+  isSynced(): boolean {
+    return this.hasWaitedForPeers() && (this.#isOnlyHost || this.mesh.catchUp.isComplete);
+  }
+
+  /** See `MeshContext.hasWaitedForPeers`. */
+  hasWaitedForPeers(): boolean {
+    if (this.#hasWaited) return true;
     const nowMs = this.#context.env.clock.nowMs();
-    if (nowMs >= this.#syncDoneAtMs) return true;
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
     const isExpecting =
       this.#isNewMember || this.targetCount() + this.#context.store.state.neighbours.length > 0;
     const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
-    this.#syncDoneAtMs = Math.min(this.#syncDoneAtMs, nowMs + waitMs);
-    return nowMs >= this.#syncDoneAtMs;
+    this.#waitEndMs = Math.min(this.#waitEndMs, nowMs + waitMs);
+    this.#hasWaited = nowMs >= this.#waitEndMs && !this.mesh.catchUp.isPending;
+    return this.#hasWaited;
   }
 
   /** Returns the status of the mesh, including the peers whose hostnames do not resolve yet. */

@@ -49,6 +49,7 @@ export function testContext(given: Fake<FullContext> = {}): FullContext {
     register: (feature) => void features.push(feature),
     isReady: () => true,
     isSynced: () => true,
+    hasWaitedForPeers: () => true,
     kubernetes: null,
     members: null,
     authority: null,

@@ -200,6 +200,7 @@ export class NameService {
   #hasPeerNames(): boolean {
     const { mesh, peers } = this.#context;
     const { clock } = this.#context.env;
+    if (mesh.catchUp.isPending) return false;
     if (peers.targetCount() === 0 || mesh.topology.peers.size > 1) return true;
     return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
   }

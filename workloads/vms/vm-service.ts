@@ -55,14 +55,11 @@ const NAME_GRACE_MS = 5_000;
  * stays, so that a clone does not take the name whenever the original reboots.
  */
 const NAME_HANDOVER_MS = 20_000;
-/** How long to wait for other hosts' names, so that a restored name does not displace its owner. */
-const NAME_SYNC_MS = 5_000;
 
 export class VmService {
   readonly #context: VmContext;
   readonly #registry: VmRegistry;
   readonly #bootId = readKernelBootId();
-  readonly #startedMs: number;
   /**
    * The VM list at the last poll, as JSON without timestamps. It is used to detect changes that
    * must be saved to disk.
@@ -90,7 +87,6 @@ export class VmService {
     this.#context = context;
     const { ipam, workloadStore } = context;
     const { clock, scheduler, health } = context.env;
-    this.#startedMs = clock.nowMs();
     this.#registry = new VmRegistry(
       ipam.universe,
       workloadStore.loaded.vms,
@@ -329,8 +325,9 @@ export class VmService {
    * they renew their leases.
    */
   #restoreLabels(): void {
-    const { names, env } = this.#context;
-    if (names === null || env.clock.nowMs() - this.#startedMs < NAME_SYNC_MS) return;
+    const { names, hasWaitedForPeers } = this.#context;
+    // A restored name must not displace its owner on another host.
+    if (names === null || !hasWaitedForPeers()) return;
     for (const { id, label } of this.#registry.list())
       if (label === null) this.#registry.updateEntry(id, { label: names.vms.pinnedLabelOf(id) });
   }

@@ -90,13 +90,17 @@ function formatMacRange(identity: NetworkIdentity, { address, prefixLength }: Ci
   return `${formatMac(first as Mac)}-${formatMac((first + size - 1) as Mac)}`;
 }
 
-/** Returns the table, which is empty if no host has a closed network. */
+/**
+ * Returns the table, which is empty if no host has a closed network.
+ * @param mayLackClaims Whether another host may have a closed network that `claims` does not list.
+ */
 export function buildIsolationTable(
   ports: readonly IsolatedPort[],
   claims: readonly Pick<SubnetClaim, 'kind' | 'subnet'>[],
   access: HostAccess | null = null,
+  mayLackClaims = false,
 ): NftTableSpec {
-  if ([...ports, ...claims].every(({ kind }) => kind === 'open'))
+  if (!mayLackClaims && [...ports, ...claims].every(({ kind }) => kind === 'open'))
     return { ...ISOLATION_TABLE, sets: {}, chains: {} };
   const explicit = claims.filter(({ kind }) => kind === 'explicit').map(({ subnet }) => subnet);
   const chains = buildCommonChains(access);

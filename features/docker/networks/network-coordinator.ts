@@ -51,6 +51,8 @@ export class NetworkCoordinator {
   readonly #context: DockerContext;
   /** It is started by the first closed network, so other hosts pay nothing for it. */
   readonly #table: ManagedNftTables<readonly NftTableSpec[]>;
+  /** Whether the previous router left tables, perhaps for networks on other hosts. */
+  readonly #hasInheritedTables: boolean;
   #isStopped = false;
   /** The result of the last `checkBridges`. */
   #bridgeConflicts: Problem[] = [];
@@ -73,7 +75,8 @@ export class NetworkCoordinator {
     const what = 'the rules that close Docker networks to each other';
     context.env.health.watch(() => this.#table.findFailure('firewall/Docker', what));
     context.env.health.watch(() => [...this.#explainConflicts(), ...this.#bridgeConflicts]);
-    if (this.#table.tablesExist()) this.#table.start();
+    this.#hasInheritedTables = this.#table.tablesExist();
+    if (this.#hasInheritedTables) this.#table.start();
     this.handleLocalChange();
     this.directory.start();
     context.names?.server.avoid((ip) => this.directory.findByAddress(ip)?.kind === 'automatic');
@@ -102,13 +105,13 @@ export class NetworkCoordinator {
 
   /** The previous router's rules stay until the other hosts' records have arrived. */
   updateRules(): void {
-    const { isSynced, leases } = this.#context;
+    const { hasWaitedForPeers, leases } = this.#context;
     const isNeeded = (): boolean =>
       this.directory.claims.some(({ kind }) => kind !== 'open') ||
       leases.list().some((lease) => !isOpen(this.#context, lease));
     if (this.#isStopped) return;
     if (!this.#table.isRunning && isNeeded()) this.#table.start();
-    if (isSynced()) this.#table.handleSynced();
+    if (hasWaitedForPeers()) this.#table.handleSynced();
     this.#table.handleChange();
   }
 
@@ -162,12 +165,12 @@ export class NetworkCoordinator {
    * @throws {RequestError} `subnet-unavailable` or `ipam-cancelled`.
    */
   async chooseSubnet(token: string, signal: AbortSignal): Promise<Cidr> {
-    const { networks, ipam, host, localPeer, isSynced } = this.#context;
+    const { networks, ipam, host, localPeer, hasWaitedForPeers } = this.#context;
     const found = await networks.identify((_, settings) => settings.token === token);
     if (found === null || ipam === null) throw createNoSubnetError(null);
     const { id, name } = found;
     // Another host may have chosen a subnet already.
-    while (networks.get(id)?.subnet === null && !isSynced() && !signal.aborted)
+    while (networks.get(id)?.subnet === null && !hasWaitedForPeers() && !signal.aborted)
       await delay(SYNC_POLL_MS);
     if (ipam.client.status().entries.length === 0) await ipam.client.prime({ signal });
     const subnet = chooseSubnet(name, {
@@ -273,8 +276,9 @@ export class NetworkCoordinator {
       return [{ name, network, kind: getNetworkKind(this.#context, lease), cidr, isBlocked }];
     });
     const access = this.#findHostAccess();
+    const mayLackClaims = this.#hasInheritedTables && !this.#context.isSynced();
     return [
-      buildIsolationTable(ports, this.directory.claims, access),
+      buildIsolationTable(ports, this.directory.claims, access, mayLackClaims),
       buildHostAccessTable(access),
     ];
   }

@@ -220,7 +220,7 @@ export class ResolverManager {
         server: names.server,
         isStarting: () => this.#isStarting(sandbox),
         expectsNames: () =>
-          !this.#context.isSynced() ||
+          !this.#context.hasWaitedForPeers() ||
           [...this.#sandboxes.values()].some((other) => this.#isStarting(other)),
         hasOtherNetworks: () => this.#hasOtherNetworks(sandbox),
         pending: this.#pending,

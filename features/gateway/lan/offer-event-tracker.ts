@@ -39,7 +39,7 @@ export class OfferEventTracker {
 
   /**
    * Returns events for the route changes not yet reported. Call this about once a second, after the
-   * initial sync with peers.
+   * wait for peers at startup.
    * @param offers The subnets that each gateway advertises.
    */
   poll(offers: ReadonlyMap<PeerName, readonly string[]>): NetworkEvent[] {

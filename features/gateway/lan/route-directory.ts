@@ -175,7 +175,7 @@ export class RouteDirectory {
    * gateway for each subnet, to the state file.
    */
   #saveGateways(): void {
-    const { store, isSynced } = this.#context;
+    const { store, hasWaitedForPeers } = this.#context;
     const saved = store.state.knownGateways;
     const names = new Set([...Object.keys(saved).map(parsePeerName), ...this.#records.keys()]);
     const knownGateways: GatewayState['knownGateways'] = {};
@@ -189,7 +189,7 @@ export class RouteDirectory {
     if (!isDeepStrictEqual(knownGateways, saved)) store.update({ knownGateways });
 
     // A saved choice is permanent, so it must not depend on which record happens to arrive first.
-    if (!isSynced()) return;
+    if (!hasWaitedForPeers()) return;
     const activeGateways: GatewayState['activeGateways'] = {};
     for (const [network, { available, unavailable }] of this.#selectGateways()) {
       const [first] = [...available, ...unavailable];
@@ -204,14 +204,15 @@ export class RouteDirectory {
    * deleted, because it has left the overlay or no longer publishes a route record.
    */
   #observeGateway(name: PeerName): boolean {
-    const { mesh, env } = this.#context;
+    const { mesh, env, isSynced } = this.#context;
     const nowMs = env.clock.nowMs();
     const isReachable = mesh.canReach(name);
     if (isReachable && this.#records.has(name)) this.#lastSeenMs.set(name, nowMs);
     // A reachable gateway may have no route record because it has just restarted, or because it was
     // reinstalled and is no longer a gateway. Wait for the grace period to tell the two apart.
     const blankSinceMs = this.#noRecordSinceMs.get(name) ?? nowMs;
-    if (isReachable && !this.#records.has(name)) this.#noRecordSinceMs.set(name, blankSinceMs);
+    if (isReachable && !this.#records.has(name) && isSynced())
+      this.#noRecordSinceMs.set(name, blankSinceMs);
     else this.#noRecordSinceMs.delete(name);
     const isBlank = this.#noRecordSinceMs.has(name) && nowMs - blankSinceMs >= GATEWAY_GRACE_MS;
     const hasLeft = mesh.isRemoved(name) || ['left', 'removed'].includes(mesh.peerState(name));

@@ -73,8 +73,10 @@ export interface RouteSnapshot {
   readonly isForwarding: boolean;
   readonly settings: Pick<GatewayState, 'routeChoices' | 'isExitNode' | 'hasEnabledForwarding'>;
   readonly localOffers: readonly LocalOffer[];
-  /** Whether the other hosts' advertisements have been received since the router started. */
-  readonly isSynced: boolean;
+  /** Whether the router has stopped waiting for the other hosts' advertisements. */
+  readonly hasWaited: boolean;
+  /** Whether a plan without routes means that there are none, and not that the state was lost. */
+  readonly mayClearRoutes: boolean;
   /** The networks whose traffic must not follow the default route. */
   readonly networks: readonly string[];
   readonly selections: ReadonlyMap<string, GatewaySelection>;
@@ -112,7 +114,7 @@ export const EMPTY_PLAN: RoutePlan = {
 type StatusKind = LanRouteStatus['kind'];
 
 export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
-  const { host, settings, isSynced, isForwarding } = snapshot;
+  const { host, settings, hasWaited, isForwarding } = snapshot;
   const offers = snapshot.localOffers.map((offer) => planOffer(offer, host, isForwarding));
   const unmasqueraded = listUnmasqueradedNetworks(snapshot.selections);
   const statuses = snapshot.networks.map((network) =>
@@ -126,11 +128,11 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
     // The host's own routes to parts of these networks still take precedence.
     routes: [...routes, ...host.routes.filter(({ destination }) => covers(routes, destination))],
     sources: [...clientNetworks, ...listLanSources(snapshot.localOffers, unmasqueraded)],
-    keepsExistingRoutes: !isSynced,
+    keepsExistingRoutes: !hasWaited,
   };
   return {
     statuses,
-    routing: isSynced || routes.length > 0 ? routing : null,
+    routing: (hasWaited && snapshot.mayClearRoutes) || routes.length > 0 ? routing : null,
     firewall: planFirewall(statuses, offers, snapshot),
     record: planRecord(statuses, offers, snapshot),
     workloadNetworks: networksWhere(statuses, 'routed', 'offered', 'blocked')
@@ -222,18 +224,18 @@ export function planReturnRoute(
 }
 
 /**
- * Until the router has synchronised with its peers, it only plans to block networks. That affects
+ * Until the router has waited for its peers, it only plans to block networks. That affects
  * the networks for which the previous router left no route, as after a reboot.
  */
 function planKernelRoutes(
   statuses: readonly LanRouteStatus[],
-  { host, isSynced }: RouteSnapshot,
+  { host, hasWaited }: RouteSnapshot,
 ): RouteState[] {
   // A host without an overlay address never uses a gateway, so it keeps its default route.
-  const mayBlock = host.exposedCidrs.length > 0 || !isSynced;
+  const mayBlock = host.exposedCidrs.length > 0 || !hasWaited;
   return statuses.flatMap((status): RouteState[] => {
     const destination = parseRoutedNetwork(status.network);
-    if (status.kind === 'routed' && isSynced) {
+    if (status.kind === 'routed' && hasWaited) {
       return [{ destination, gateway: status.via, device: host.bridge }];
     }
     const isBlocked = mayBlock && ['routed', 'blocked', 'no-address'].includes(status.kind);

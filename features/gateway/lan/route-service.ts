@@ -53,15 +53,17 @@ export class LanRouteService {
   /** The inputs of the latest plan, or null unless it has been applied completely. */
   #appliedInputs: string | null = null;
   #skippedChecks = 0;
-  /** Whether the latest check succeeded and found that the network has no routes. */
-  #wasIdle = false;
+  /** The value of `isSynced` if the latest check succeeded and found no routes, otherwise null. */
+  #syncedWhenIdle: boolean | null = null;
+  /** Whether this process has planned a route, so that it knows what the routing table holds. */
+  #hasPlannedRoutes = false;
 
   /**
    * Restores the saved routes, and starts the periodic checks. This must precede the first firewall
    * update, which would otherwise remove the rules that existing connections depend on.
    */
   constructor(context: GatewayContext) {
-    const { env, scope, hostDeps, isSynced } = context;
+    const { env, scope, hostDeps, hasWaitedForPeers } = context;
     this.#context = context;
     this.directory = new RouteDirectory(context);
     this.#prober = createLanProber(hostDeps.netns.host);
@@ -75,15 +77,15 @@ export class LanRouteService {
     const syncWorkloads = () => workloads.sync(this.plan.workloadNetworks);
     const stopChecks = [
       env.scheduler.every(500, 'LAN route check', () =>
-        this.#wasIdle && this.#isIdle() ? undefined : this.check(),
+        this.#syncedWhenIdle === context.isSynced() && this.#isIdle() ? undefined : this.check(),
       ),
       env.scheduler.every(500, 'workload LAN routes', () =>
-        workloads.needsSync(this.plan.workloadNetworks) && isSynced()
+        workloads.needsSync(this.plan.workloadNetworks) && hasWaitedForPeers()
           ? this.#queue.run('workloads', syncWorkloads)
           : undefined,
       ),
       env.scheduler.every(1000, 'LAN survey', async () => {
-        if (isSynced()) await this.#offerProber.poll();
+        if (hasWaitedForPeers()) await this.#offerProber.poll();
       }),
     ];
     scope.add('LAN routes', () => {
@@ -189,11 +191,11 @@ export class LanRouteService {
       this.directory.update();
       const inputs = this.#serialiseInputs();
       const isApplied = inputs === this.#appliedInputs;
-      this.#wasIdle = isApplied && this.#isIdle();
+      this.#syncedWhenIdle = isApplied && this.#isIdle() ? this.#context.isSynced() : null;
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
       this.#appliedInputs = null;
-      const plan = this.#updatePlan(this.#context.isSynced());
+      const plan = this.#updatePlan(this.#context.hasWaitedForPeers());
       await this.#applyRoutes(plan);
       this.directory.publish(plan.record);
       this.#appliedInputs = inputs;
@@ -202,13 +204,13 @@ export class LanRouteService {
 
   /** Serialises the inputs of a plan that are cheap enough to read twice a second. */
   #serialiseInputs(): string {
-    const { config, store, isSynced } = this.#context;
+    const { config, store, isSynced, hasWaitedForPeers } = this.#context;
     const { ip, netns } = this.#context.hostDeps;
     const { routeChoices, isExitNode, exitNode, hasEnabledForwarding } = store.state;
     const { networks, selections } = this.directory.select();
     const hasRemoteLans = this.plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
-      [isSynced(), networks, [...selections]],
+      [isSynced(), hasWaitedForPeers(), networks, [...selections]],
       [routeChoices, isExitNode, exitNode, hasEnabledForwarding],
       this.#offerProber.localOffers(),
       listExposedCidrs(this.#context),
@@ -224,10 +226,10 @@ export class LanRouteService {
   }
 
   #isIdle(): boolean {
-    return this.#context.isSynced() && this.#isUnused() && this.directory.pollIsEmpty();
+    return this.#context.hasWaitedForPeers() && this.#isUnused() && this.directory.pollIsEmpty();
   }
 
-  #updatePlan(isSynced: boolean): RoutePlan {
+  #updatePlan(hasWaited: boolean): RoutePlan {
     const { config, store, env, localPeer } = this.#context;
     const { sysctl, netns } = this.#context.hostDeps;
     const host = this.#readHostSnapshot();
@@ -244,9 +246,11 @@ export class LanRouteService {
       isForwarding: sysctl.read(netns.host, forwardingKey(config.bridge)) === '1',
       settings: store.state,
       localOffers: this.#offerProber.localOffers(),
-      isSynced,
+      hasWaited,
+      mayClearRoutes: this.#hasPlannedRoutes || this.#context.isSynced(),
       nicknameOf: (peer) => this.directory.nicknameOf(peer),
     });
+    this.#hasPlannedRoutes ||= this.plan.routing !== null;
     for (const route of this.plan.statuses.map(describeLanRouteStatus)) {
       if (!before.has(route)) env.log.info('LAN route changed', { route });
     }

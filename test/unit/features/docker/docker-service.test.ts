@@ -65,6 +65,7 @@ function makeService({
     host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },
     mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },
     isSynced: () => false,
+    hasWaitedForPeers: () => false,
     workloads: {
       subscribe: () => {},
       handleListed: async () => {},

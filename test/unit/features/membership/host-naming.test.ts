@@ -23,6 +23,18 @@ test('the first host of a network confirms its name while it is alone', async (t
   assert.equal(rig.members.hostNames.ownerOf('host'), nameOf(1));
 });
 
+test('a host confirms its name only once a slow neighbour has sent the names in use', async (t) => {
+  const rig = new MemberRig();
+  rig.online.set(nameOf(2), 'other');
+  const { poll } = start(t, rig);
+  Object.assign(rig.context.mesh.catchUp, { isPending: true });
+  for (let i = 0; i < 10; i++) await poll();
+  assert.notEqual(rig.members.hostNames.ownerOf('host'), nameOf(1));
+  Object.assign(rig.context.mesh.catchUp, { isPending: false });
+  await poll();
+  assert.equal(rig.members.hostNames.ownerOf('host'), nameOf(1));
+});
+
 test('a renamed host that missed a rotation keeps its name when it starts alone', async (t) => {
   const rig = new MemberRig();
   const other = rig.addAdmin(2);

@@ -46,7 +46,7 @@ const HOST = peerNameFromNumber(2);
 function serve(t: TestContext, name = ISSUER) {
   const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const time = { nowMs: 1000, wallMs: 1_700_000_000_000, isSynced: true };
+  const time = { nowMs: 1000, wallMs: 1_700_000_000_000, hasWaited: true, isBehind: false };
   const lines: string[] = [];
   const record = (text: string): void => void lines.push(text);
   const identity = { name, hostKey: newKey() };
@@ -77,6 +77,11 @@ function serve(t: TestContext, name = ISSUER) {
             gossip.channel = channel;
             return { unicast: (_peer, payload) => gossip.send(payload) };
           },
+          catchUp: {
+            get isPending() {
+              return time.isBehind;
+            },
+          },
           hasAnnouncedDeparture: (name) => departed.has(name),
           canReach: (name) => reachable.has(name),
           canGossipWith: (name) => reachable.has(name),
@@ -89,7 +94,7 @@ function serve(t: TestContext, name = ISSUER) {
             saved.state = known.state();
           },
         },
-        isSynced: () => time.isSynced,
+        hasWaitedForPeers: () => time.hasWaited,
       }),
       {},
     );
@@ -218,15 +223,19 @@ test('an issuer that has just started waits for revocations if there is another 
   const { service, members, time } = serve(t);
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const token = tokenOf(service, ANY);
-  time.isSynced = false;
+  time.hasWaited = false;
   assert.ok(startJoin(t, service, token).proceed()?.grant);
   const other = serve(t, HOST).members;
   replicate(other, members);
   const early = startJoin(t, service, token);
   assert.equal(early.proceed(), null);
+  // The first neighbour connects late, and is slow to send its records.
+  Object.assign(time, { hasWaited: true, isBehind: true });
+  t.mock.timers.tick(1000);
+  assert.equal(early.proceed(), null);
   other.revokeToken(toHex(token.id));
   replicate(other, members);
-  time.isSynced = true;
+  time.isBehind = false;
   t.mock.timers.tick(1000);
   assert.throws(() => early.proceed(), /an admin revoked it/);
 });

@@ -177,6 +177,7 @@ export class MemberRig {
           }),
       },
       mesh: {
+        catchUp: { isPending: false },
         topology: {
           get peers() {
             return new Map(online().map((peer) => [peer.name, peer]));

@@ -27,6 +27,7 @@ import { findRuleProblems } from '../../../../lib/health/problem-list.js';
 import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
 import { type Fake, fake, testContext } from '../../../support/context.js';
 import { MemoryState } from '../../../support/policy-authority.js';
+import { problemLines } from '../../../support/problems.js';
 import { rulesContext } from '../../../support/rules-context.js';
 
 const SELF = 1 as PeerName;
@@ -280,8 +281,21 @@ test("a router that starts without saved rules keeps the previous router's table
   const hostDeps = { nft: { watch: () => async () => {}, listChains }, ip, netns: {} };
   const host = { nftTables: { apply: async (script: string) => void scripts.push(script) } };
   const store = new MemoryState(allowRulesStateSchema.parse({}));
-  await new RuleEnforcement(testContext({ store, host, hostDeps })).start();
+  const enforcement = new RuleEnforcement(testContext({ store, host, hostDeps }));
+  await enforcement.start();
   assert.deepEqual(scripts, []);
+
+  // The wait for peers is over, but the rules may still be on their way.
+  let isSynced = false;
+  const network = rulesContext({ isSynced: () => isSynced, workloads: { subscribe() {} } });
+  enforcement.connect(network);
+  await enforcement.check();
+  assert.match(problemLines(network.env.health).join(), /previous router's rules still apply/);
+  assert.deepEqual(scripts, []);
+  isSynced = true;
+  await enforcement.check();
+  assert.match(scripts.join(), /delete table/);
+  assert.deepEqual(problemLines(network.env.health), []);
 });
 
 test('the preview of a removal lists a VM that keeps a name that it did not ask for', () => {

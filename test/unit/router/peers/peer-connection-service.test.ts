@@ -1,6 +1,7 @@
-/** Tests which connection targets the router saves for its next start. */
+/** Tests which connection targets the router saves, and how long it waits for its peers. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { systemClock } from '../../../../lib/core/clock.js';
 import { parseIp } from '../../../../lib/core/ip.js';
 import { TcpTransport } from '../../../../mesh/io/tcp-transport.js';
 import { PeerCommands } from '../../../../router/peers/peer-commands.js';
@@ -13,9 +14,11 @@ import { fake, testContext } from '../../../support/context.js';
 
 /** Creates a service whose configured peers, host2 and host3, never resolve. */
 function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host2', 'host3']) {
+  const time = { skippedMs: 0 };
   const state = { ...EMPTY_STATE, ...stored };
   const context = testContext({
     config: { peers },
+    env: { clock: { ...systemClock, nowMs: () => systemClock.nowMs() + time.skippedMs } },
     store: { state, update: (change) => void Object.assign(state, change), flush: async () => {} },
     membershipStore: { members: null },
     host: { setNeighbours() {}, routes: { setPeerPorts() {} } },
@@ -32,7 +35,7 @@ function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host
   t.mock.method(TcpTransport.prototype, 'dial', () => {});
   t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
   const commands = new PeerCommands({ ...context, peers: service }, dataPlane.sleeve);
-  return { service, state, commands, mesh };
+  return { service, state, commands, mesh, time };
 }
 
 test('a peer whose hostname does not resolve stays saved until it is forgotten', async (t) => {
@@ -76,4 +79,34 @@ test('a reload keeps an offline neighbour, as a restart does, unless it names ot
     await mesh.stop();
     assert.deepEqual([targets, state.neighbours], [reloaded, expected]);
   }
+});
+
+const SAVED = { peerName: '00:00:00:00:00:01' };
+for (const [host, stored, peers, isSynced] of [
+  ['whose peers are offline', SAVED, ['host2'], false],
+  ['that has lost its state', {}, [], false],
+  ['that has never had a peer', SAVED, [], true],
+] as const) {
+  test(`a host ${host} stops waiting, and is ${isSynced ? '' : 'not '}synced`, async (t) => {
+    const { service, mesh, time } = setup(t, stored, [...peers]);
+    t.after(() => mesh.stop());
+    await service.connect();
+    await service.initialDialsStarted;
+    assert.equal(service.hasWaitedForPeers(), peers.length === 0);
+    time.skippedMs = 10_000;
+    assert.deepEqual([service.hasWaitedForPeers(), service.isSynced()], [true, isSynced]);
+  });
+}
+
+test('the wait for peers lasts while a neighbour is still sending its records', async (t) => {
+  const { service, mesh, time } = setup(t);
+  t.after(() => mesh.stop());
+  await service.connect();
+  await service.initialDialsStarted;
+  const pending = t.mock.getter(service.mesh.catchUp, 'isPending', () => true);
+  assert.equal(service.hasWaitedForPeers(), false);
+  time.skippedMs = 15_000;
+  assert.equal(service.hasWaitedForPeers(), false);
+  pending.mock.restore();
+  assert.equal(service.hasWaitedForPeers(), true);
 });

@@ -18,3 +18,9 @@ for (const kind of ['automatic', 'explicit'] as const) {
     }
   });
 }
+
+test("the table stays closed while other hosts' networks may be unknown", () => {
+  assert.deepEqual(buildIsolationTable([], []).chains, {});
+  const claims = [{ kind: 'explicit', subnet: parseCidr('10.48.1.0/24') }] as const;
+  assert.deepEqual(buildIsolationTable([], [], null, true), buildIsolationTable([], claims));
+});

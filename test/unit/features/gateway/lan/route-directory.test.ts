@@ -27,6 +27,7 @@ class Client {
   readonly down = new Set<number>();
   readonly left = new Set<number>();
   isSynced = true;
+  hasWaited = true;
   readonly #store = new MemoryState(EMPTY_STATE);
   #nowMs = 0;
   #subscriber: RecordSubscriber<unknown> | undefined;
@@ -38,6 +39,7 @@ class Client {
         store: this.#store,
         env: { clock: { nowMs: () => this.#nowMs } },
         isSynced: () => this.isSynced,
+        hasWaitedForPeers: () => this.hasWaited,
         mesh: {
           records: {
             subscribe: (_type: number, subscriber: RecordSubscriber<unknown>) => {
@@ -149,11 +151,11 @@ test("a host follows a LAN's return route, but only to a usable gateway at the s
 
 test("a new host picks the first gateway even if another site's record arrives earlier", () => {
   const client = new Client();
-  client.isSynced = false;
+  client.hasWaited = false;
   client.offer(2);
   client.gatewayAfter();
   client.offer(1);
-  client.isSynced = true;
+  client.hasWaited = true;
   assert.equal(client.gatewayAfter(), 1);
 });
 
@@ -179,6 +181,18 @@ test('a route is removed when its gateway withdraws it, leaves the network or is
     end(client);
     assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), 'default route');
   }
+});
+
+test("a gateway's saved route is kept while its record may still be on its way", () => {
+  const client = new Client();
+  client.offer(1);
+  assert.equal(client.gatewayAfter(), 1);
+  client.records.clear();
+  client.restart();
+  client.isSynced = false;
+  assert.equal(client.gatewayAfter(2 * GATEWAY_GRACE_MS), 'blocked');
+  client.isSynced = true;
+  assert.equal(client.gatewayAfter(GATEWAY_GRACE_MS), 'default route');
 });
 
 test('advertised routes are opt-in for public ranges and opt-out for private ranges', () => {

@@ -69,7 +69,8 @@ const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {})
     isForwarding: true,
     settings,
     localOffers: [],
-    isSynced: true,
+    hasWaited: true,
+    mayClearRoutes: true,
     networks: [],
     selections: new Map(),
     nicknameOf: (peer) => `h${peer}`,
@@ -119,10 +120,10 @@ test('installs no route to a local, declined or public network, and publishes th
 });
 
 test("only adds blocking routes to the previous router's until the advertisements have arrived", () => {
-  const result = plan({ ...advertise(LAN), isSynced: false }, { exposedCidrs: [] });
+  const result = plan({ ...advertise(LAN), hasWaited: false }, { exposedCidrs: [] });
   assert.deepEqual(routesOf(result), [`${LAN} unreachable`]);
   assert.equal(result.routing?.keepsExistingRoutes, true);
-  assert.equal(plan({ isSynced: false }).routing, null);
+  assert.equal(plan({ hasWaited: false }).routing, null);
   assert.equal(plan({}).routing?.keepsExistingRoutes, false);
 });
 
@@ -183,4 +184,11 @@ test('offers no way to lift the block of a network whose gateway is down or in a
     assert.equal(problem?.fix?.command, null);
     assert.doesNotMatch(problem.fix.text, /revoke|remove|decline/);
   }
+});
+
+test("an empty plan clears the previous router's routes only if it is known to be complete", () => {
+  const empty = { networks: [], selections: new Map() };
+  assert.equal(plan({ ...empty, mayClearRoutes: false }).routing, null);
+  assert.deepEqual(plan(empty).routing?.routes, []);
+  assert.equal(plan({ ...advertise(LAN), mayClearRoutes: false }).routing?.routes.length, 1);
 });
