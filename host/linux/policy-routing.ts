@@ -124,8 +124,10 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) =>
     PURPOSES.flatMap((purpose) =>
       FAMILIES.flatMap((family) => [
-        ...readRules(netlink, purpose, family).map(
-          ({ priority }) => `IPv${family} rule ${priority}`,
+        ...new Set(
+          readRules(netlink, purpose, family).map(
+            ({ priority }) => `IPv${family} rule ${priority}`,
+          ),
         ),
         ...POLICY_ROUTING[purpose].tables.flatMap((table) =>
           netlink

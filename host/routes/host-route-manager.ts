@@ -235,14 +235,16 @@ export class HostRouteManager {
   /**
    * Returns the overlay subnet that contains the address, or null if this host does not route the
    * address to the bridge.
+   * @param toPort The port of a TCP connection. The router's ports have their own routing rules.
    */
-  overlayNetworkOf(address: Ip): Cidr | null {
+  overlayNetworkOf(address: Ip, toPort = 0): Cidr | null {
     const { ip, netns } = this.#context;
     const network = this.#exposedCidrs()
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
     if (network === undefined) return null;
-    return ip.egressDevice(netns.host, address) === this.#bridge ? network : null;
+    const ports = { protocol: 'tcp', fromPort: 0, toPort } as const;
+    return ip.egressDevice(netns.host, address, ports) === this.#bridge ? network : null;
   }
 
   /**

@@ -378,7 +378,7 @@ export class PeerConnectionService {
           listenPort: config.port,
           beforeDial: (remote) => {
             // Check every attempt, because the host may be exposed after a peer has been added.
-            if (host.routes.overlayNetworkOf(remote.ip) !== null) {
+            if (host.routes.overlayNetworkOf(remote.ip, remote.port) !== null) {
               throw new WeaveError(
                 'overlay-address',
                 "the address is routed to the overlay; use the peer's underlay address instead",

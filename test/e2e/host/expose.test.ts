@@ -53,7 +53,6 @@ test('the host can reach workloads only while it has an exposed overlay address'
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
-  // New namespaces inherit ip_forward from the test machine.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=0');
   const network = await rig.up();
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
@@ -62,9 +61,12 @@ test('the host can reach workloads only while it has an exposed overlay address'
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), true);
   // An underlay host with this address would be unreachable, unless it has a more specific route.
-  assert.deepEqual(network.routes.overlayNetworkOf(parseIp('10.2.1.7')), parseCidr('10.2.1.0/24'));
+  assert.deepEqual(
+    network.routes.overlayNetworkOf(parseIp('10.2.1.7'), 6783),
+    parseCidr('10.2.1.0/24'),
+  );
   await rig.ip('route', 'add', '10.2.1.7', 'dev', 'lo');
-  assert.equal(network.routes.overlayNetworkOf(parseIp('10.2.1.7')), null);
+  assert.equal(network.routes.overlayNetworkOf(parseIp('10.2.1.7'), 6783), null);
   await network.hide(EXPOSED);
   await network.hide(EXPOSED);
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), false, SAFETY_VIOLATION);
