@@ -10,6 +10,7 @@ import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { parseComposeProject } from '../../../lib/core/containers.js';
 import {
   type Cidr,
   cidrContains,
@@ -124,9 +125,10 @@ export class NetworkCoordinator {
   }
 
   /**
-   * Reports the local bridges that have containers and the name of another host's network. Compose
+   * Reports Compose's bridges that have containers and the name of another host's network. Compose
    * silently moves a project back to bridges if it does not read the override, for example after a
-   * deployment has replaced `.env`. Call this periodically, because the plugin is not notified.
+   * deployment has replaced `.env`. Any other bridge was created on purpose. Call this
+   * periodically, because the plugin is not notified.
    */
   async checkBridges(): Promise<void> {
     const { engines, mesh } = this.#context;
@@ -135,9 +137,10 @@ export class NetworkCoordinator {
     );
     const problems: Problem[] = [];
     for (const socket of used.length > 0 ? await engines.responsiveSockets() : []) {
-      for (const { Name, Driver } of await engines.networks(socket)) {
+      for (const { Name, Driver, Labels } of await engines.networks(socket)) {
         const other = used.find(({ network }) => network === Name);
         if (Driver !== 'bridge' || other === undefined) continue;
+        if (parseComposeProject(Labels ?? {}) === null) continue;
         if (Object.keys((await engines.network(socket, Name))?.Containers ?? {}).length === 0)
           continue;
         problems.push(

@@ -1,0 +1,52 @@
+/** Tests which local bridges are reported as conflicting with another host's network. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { DockerContext } from '../../../../features/docker/context.js';
+import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.js';
+import { parseCidr } from '../../../../lib/core/ip.js';
+import { fake } from '../../../support/context.js';
+import { testEnv } from '../../../support/env.js';
+import { problemLines } from '../../../support/problems.js';
+
+/** Returns the problems of a host with a used bridge that is named like a network on host2. */
+async function findProblems(Labels: Record<string, string> | null): Promise<string[]> {
+  const env = testEnv();
+  const bridge = { Name: 'backend', Driver: 'bridge', Labels, Containers: { db: {} } };
+  const table = {
+    isRunning: true,
+    findFailure: () => null,
+    tablesExist: () => false,
+    handleChange: () => {},
+  };
+  const coordinator = new NetworkCoordinator(
+    fake<DockerContext>({
+      env,
+      names: null,
+      isSynced: () => false,
+      scope: { add: () => {} },
+      host: { nftTables: { manage: () => table } },
+      mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },
+      leases: { list: () => [] },
+      networks: { list: () => [] },
+      engines: {
+        responsiveSockets: async () => ['docker.sock'],
+        networks: async () => [bridge],
+        network: async () => bridge,
+      },
+    }),
+  );
+  const subnet = parseCidr('10.40.0.0/24');
+  const claim = { origin: 2, network: 'backend', kind: 'automatic', subnet, isInUse: true };
+  Object.defineProperty(coordinator.directory, 'claims', { value: [claim] });
+  await coordinator.checkBridges();
+  return problemLines(env.health);
+}
+
+test("a bridge that Compose created in place of another host's network is a fault", async () => {
+  const problems = await findProblems({ 'com.docker.compose.project': 'shop' });
+  assert.match(problems.join(), /backend is a local bridge/);
+});
+
+test("a bridge that was created by hand may have the name of another host's network", async () => {
+  for (const labels of [null, {}]) assert.deepEqual(await findProblems(labels), []);
+});
