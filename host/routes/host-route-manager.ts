@@ -309,22 +309,33 @@ export class Ipv6ForwardingChecker {
   }
 
   /**
-   * A warning that tells the user how to enable IPv6 forwarding. It is null if forwarding is
-   * already enabled or the host has no IPv6 default route.
-   *
-   * The suggested command also sets `accept_ra` to 2. Without that setting, enabling forwarding
-   * would remove default routes that were learned from router advertisements.
+   * The arguments of `sysctl -w` that enable IPv6 forwarding, or none if it is not disabled. They
+   * set `accept_ra` to 2 first, because the host would otherwise lose the default routes that it
+   * learned from router advertisements.
    */
-  get warning(): string | null {
-    const { ip, netns } = this.#context;
-    const routes = ip.routes(netns.host, 6).filter(isDefaultRoute);
-    const devices = [...new Set(routes.flatMap(({ device }) => device || []))];
-    if (devices.length === 0 || this.#read(IPV6_FORWARDING) !== '0') return null;
-    const settings = devices
+  get missingSettings(): string[] {
+    if (this.#read(IPV6_FORWARDING) !== '0') return [];
+    const settings = this.#listUplinks()
       .map((device) => `net/ipv6/conf/${device}/accept_ra`)
       .filter((key) => this.#read(key) === '1')
       .map((key) => `${key}=2`);
-    return sh`IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${[...settings, `${IPV6_FORWARDING}=1`]}"`;
+    return [...settings, `${IPV6_FORWARDING}=1`];
+  }
+
+  /**
+   * A warning that tells the user how to enable IPv6 forwarding. It is null if forwarding is
+   * already enabled or the host has no IPv6 default route.
+   */
+  get warning(): string | null {
+    const settings = this.missingSettings;
+    if (settings.length === 0 || this.#listUplinks().length === 0) return null;
+    return sh`IPv6 forwarding is disabled, so this host does not route IPv6 between workloads and other networks. To enable it, run "sysctl -w ${settings}"`;
+  }
+
+  #listUplinks(): string[] {
+    const { ip, netns } = this.#context;
+    const routes = ip.routes(netns.host, 6).filter(isDefaultRoute);
+    return [...new Set(routes.flatMap(({ device }) => device || []))];
   }
 
   #read(key: string): string | null {

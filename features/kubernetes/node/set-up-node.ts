@@ -13,6 +13,7 @@ import { errorCode, errorText } from '../../../lib/core/errors.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { formatProblem } from '../../../lib/core/problem.js';
 import { FIREWALL_BLOCKS } from '../../../lib/core/problems.js';
+import { sh } from '../../../lib/core/shell.js';
 import { PODS_BLOCKED } from '../problems.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { type RunContext, watchCheck } from './context.js';
@@ -163,14 +164,20 @@ export class NodeSetup {
   }
 }
 
-/** Reports disabled IPv4 forwarding. kubeadm checks it only once, and a reboot can reset it. */
-function findForwardingProblem({ hostDeps: { sysctl, netns }, membership }: RunContext) {
-  if (!membership.ownNode()?.families.includes(4)) return null;
-  if (sysctl.read(netns.host, 'net/ipv4/ip_forward') !== '0') return null;
+/**
+ * Reports disabled forwarding in the IP families of the node's pods. kubeadm checks it only once,
+ * and a reboot can reset it.
+ */
+function findForwardingProblem({ host, hostDeps: { sysctl, netns }, membership }: RunContext) {
+  const families = membership.ownNode()?.families ?? [];
+  const settings = families.includes(6) ? host.ipv6Forwarding.missingSettings : [];
+  const isIpv4Off = families.includes(4) && sysctl.read(netns.host, 'net/ipv4/ip_forward') === '0';
+  if (isIpv4Off) settings.push('net.ipv4.ip_forward=1');
+  if (settings.length === 0) return null;
   return FIREWALL_BLOCKS.create(
     'forwarding',
-    'IP forwarding is disabled, so node ports and pod egress fail',
-    "on the node, run 'sysctl -w net.ipv4.ip_forward=1 | tee -a /etc/sysctl.d/90-forwarding.conf'",
+    `${isIpv4Off ? 'IP' : 'IPv6'} forwarding is disabled, so node ports and pod egress fail`,
+    sh`on the node, run 'sysctl -w ${settings} | tee -a /etc/sysctl.d/90-forwarding.conf'`,
   );
 }
 

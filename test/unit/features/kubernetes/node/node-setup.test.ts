@@ -6,6 +6,8 @@ import { setImmediate as settle } from 'node:timers/promises';
 import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
 import { NodeSetup } from '../../../../../features/kubernetes/node/set-up-node.js';
 import type { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
+import { Ipv6ForwardingChecker } from '../../../../../host/routes/host-route-manager.js';
+import { type Family, parseCidr } from '../../../../../lib/core/ip.js';
 import { fake } from '../../../../support/context.js';
 import { testEnv } from '../../../../support/env.js';
 import { problemLines } from '../../../../support/problems.js';
@@ -22,7 +24,12 @@ const HOST = {
 };
 
 /** Starts a setup, which waits for the container runtime until `resolveHost` is called. */
-async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
+async function startSetup(
+  isSecondNetwork: boolean,
+  env = testEnv(),
+  families: readonly Family[] = [4],
+  sysctls: Readonly<Record<string, string>> = {},
+) {
   const started: string[] = [];
   let resolveHost = (_host: object): void => {};
   const every = (_intervalMs: number, name: string) => {
@@ -30,6 +37,11 @@ async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
     return () => {};
   };
   const aborter = new AbortController();
+  const hostDeps = {
+    sysctl: { read: (_netns: unknown, key: string) => sysctls[key] ?? '1' },
+    ip: { routes: () => [{ destination: parseCidr('::/0'), device: 'eth0' }] },
+    netns: {},
+  };
   const context = fake<RunContext>({
     signal: aborter.signal,
     cni: { counters: () => ({}) },
@@ -40,11 +52,12 @@ async function startSetup(isSecondNetwork: boolean, env = testEnv()) {
     membership: {
       notListedReason: () => null,
       nameConflict: () => null,
-      ownNode: () => ({ families: [4] }),
+      ownNode: () => ({ families }),
       markNetworkAvailable: async () => {},
     },
     config: { ipam: null },
-    hostDeps: { sysctl: { read: () => '1' }, netns: {} },
+    hostDeps,
+    host: { ipv6Forwarding: new Ipv6ForwardingChecker(fake(hostDeps)) },
     client: {},
     readinessFile: { write: (reason: string | null) => void started.push(reason ?? 'ready') },
     env: { ...env, scheduler: { every } },
@@ -105,3 +118,21 @@ for (const isSecondNetwork of [false, true]) {
     assert.deepEqual(await listLateTasks(isSecondNetwork, true), []);
   });
 }
+
+test("disabled forwarding is a fault in exactly the IP families of the node's pods", async () => {
+  const sysctls = { 'net/ipv4/ip_forward': '0', 'net/ipv6/conf/all/forwarding': '0' };
+  const ipv4 = 'net.ipv4.ip_forward=1';
+  // Without accept_ra=2, the node would lose a default route that a router has advertised.
+  const ipv6 = 'net/ipv6/conf/eth0/accept_ra=2 net/ipv6/conf/all/forwarding=1';
+  for (const [families, disabled, expected] of [
+    [[4], sysctls, ipv4],
+    [[6], sysctls, ipv6],
+    [[4, 6], sysctls, `${ipv6} ${ipv4}`],
+    [[4, 6], {}, undefined],
+  ] as const) {
+    const env = testEnv();
+    const { aborter } = await startSetup(false, env, families, disabled);
+    assert.equal(/sysctl -w (.*) \| tee/.exec(problemLines(env.health).join())?.[1], expected);
+    aborter.abort();
+  }
+});
