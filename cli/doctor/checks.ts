@@ -31,7 +31,12 @@ import { CONFIG_INVALID } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
-import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
+import {
+  ABSENT_STATES,
+  assessHostHealth,
+  countHosts,
+  HOST_AREA,
+} from '../../lib/health/host-health.js';
 import {
   explainNotReady,
   isCutOff,
@@ -113,7 +118,7 @@ function checkLeftovers(sources: DoctorDataSources): Problem[] {
       ];
 }
 
-/** Describes the other hosts that have no problem. */
+/** Counts the connected hosts, with or without a warning, and names those that are away on purpose. */
 function describeHealthyHosts(report: RouterStatusReport): Problem[] {
   if (problemsOf(report).some(({ code }) => code === 'not-a-member')) return [];
   const [, ...others] = assessHostHealth(report);
@@ -122,11 +127,11 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
   const healthy = others.filter(({ problem }) => problem === null);
   const stopped = healthy.filter(({ state }) => state === 'stopped');
   const absent = healthy.filter(({ state }) => state === 'absent');
-  const connected = healthy.length - stopped.length - absent.length;
+  const connected = others.filter(({ state }) => !ABSENT_STATES.includes(state)).length;
   const relayed = others.filter(({ state }) => state === 'relayed').length;
   const how =
     relayed === 0 ? '' : `, ${relayed} relayed; run 'weave status connections' to see why`;
-  const summary = `${connected} of ${others.length} other hosts are connected${how}`;
+  const summary = `${connected} of ${countHosts(others)} other hosts are connected${how}`;
   return [
     ...(connected === 0 ? [] : [createPassedCheck('hosts', summary)]),
     ...stopped.map(({ nickname }) => createPassedCheck(`${HOST_AREA}/${nickname}`, STOPPED)),

@@ -222,6 +222,17 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
 }
 
 /**
+ * Counts the hosts behind these entries. An absent host can be listed twice: by its name, and by an
+ * address that has not answered since this router started.
+ */
+export function countHosts(hosts: readonly HostHealth[]): number {
+  const absent = hosts.filter(({ state }) => ABSENT_STATES.includes(state));
+  const withoutAddress = absent.filter(({ connection }) => connection === null);
+  const withoutName = absent.filter(({ name, connection }) => name === null && connection !== null);
+  return hosts.length - Math.min(withoutAddress.length, withoutName.length);
+}
+
+/**
  * Returns the health of a host that cannot be reached, either directly or through other peers.
  * @param seconds How long the host has been unreachable, or null if unknown.
  */
@@ -238,8 +249,12 @@ function assessUnreachable(
   // A host that is not being dialled was reached through others, and may well be running.
   const needsRelay = direct === null && membership === 'cut off' && connections.length > 0;
   const note = needsRelay ? '; if it is behind NAT, a new path to it needs a public host' : '';
+  const stopped = needsRelay && connections.find(({ errorCode }) => errorCode === 'peer-stopped');
+  const fix = stopped
+    ? `run 'weave launch' on ${stopped.nickname || stopped.address}, whose router was stopped`
+    : undefined;
   if (direct?.problem?.severity !== 'fault')
-    return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text + note) };
+    return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text + note, fix) };
   return {
     ...direct,
     problem: { ...direct.problem, message: `${text}: ${direct.problem.message}` },

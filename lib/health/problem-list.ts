@@ -16,7 +16,13 @@ import {
 import { sh } from '../core/shell.js';
 import { joinLabels, truncateText } from '../core/untrusted-text.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
-import { assessHostHealth, HOST_AREA, type HostHealth, levelOf } from './host-health.js';
+import {
+  assessHostHealth,
+  countHosts,
+  HOST_AREA,
+  type HostHealth,
+  levelOf,
+} from './host-health.js';
 import { listConnections } from './list-connections.js';
 import {
   MULTICAST_DROPPED,
@@ -102,7 +108,7 @@ export function appendHostProblem(
 /** Returns whether there are other hosts, and none of them can be reached. */
 const isIsolated = ([, ...others]: readonly HostHealth[]): boolean =>
   others.some((host) => levelOf(host) === 'fault') &&
-  others.every((host) => levelOf(host) === 'fault' || host.state === 'absent');
+  others.every((host) => levelOf(host) === 'fault' || ['absent', 'stopped'].includes(host.state));
 
 /** Returns whether this host is isolated, or rejected by the network. */
 export const isCutOff = (report: RouterStatusReport, hosts = assessHostHealth(report)): boolean =>
@@ -235,7 +241,8 @@ function summarizeHosts(hosts: readonly HostHealth[], isReady: boolean): string 
   const degraded = others.filter((host) => levelOf(host) === 'warning');
   const count = hosts.length;
   if (isIsolated(hosts)) {
-    const whom = count === 2 ? nameHosts(others) : `any of the ${others.length} other hosts`;
+    const total = countHosts(others);
+    const whom = total === 1 ? nameHosts(others.slice(0, 1)) : `any of the ${total} other hosts`;
     return `${self} can't reach ${whom}`;
   }
   if (!isReady) return `${self} isn't ready`;

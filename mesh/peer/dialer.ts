@@ -559,7 +559,12 @@ export class Dialer {
         .list()
         .map(({ name, address }) => [this.#configuredPeers.targetOf(address), name]),
     );
-    const ordinary = [...this.#targets].filter(([key]) => !isSpeculative(key));
+    // A discovered target outlives its peer until its last attempt ends, whose failure is no fault.
+    const ordinary = [...this.#targets].filter(
+      ([key, { state }]) =>
+        !isSpeculative(key) &&
+        (state !== 'attempting' || isDirect.has(key) || this.#dialDelayMsByAddress.has(key)),
+    );
     const statuses = ordinary.map(([key, target]): DialTargetStatus => {
       const { state, lastError, lastAddress: address } = target;
       const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;

@@ -21,8 +21,9 @@ import {
   udp,
 } from '../support/traffic/frames.js';
 import { addNames } from './world/machines.js';
-import { forSeeds, type SeededRandom } from './world/seeded-random.js';
+import { forSeeds, SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
+import type { SimNode } from './world/sim-node.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
 const SECOND = 1_000;
@@ -224,4 +225,24 @@ test('an idle direct link is replaced as soon as a host learns of its new addres
     scenario.assertReachable(true);
     assert.ok(scenario.ping());
   });
+});
+
+test('a host that was only reached through the stopped public host leaves no nameless target', () => {
+  const network = new SimNetwork(new SeededRandom(1));
+  const [server, ...homes] = network.addNodes(3) as [SimNode, ...SimNode[]];
+  for (const home of homes) {
+    network.closed.add(home.ip);
+    home.connect([server]);
+  }
+  network.run(10 * SECOND);
+  server.kill();
+  // The homes' attempts to dial each other are still under way, and take 30 s to time out.
+  for (let seconds = 0; seconds < 30; seconds++) {
+    network.run(SECOND);
+    const listed = homes.flatMap((home) => home.status().connections);
+    assert.deepEqual(
+      listed.filter(({ peer }) => peer === null),
+      [],
+    );
+  }
 });

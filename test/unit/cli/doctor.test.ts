@@ -621,3 +621,31 @@ test('without a router, weave doctor checks the configured port', async () => {
   await problemsIn({ ...stopped, probePeer }, 'h2');
   assert.deepEqual(probed, ['h2:7000']);
 });
+
+test('weave doctor counts a slow host as connected, and an absent host once', async () => {
+  const base = withConnection('tcp-etimedout');
+  const [self = assert.fail()] = base.Router.Peers ?? [];
+  const [slow, absent] = ['82:00:00:00:01:01', '82:00:00:00:01:02'];
+  const link = { Address: '192.0.2.6:6783', Outbound: true, State: 'established', Info: '' };
+  // After a power cut, the router doesn't know that the dead address belongs to the absent host.
+  const report = fake<RouterStatusReport>({
+    ...base,
+    Router: {
+      ...base.Router,
+      Peers: [self, { ...self, Name: slow, NickName: 'slow' }],
+      Connections: [...(base.Router.Connections ?? []), link],
+    },
+    WeaveNet: {
+      connections: [
+        ...(base.WeaveNet?.connections ?? []),
+        { peer: slow, roundTrip: { roundTripMs: 900 } },
+      ],
+      ipam: { owners: [{ peer: absent, nickname: 'absent', reachable: false, unreachableMs: 0 }] },
+    },
+  });
+  const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, null, true);
+  assert.equal(
+    findings.find(({ subject }) => subject === 'hosts')?.message,
+    '1 of 2 other hosts are connected',
+  );
+});

@@ -5,6 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { CUT_OFF } from '../../../../ipam/problems.js';
 import type { ClusterNodeReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import {
@@ -13,6 +14,7 @@ import {
   isUnencryptedConnection,
   levelOf,
 } from '../../../../lib/health/host-health.js';
+import { assembleProblems, summarizeHealth } from '../../../../lib/health/problem-list.js';
 import { fake } from '../../../support/context.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
 
@@ -69,6 +71,7 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
         errorCode: neighbour.code ?? null,
         overlayReason: null,
         peer: neighbour.isUnknown ? null : neighbour.name,
+        nickname: neighbour.isUnknown ? '' : neighbour.nickname,
         roundTrip: {
           roundTripMs: neighbour.milliseconds ?? 0.3,
           lost: ((neighbour.lossPercent ?? 0) * (neighbour.probes ?? 30)) / 100,
@@ -459,4 +462,25 @@ test('an IPv6-only workload is found by its name and by any spelling of its addr
     code: 'endpoint-unknown',
     message: /probes only IPv4 addresses; test it with 'ping'/,
   });
+});
+
+test('a home whose only server was stopped has one fault, whose fix is to start the server', () => {
+  const report = reportOf([
+    { nickname: 'server', state: 'stopped', code: 'peer-stopped', absent: 20 },
+    { nickname: 'home', absent: 20 },
+  ]);
+  const symptom = CUT_OFF.create('addresses', 'this host cannot reach any other range owner');
+  assert.deepEqual(
+    assembleProblems(report, [symptom]).map(({ subject, fix }) => [subject, fix?.text]),
+    [['host/home', "run 'weave launch' on server, whose router was stopped"]],
+  );
+});
+
+test('the headline counts a host once if it is listed by its name and by its address', () => {
+  const report = reportOf([
+    { nickname: 'two', absent: 20 },
+    { nickname: '', ...refused, isUnknown: true },
+  ]);
+  const { text } = summarizeHealth(assessHostHealth(report), assembleProblems(report, []));
+  assert.match(text, /can't reach two$/);
 });
