@@ -189,8 +189,11 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   /** Announces the path again, unless a change is under way, in case the two ends disagree. */
   handleRejectedSource(nowMs: number): void {
-    const validatingUntilMs = (this.#validation?.probedAtMs ?? -Infinity) + KEEP_MS;
-    if (!this.isReachable || nowMs < Math.max(this.#keepPathUntilMs, validatingUntilMs)) return;
+    const last = this.#validation;
+    // The peer's probes renew a validation for ever, so one that kept the path must not count.
+    const mayMove = last !== null && (last.isAnnounced || !last.hasCurrentPathReplied);
+    if (mayMove && nowMs < last.probedAtMs + KEEP_MS) return;
+    if (!this.isReachable || nowMs < this.#keepPathUntilMs) return;
     this.#selectAndAnnounce((this.#path as UnderlayPath).remote, nowMs);
   }
 

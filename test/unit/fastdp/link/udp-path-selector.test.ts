@@ -172,3 +172,11 @@ test('a rejected frame does not interrupt the move to a path that the peer has a
   selector.handleFrame(ReachabilityFrame.answer, OTHER, 5_010, takeToken(selector, OTHER));
   assert.equal(selector.path?.remote, OTHER);
 });
+
+test("the peer's probes from its own choice of path do not suppress the announcement", () => {
+  const selector = startInitiator();
+  selector.handleFrame(ReachabilityFrame.question, OTHER, 5_000, 1);
+  selector.handleFrame(ReachabilityFrame.answer, PEER, 5_010, takeToken(selector, PEER));
+  selector.handleRejectedSource(5_020);
+  assert.equal(countHeartbeats(selector), 1);
+});
