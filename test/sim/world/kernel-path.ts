@@ -1,8 +1,10 @@
 /**
  * The `fastdp` overlay of a simulated router. It runs the real path state machine against in-memory
- * kernel tables, and supports only two hosts.
+ * kernel tables, and supports only two hosts. Like the eBPF program, a host accepts a frame only
+ * from a sender that its tables allow.
  */
 
+import { ANY_VNI } from '../../../fastdp/kernel/bpf-map-layout.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
   type FastPathMapOperations,
@@ -29,8 +31,12 @@ const UNSPECIFIED_IP = parseIp('0.0.0.0');
 /** The `WNK` marker that v3 routers put in their heartbeats. */
 const MARK = [0x57, 0x4e, 0x4b, 1];
 
+type Tunnel = Pick<VxlanPeerRoute, 'localIp' | 'remoteIp'>;
+
 class Tables implements FastPathMapOperations {
   readonly routes = new Map<number, VxlanPeerRoute>();
+  /** The allowed senders, as `IP VNI` strings. */
+  readonly senders = new Set<string>();
   readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0, bytesSent: 0, bytesReceived: 0 };
 
@@ -42,9 +48,13 @@ class Tables implements FastPathMapOperations {
     this.routes.delete(shortId);
   }
 
-  allowSender(): void {}
+  allowSender({ remoteIp, vni }: VxlanSender): void {
+    this.senders.add(`${remoteIp} ${vni}`);
+  }
 
-  removeSender(): void {}
+  removeSender({ remoteIp, vni }: VxlanSender): void {
+    this.senders.delete(`${remoteIp} ${vni}`);
+  }
 
   expectHeartbeats(uid: bigint): void {
     this.noted.set(uid, {
@@ -81,8 +91,14 @@ export class KernelPath implements OverlayTransport {
   /**
    * Creates the overlay and registers it in `others`, which maps each host's IP address to its
    * overlay.
+   * @param lagMs Returns the delay before the main thread processes its next input.
    */
-  constructor({ events, underlay }: SimNetwork, name: PeerName, others: Map<Ip, KernelPath>) {
+  constructor(
+    { events, underlay }: SimNetwork,
+    name: PeerName,
+    others: Map<Ip, KernelPath>,
+    lagMs?: () => number,
+  ) {
     this.#underlay = underlay;
     this.#others = others;
     this.#ip = ipOfName(name);
@@ -102,6 +118,7 @@ export class KernelPath implements OverlayTransport {
       },
       handleTimeout: (nowMs) => this.#paths.handleTimeout(nowMs),
       drain: () => this.#drain(),
+      lagMs,
     });
   }
 
@@ -110,8 +127,9 @@ export class KernelPath implements OverlayTransport {
     const [route] = this.#tables.routes.values();
     if (route === undefined || bytes > route.maxFrameBytes) return false;
     this.#tables.frames.framesSent += 1;
-    this.#underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(this.#ip), true, () => {
-      (this.#others.get(route.remoteIp) as KernelPath).#tables.frames.framesReceived += 1;
+    this.#send(route, bytes, ({ senders, frames }) => {
+      if (![route.vni, ANY_VNI].some((vni) => senders.has(`${route.localIp} ${vni}`))) return;
+      frames.framesReceived += 1;
       arrive();
     });
     return true;
@@ -147,13 +165,21 @@ export class KernelPath implements OverlayTransport {
     this.#driver.kill();
   }
 
-  #sendHeartbeat({ remoteIp }: VxlanSender, uid: bigint, bytes: number): void {
-    this.#underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(this.#ip), true, () => {
-      const { noted: beats } = (this.#others.get(remoteIp) as KernelPath).#tables;
+  /** Sends a VXLAN packet, and calls `arrive` with the receiver's tables. */
+  #send({ localIp, remoteIp }: Tunnel, bytes: number, arrive: (tables: Tables) => void): void {
+    const underlay = this.#underlay;
+    if (underlay.blocked.has(`${localIp} ${remoteIp}`)) return;
+    underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(remoteIp), true, () =>
+      arrive((this.#others.get(underlay.hostOf(remoteIp)) as KernelPath).#tables),
+    );
+  }
+
+  #sendHeartbeat(tunnel: Tunnel, uid: bigint, bytes: number): void {
+    this.#send(tunnel, bytes, ({ noted: beats }) => {
       const noted = beats.get(uid);
       if (noted === undefined) return;
       const rest = Uint8Array.of(bytes >> 8, bytes & 0xff, ...MARK, 0, 0);
-      beats.set(uid, { count: noted.count + 1, remoteIp: this.#ip, lengthAndVersion: rest });
+      beats.set(uid, { count: noted.count + 1, remoteIp: tunnel.localIp, lengthAndVersion: rest });
     });
   }
 

@@ -5,7 +5,7 @@
  */
 
 import assert from 'node:assert/strict';
-import { type Ip, parseIp } from '../../../lib/core/ip.js';
+import { type Ip, joinHostPort, parseEndpoint, parseIp } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { DialAction } from '../../../mesh/peer/dialer.js';
 import { EventQueue } from './event-queue.js';
@@ -154,12 +154,12 @@ export class SimNetwork implements SimWorld {
         from.mesh.handleDialFailed(action.target, error, nowMs, address);
       });
     for (const address of action.addresses) {
-      const [ip, port] = address.split(':') as [string, string];
+      const { ip, port } = parseEndpoint(address) ?? assert.fail(address);
       const route = this.route(from, ip);
       if (route === null || !this.reachable(from.ip, route.nodeIp)) continue;
       this.events.after(this.latencyMs(from.ip, ip), () => {
         const to = this.#nodes.get(this.reflectsConnections ? from.ip : route.nodeIp);
-        if (to?.alive === true && port === '6783') this.#join(from, to, address, action, route);
+        if (to?.alive === true && port === 6783) this.#join(from, to, address, action, route);
         else fail(address, 'connection refused');
       });
       return;
@@ -223,7 +223,7 @@ export class SimNetwork implements SimWorld {
     far.peer = near;
     from.sockets.set(near.connId, near);
     to.sockets.set(far.connId, far);
-    const source = `${sourceIp}:${40_000 + (this.#dialCount++ % 25_000)}`;
+    const source = joinHostPort(sourceIp, 40_000 + (this.#dialCount++ % 25_000));
     from.input((nowMs) => {
       const socket = { connId: near.connId, remoteAddr: address, localAddr: source, target };
       from.mesh.handleDialed(socket, direct, nowMs);

@@ -55,6 +55,8 @@ export class Underlay {
   readonly blocked = new Set<string>();
   /** The public address of each host whose NAT has changed it. The former address is dead. */
   readonly publicIps = new Map<Ip, Ip>();
+  /** The IPv6 address of each dual-stack host, by its IPv4 address. NAT applies only to IPv4. */
+  readonly ipv6Addresses = new Map<Ip, Ip>();
   readonly #events: EventQueue;
   readonly #random: SeededRandom;
   readonly #receivers = new Map<Ip, Receiver>();
@@ -81,13 +83,23 @@ export class Underlay {
     this.#mappings.set(ip, { port, usedMs: this.#events.nowMs, answers });
   }
 
+  /** Returns the IPv4 address that identifies the host with this address. */
+  hostOf(ip: Ip): Ip {
+    for (const [host, ipv6] of this.ipv6Addresses) if (ipv6 === ip) return host;
+    return ip;
+  }
+
   /** Sends a datagram as a UDP socket would. Returns the send failure, or null on success. */
   sendDatagram(fromIp: Ip, { bytes, way, df, connId }: SentDatagram): SendFailure | null {
-    const packetBytes = bytes.length + OUTER_HEADER_BYTES[4];
+    const { remote } = way;
+    const packetBytes = bytes.length + OUTER_HEADER_BYTES[remote.family];
     if (df && packetBytes > this.systemMtu) {
       return { connId, errno: 90, pathMtuBytes: this.systemMtu };
     }
-    const { remote } = way;
+    if (remote.family === 6) {
+      this.#sendIpv6(fromIp, remote.ip, bytes, df);
+      return null;
+    }
     if (this.publicIps.has(remote.ip)) return null;
     const [ip = remote.ip] = [...this.publicIps].find(([, outer]) => outer === remote.ip) ?? [];
     const to = { ip, port: remote.port };
@@ -125,6 +137,17 @@ export class Underlay {
       const lateMs = random.chance(this.late) ? random.float() * LATE_MS : 0;
       this.#events.at(earliestMs + random.float() * SPREAD_MS + lateMs, arrive);
     }
+  }
+
+  #sendIpv6(host: Ip, toIp: Ip, bytes: Uint8Array, df: boolean): void {
+    const ip = this.ipv6Addresses.get(host);
+    if (ip === undefined || this.blocked.has(`${ip} ${toIp}`)) return;
+    const from = SocketAddress.of({ ip, port: PORT });
+    const packetBytes = bytes.length + OUTER_HEADER_BYTES[6];
+    const extraMs = this.impairments.get(`${ip} ${toIp}`)?.(packetBytes);
+    if (extraMs === null) return;
+    const arrive = () => this.#receivers.get(this.hostOf(toIp))?.(bytes.slice(), from);
+    this.sendPacket(host, packetBytes, df, () => this.#events.after(extraMs ?? 0, arrive));
   }
 
   /**
