@@ -118,7 +118,7 @@ function checkLeftovers(sources: DoctorDataSources): Problem[] {
       ];
 }
 
-/** Counts the connected hosts, with or without a warning, and names those that are away on purpose. */
+/** Counts the connected hosts, even those with a warning, and names the expected absences. */
 function describeHealthyHosts(report: RouterStatusReport): Problem[] {
   if (problemsOf(report).some(({ code }) => code === 'not-a-member')) return [];
   const [, ...others] = assessHostHealth(report);

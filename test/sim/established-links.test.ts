@@ -1,8 +1,8 @@
 /**
  * Checks that a link which is reported as established delivers frames. Two dual-stack routers
- * connect while their threads and sockets stall and their underlay fails at random. Once the faults have ended,
- * a frame counts only if the receiving data plane writes it to the bridge, or if the receiver's
- * kernel tables allow its sender.
+ * connect while their threads and sockets stall and their underlay fails at random. Once the faults
+ * have ended, a frame counts only if the receiving data plane writes it to the bridge, or if the
+ * receiver's kernel tables allow its sender.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
