@@ -23,7 +23,11 @@ import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge, BridgeNetfilter, ExternalPortRestorer, type KernelPort } from './bridge/bridge.js';
 import { MIN_BRIDGE_MTU, MulticastSnooping, PortAliasRestorer } from './bridge/bridge-plan.js';
 import { HostFirewall } from './firewall/host-firewall.js';
-import type { DnsRedirect, RoutedLanSubnets } from './firewall/host-ruleset.js';
+import {
+  type DnsRedirect,
+  listServedNetworks,
+  type RoutedLanSubnets,
+} from './firewall/host-ruleset.js';
 import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity } from './firewall/port-security.js';
 import type { BridgeSnapshot } from './firewall/port-security-rules.js';
@@ -230,7 +234,7 @@ export class HostNetwork {
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
   setLans(lans: RoutedLanSubnets): Promise<void> {
     return this.#queue.run(async () => {
-      this.routes.setServedNetworks(lans);
+      this.routes.setServedNetworks(listServedNetworks(lans));
       await this.#firewall.setLans(lans);
     });
   }

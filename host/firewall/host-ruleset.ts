@@ -11,6 +11,7 @@ import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resou
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import {
   type Cidr,
+  cidrContains,
   type Family,
   type Ip,
   isIpv6,
@@ -85,7 +86,7 @@ export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12',
  * them. IPv4 has no single global prefix, so this is IANA's registry of special-purpose addresses
  * (RFC 6890), except for the documentation ranges, which stand for the Internet.
  */
-export const NON_PUBLIC_NETWORKS = [
+const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
   '0.0.0.0/8',
   '127.0.0.0/8',
@@ -98,6 +99,16 @@ export const NON_PUBLIC_NETWORKS = [
 ];
 export const NON_PUBLIC_SET = `{ ${NON_PUBLIC_NETWORKS.join(', ')} }`;
 export const NO_ROUTED_LAN_SUBNETS: RoutedLanSubnets = { offeredLans: [], reachedLans: [] };
+
+/** Returns the IPv4 networks in which other hosts may reach this host's other addresses. */
+export function listServedNetworks({
+  offeredLans,
+  attachedNetworks = [],
+}: RoutedLanSubnets): Cidr[] {
+  const isPublicIpv4 = ({ address }: Cidr): boolean =>
+    !isIpv6(address) && !NON_PUBLIC_NETWORKS.some((text) => cidrContains(parseCidr(text), address));
+  return [...offeredLans, ...attachedNetworks.filter(isPublicIpv4)];
+}
 
 /**
  * Describes the NAT rule that redirects DNS queries from `clientPort` (normally 53) to `port`, on

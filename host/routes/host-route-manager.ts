@@ -10,16 +10,13 @@ import {
   formatEndpoint,
   getAddressBitLength,
   type Ip,
-  isIpv6,
   networkOf,
-  parseCidr,
   toHostCidr,
 } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
-import { NON_PUBLIC_NETWORKS, type RoutedLanSubnets } from '../firewall/host-ruleset.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import { syncContainerRoutes } from '../linux/policy-routing.js';
@@ -95,11 +92,8 @@ export class HostRouteManager {
   }
 
   /** Records which of this host's other addresses `weave route add` has opened to the overlay. */
-  setServedNetworks({ offeredLans, attachedNetworks = [] }: RoutedLanSubnets): void {
-    const isPublic = ({ address }: Cidr): boolean =>
-      !NON_PUBLIC_NETWORKS.some((network) => cidrContains(parseCidr(network), address));
-    const served = [...offeredLans, ...attachedNetworks.filter(isPublic)];
-    this.#servedNetworks = served.filter(({ address }) => !isIpv6(address));
+  setServedNetworks(networks: readonly Cidr[]): void {
+    this.#servedNetworks = networks;
     this.repair();
   }
 
