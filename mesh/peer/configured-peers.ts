@@ -20,6 +20,8 @@ export interface ResolvedTarget {
   readonly ips: readonly Ip[];
   /** The port to dial, or null to use this router's own port. */
   readonly port: number | null;
+  /** Whether the dialer received this target in a long list, such as a large cluster's nodes. */
+  readonly isInLongList?: boolean;
 }
 
 export interface ConfiguredPeer extends ResolvedTarget {

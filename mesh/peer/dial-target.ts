@@ -51,8 +51,15 @@ export type DialTargetState = 'waiting' | 'attempting' | 'connected' | 'suspende
 
 export class DialTarget {
   state: DialTargetState = 'waiting';
-  /** The peer believed to be at this target, or null if unknown. */
+  /** The peer that a handshake has shown to be at this target, or null if unknown. */
   peer: PeerName | null = null;
+  /** The peer that gossip places at this configured target. Any member can forge that. */
+  claimedPeer: PeerName | null = null;
+  /**
+   * Whether the claimed peer needs no connection. The status then omits this target, because it is
+   * dialled only in case the claim is false.
+   */
+  isProbablyRedundant = false;
   /** The most recently dialled address. */
   lastAddress: string;
   /**

@@ -57,7 +57,8 @@ type Endpoints = readonly (Endpoint & { readonly isObserved: boolean })[];
 /**
  * If more than this many peers are configured, the first connection attempts are spread out over
  * time. Dialling them all at once is unnecessary, because the first few connections usually provide
- * a route to the rest.
+ * a route to the rest. Only in a list this long can gossip make an attempt unnecessary, because all
+ * nodes of a large cluster would otherwise dial each other.
  */
 const MANY_DIRECT_PEERS = 50;
 /**
@@ -226,8 +227,8 @@ export class Dialer {
    */
   readonly #movedPeers = new Map<string, PeerName>();
   /**
-   * Dial targets, keyed by address. The map holds the configured peers, at most
-   * MAX_DISCOVERED_TARGETS discovered addresses, and any former targets that are still connected.
+   * Dial targets, keyed by address. The map holds the configured peers, at most twice
+   * MAX_DISCOVERED_TARGETS discovered targets, and any former targets that are still connected.
    */
   readonly #targets = new Map<string, DialTarget>();
   /**
@@ -248,6 +249,11 @@ export class Dialer {
    * found in the last topology scan.
    */
   #discoveredPeerByAddress: ReadonlyMap<string, PeerName> = new Map();
+  /**
+   * The discovered addresses that come only from unsigned links, and not from a peer's signed list,
+   * an earlier session or the user. One member can invent thousands, so they delay no other target.
+   */
+  #unverifiedAddresses = new Set<string>();
   /**
    * Whether this router was at its connection limit when it last scanned the topology for peers to
    * dial.
@@ -286,7 +292,8 @@ export class Dialer {
     }
     const given = new Set(items.map(({ text }) => text));
     const before = this.#configuredPeers.targets();
-    for (const item of items) this.#configuredPeers.set(item);
+    const isInLongList = items.length > MANY_DIRECT_PEERS;
+    for (const item of items) this.#configuredPeers.set({ ...item, isInLongList });
     this.#pruneDepartedPeers(before);
     const { connections, connectedPeers, peerState } = this.#meshState();
     const connectedIps = new Set(
@@ -297,6 +304,7 @@ export class Dialer {
       if (target === undefined) continue;
       if (before.has(key) && this.#departedPeers.delete(key)) target.peer = null;
       if (before.has(key)) this.#movedPeers.delete(key);
+      target.claimedPeer = null;
       if (target.isBusy) continue;
       target.tryNow(nowMs);
       target.unusableAddresses.clear();
@@ -434,7 +442,8 @@ export class Dialer {
     if (target !== undefined) {
       target.lastAddress = address;
       this.counters['dial-failures'] += 1;
-      const spreadMs = this.#targets.size * DIAL_BACKOFF_PER_TARGET_MS;
+      const ignored = this.#unverifiedAddresses.has(key) ? 0 : this.#unverifiedAddresses.size;
+      const spreadMs = (this.#targets.size - ignored) * DIAL_BACKOFF_PER_TARGET_MS;
       const usualMs = isSpeculative(key) ? MAX_SPECULATIVE_BACKOFF_MS : MAX_UNREACHABLE_BACKOFF_MS;
       const longestMs = Math.max(
         this.#isInOutage(key, target) ? OUTAGE_REDIAL.backoffMs : usualMs,
@@ -561,14 +570,15 @@ export class Dialer {
     );
     const ordinary = [...this.#targets].filter(([key]) => !isSpeculative(key));
     const statuses = ordinary.map(([key, target]): DialTargetStatus => {
-      const { state, lastError, lastAddress: address } = target;
+      const { lastError, lastAddress: address } = target;
+      const state = isDirect.has(key) && target.isProbablyRedundant ? 'suspended' : target.state;
       const tryAtMs = target.isBusy ? null : target.nextAttemptAtMs;
       const peer =
         this.#peerAt(key) ??
         known.get(key) ??
         this.#discoveredPeerByAddress.get(key) ??
         this.#movedPeers.get(key) ??
-        null;
+        target.claimedPeer;
       const nickname = peer === null ? '' : this.#knownNeighbours.nicknameOf(peer);
       const isInMesh = this.#discoveredPeerByAddress.has(key);
       const shown = { address, peer, nickname, state, direct: isDirect.has(key) };
@@ -631,9 +641,10 @@ export class Dialer {
       if (state === 'attempting' && !direct.has(address)) discoveredAttempts++;
     }
     this.#wakeAtMs = null;
-    // Targets pass the rate limit in the order in which they became due, so that none starves.
+    // Targets pass the limits in the order in which they became due, but unverified ones come last.
+    const rank = (address: string) => Number(this.#unverifiedAddresses.has(address));
     const idle = [...this.#targets].filter(([, target]) => !target.isBusy);
-    idle.sort(([, a], [, b]) => a.nextAttemptAtMs - b.nextAttemptAtMs);
+    idle.sort(([x, a], [y, b]) => rank(x) - rank(y) || a.nextAttemptAtMs - b.nextAttemptAtMs);
     let isRateLimited = false;
     for (const [address, target] of idle) {
       const isDirect = direct.has(address);
@@ -800,6 +811,8 @@ export class Dialer {
     const wanted = new Map<string, number>();
     const { linkSelection } = view;
     const discovered = this.#discoveredAddresses(view, present);
+    const unverified = new Set(discovered.keys());
+    this.#unverifiedAddresses = unverified;
     // Two homes may use the same addresses, so a peer's endpoint can be a neighbour's too.
     const isTaken = (address: string): boolean => {
       const ip = parseEndpointIp(address);
@@ -812,10 +825,12 @@ export class Dialer {
       const known = view.endpoints?.of(peer).length
         ? view.endpoints.usable(peer).map(formatEndpoint)
         : this.#knownNeighbours.addressesOf(peer);
+      for (const address of known) unverified.delete(address);
       // Ordinary targets stay in the list, so that a worse path cannot win by being retried first.
       const addresses = known.filter((address) => !isTaken(address));
       const isOrdinary = (address: string) => wanted.has(this.#configuredPeers.targetOf(address));
-      if (addresses.every(isOrdinary) || wanted.size >= MAX_DISCOVERED_TARGETS) return;
+      if (addresses.every(isOrdinary) || wanted.size - unverified.size >= MAX_DISCOVERED_TARGETS)
+        return;
       wanted.set(
         SPECULATIVE_PREFIX + addresses.join(),
         waitMs + (addresses.some(isOrdinary) ? SPECULATIVE_WAIT_MS : 0),
@@ -828,18 +843,22 @@ export class Dialer {
     const directPeers = this.#configuredPeers.all();
     const count = directPeers.length;
     const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_BACKOFF_PER_TARGET_MS : 0;
-    for (const { target: address, ips, port } of directPeers) {
+    const isRedundant = (peer: PeerName | null): boolean => {
+      if (peer === null) return false;
+      const isWanted = linkSelection.isFullMesh || linkSelection.selectedPeers.has(peer);
+      // A second connection would either replace the first or be refused. A peer that is reachable
+      // through relays is skipped if this router is at its limit or needs no direct connection.
+      return view.connectedPeers.has(peer) || (present.has(peer) && (isFull || !isWanted));
+    };
+    for (const { target: address, ips, port, isInLongList } of directPeers) {
+      unverified.delete(address);
       // Check by peer name rather than by address, because the peer may already be connected at a
       // different address.
       const peer = this.#peerAt(address);
-      // Skip connected peers, because a second connection would either replace the first or be
-      // refused.
-      if (peer !== null && view.connectedPeers.has(peer)) continue;
-      const isWanted =
-        peer === null || linkSelection.isFullMesh || linkSelection.selectedPeers.has(peer);
-      // The peer may already be reachable through relays. In that case, skip it if this router is
-      // at its connection limit or does not need a direct connection to the peer.
-      if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
+      const target = this.#targets.get(address);
+      if (target) target.isProbablyRedundant = peer === null && isRedundant(target.claimedPeer);
+      const trustsGossip = isInLongList || !this.#configuredPeers.isUserAddress(address);
+      if (isRedundant(peer) || (trustsGossip && target?.isProbablyRedundant)) continue;
       // If the user did not specify a TCP port, an inbound connection from that host is sufficient.
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
         continue;
@@ -870,18 +889,21 @@ export class Dialer {
   /**
    * Finds the peers that this router should be connected to but is not, and returns their ordinary
    * targets. Link addresses are used only for peers without a list of endpoints. As a side effect,
-   * this method records which peer is at each user-configured address.
+   * this method records which peer gossip places at each configured address.
    */
   #discoveredAddresses(view: DialerMeshState, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();
     const { linkSelection, localPeer, connectedPeers, endpoints } = view;
-    for (const peer of listMissingPeers(view).slice(0, MAX_DISCOVERED_TARGETS)) {
+    for (const peer of listMissingPeers(view)) {
+      if (found.size >= MAX_DISCOVERED_TARGETS) break;
       const [best] = endpoints?.usable(peer) ?? [];
       if (best?.isObserved && (endpoints?.isPrivatelyLinked(peer) || !isPrivateAddress(best.ip)))
         found.set(this.#configuredPeers.targetOf(formatEndpoint(best)), peer);
     }
     const unidentified = new Set(
-      [...this.#configuredPeers.targets().keys()].filter((key) => this.#peerAt(key) === null),
+      [...this.#configuredPeers.targets().keys()].filter(
+        (key) => !(this.#peerAt(key) ?? this.#targets.get(key)?.claimedPeer),
+      ),
     );
     for (const { name, connections } of view.peers.values()) {
       if (name === localPeer) continue;
@@ -896,7 +918,7 @@ export class Dialer {
         const key = address && this.#configuredPeers.targetOf(address);
         if (key !== null && unidentified.delete(key)) {
           const target = this.#targets.get(key) ?? new DialTarget(key, 0);
-          target.peer = remotePeer;
+          target.claimedPeer = remotePeer;
           this.#targets.set(key, target);
           present.add(remotePeer);
         }
@@ -909,7 +931,7 @@ export class Dialer {
     return found;
   }
 
-  /** Returns the peer believed to be at this address, or null if unknown. */
+  /** Returns the peer that a handshake has shown to be at this address, or null if unknown. */
   #peerAt(address: string): PeerName | null {
     return this.#targets.get(address)?.peer ?? this.#departedPeers.get(address) ?? null;
   }

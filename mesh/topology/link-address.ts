@@ -12,6 +12,8 @@ import {
   type Endpoint,
   formatEndpoint,
   type Ip,
+  ipBytes,
+  ipFromBytes,
   isIpv6,
   isLinkLocal,
   isPrivateAddress,
@@ -82,15 +84,18 @@ export function toDiallableAddress(
 const RESERVED_RANGES = [
   // Unspecified, loopback, multicast and reserved ranges.
   ...['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127', 'ff00::/8'],
-  // The metadata services of Alibaba Cloud, Azure and AWS that are not link-local.
-  ...['100.100.100.200/32', '168.63.129.16/32', 'fd00:ec2::/32'],
+  // The metadata services of Alibaba Cloud, Azure, AWS and Google Cloud that are not link-local.
+  ...['100.100.100.200/32', '168.63.129.16/32', 'fd00:ec2::/32', 'fd20:ce::254/128'],
 ].map(parseCidr);
+/** A NAT64 gateway forwards these addresses to the IPv4 address in their last 32 bits (RFC 6052). */
+const NAT64_RANGE = parseCidr('64:ff9b::/96');
 
 /** Returns whether this host may contact an endpoint that another host has supplied. */
 export function isValidRemote(
-  { ip, port }: Endpoint,
+  { ip: given, port }: Endpoint,
   isOverlayAddress: (ip: Ip) => boolean,
 ): boolean {
+  const ip = cidrContains(NAT64_RANGE, given) ? ipFromBytes(ipBytes(given).subarray(12)) : given;
   const isReserved = RESERVED_RANGES.some((network) => cidrContains(network, ip));
   return port > 0 && !isReserved && !isLinkLocal({ address: ip }) && !isOverlayAddress(ip);
 }

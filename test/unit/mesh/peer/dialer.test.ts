@@ -14,6 +14,7 @@ import {
 } from '../../../../mesh/peer/dial-target.js';
 import {
   Dialer,
+  type DialerMeshState,
   type DialerOptions,
   MAX_CONCURRENT_DISCOVERY_DIALS,
   MAX_DISCOVERED_TARGETS,
@@ -42,6 +43,7 @@ interface World {
   peers: readonly PeerEntry[];
   readonly connectedPeers: Set<PeerName>;
   linkSelection: LinkSelection;
+  endpoints?: NonNullable<DialerMeshState['endpoints']>;
   readonly standings: Map<PeerName, PeerPresence>;
 }
 
@@ -435,15 +437,16 @@ test('the number of dial targets learnt from gossip is limited', () => {
   assert.equal(dials(dialer).length, MAX_CONCURRENT_DISCOVERY_DIALS);
 });
 
-test('at the connection limit, a configured peer is dialled only if no other peer is connected to it', () => {
+test('at the connection limit, a peer in a long list is dialled only if no other peer is connected to it', () => {
   const { dialer, world } = setup({ connLimit: 1 });
   world.connections.push({ remoteAddr: '10.0.0.9:6783', outbound: true });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
-  const direct = ['10.0.0.3', '10.0.1.1'].map((ip) => item(ip, ip));
-  dialer.connect(direct, false, 0);
+  const aliases = Array.from({ length: 50 }, (_, index) => item(`node${index}`, '10.0.0.3'));
+  dialer.connect([...aliases, item('new', '10.0.1.1')], false, 0);
+  dialer.handleTimeout(10_000);
   assert.deepEqual(dials(dialer), ['10.0.1.1:6783 direct']);
   world.connections.pop();
-  dialer.refreshTargets(1000);
+  dialer.refreshTargets(11_000);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
 });
 
@@ -669,7 +672,8 @@ function gossipLinks(world: World, addresses: readonly string[]): void {
 
 const FORBIDDEN_IPS = [
   ...['127.0.0.1', '0.0.0.0', '169.254.169.254', '100.100.100.200', '224.0.0.1', '10.32.0.1'],
-  ...['::1', '::ffff:127.0.0.1', 'fe80::1', 'fd00:ec2::254'],
+  ...['::1', '::ffff:127.0.0.1', 'fe80::1', 'fd00:ec2::254', 'fd20:ce::254'],
+  ...['64:ff9b::a9fe:a9fe', '64:ff9b::7f00:1', '64:ff9b::a20:1'],
 ];
 const withPort = (ip: string, mark = ':') => (ip.includes(':') ? `[${ip}]${mark}80` : `${ip}:80`);
 const ADDRESS_SOURCES: Record<string, (rig: ReturnType<typeof setup>, ips: string[]) => void> = {
@@ -732,3 +736,80 @@ test('a peer that the user configured is dialled at any address, even during a f
   dialer.connect([item('a', '127.0.0.1 169.254.0.1 10.32.0.1', 80)], false, 0);
   assert.deepEqual(dials(dialer), ['127.0.0.1:80,169.254.0.1:80,10.32.0.1:80 direct']);
 });
+
+/** Makes an invented peer report that `peer` is at each of the IP addresses. */
+function claimAddresses(world: World, peer: number, ips: readonly string[]): void {
+  world.peers = ips.map((ip, index) =>
+    entry(100 + index, { connections: linkMap([link(peer, { remoteTcpAddr: `${ip}:6783` })]) }),
+  );
+}
+
+test('a configured address is dialled, without a warning, if gossip places a neighbour there', () => {
+  const { dialer, world } = setup();
+  const key = '192.0.2.3:6783';
+  world.connectedPeers.add(OTHER);
+  claimAddresses(world, OTHER, ['192.0.2.3']);
+  dialer.connect([item('a', '192.0.2.3')], false, 0);
+  assert.deepEqual(dials(dialer), [`${key} direct`]);
+  dialer.handleAttemptFailed(key, REFUSED, 0);
+  assert.equal(stateOf(dialer, key)?.state, 'suspended');
+  dialer.refreshTargets(10_000);
+  assert.deepEqual(dials(dialer), [`${key} direct`]);
+  // A handshake confirms the claim.
+  dialer.handleEnded(key, ENDED, OTHER, 10_000);
+  dialer.refreshTargets(100_000);
+  assert.deepEqual(dials(dialer), []);
+});
+
+test('a configured address is kept if gossip places a peer there that is then removed', () => {
+  const { dialer, world } = setup();
+  claimAddresses(world, 7, ['192.0.2.3']);
+  dialer.connect([item('a', '192.0.2.3')], false, 0);
+  world.peers = [];
+  world.standings.set(7 as PeerName, 'removed');
+  dialer.refreshTargets(1_000);
+  assert.deepEqual(dialer.configuredTargets(), ['a']);
+  assert.equal(stateOf(dialer, '192.0.2.3:6783')?.peer, 7, 'the status explains the silence');
+});
+
+test('gossip saves the dials of a long list, except for an address that is given again alone', () => {
+  const { dialer, world } = setup();
+  const nodes = Array.from({ length: 60 }, (_, index) => `192.0.2.${index + 1}`);
+  world.connectedPeers.add(OTHER);
+  claimAddresses(world, OTHER, nodes);
+  dialer.connect(
+    nodes.map((ip) => item(ip, ip)),
+    true,
+    0,
+  );
+  dialer.refreshTargets(60_000);
+  assert.deepEqual(dials(dialer), []);
+  dialer.connect([item('192.0.2.3', '192.0.2.3')], false, 60_000);
+  dialer.refreshTargets(70_000);
+  assert.deepEqual(dials(dialer), ['192.0.2.3:6783 direct']);
+});
+
+for (const isObserved of [true, false]) {
+  test(`invented peers do not delay a signed ${isObserved ? 'observed' : 'local'} endpoint`, () => {
+    const honest = 9_000 as PeerName;
+    const of = (peer: PeerName) =>
+      peer === honest ? [{ ip: parseIp('192.0.2.9'), port: 6783, isObserved }] : [];
+    const { dialer, world } = setup();
+    world.endpoints = { of, usable: of, isPrivatelyLinked: () => true };
+    const invented = Array.from({ length: MAX_DISCOVERED_TARGETS + 10 }, (_, index) => index);
+    gossipLinks(
+      world,
+      invented.map((index) => `198.51.100.9:${index + 1}`),
+    );
+    world.peers = [...world.peers, ...invented.map((index) => entry(10 + index))];
+    dialer.refreshTargets(0);
+    world.peers = [...world.peers, entry(honest)];
+    dialer.refreshTargets(1_000);
+    dialer.handleAttemptFailed(dials(dialer)[0] ?? '', REFUSED, 1_000);
+    const { target = '', addresses } = dialer.pollAction() ?? {};
+    assert.deepEqual(addresses, ['192.0.2.9:6783']);
+    if (!isObserved) return;
+    for (let i = 0; i < 10; i++) dialer.handleAttemptFailed(target, REFUSED, 1_000);
+    assert.ok(Number(stateOf(dialer, target)?.tryAtMs) < 2 * MAX_UNREACHABLE_BACKOFF_MS);
+  });
+}
