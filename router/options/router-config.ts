@@ -28,6 +28,7 @@ import {
 } from '../../lib/core/option-spec.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
 import {
   buildIpamConfig,
   getIpamConfigWarnings,
@@ -95,6 +96,8 @@ function buildConfig(
     trustedSubnets: Object.freeze(values['trusted-subnets']),
     /** The ciphers allowed for data traffic, in order of preference. The list is never empty. */
     ciphers: Object.freeze(values.cipher),
+    /** The value of `--cipher`, or null if it allows every cipher of this release. */
+    cipherRestriction: values.cipher.length < CIPHERS.length ? values.cipher.join() : null,
     /** The optional data plane features that the user turned off with `--disable`. */
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */

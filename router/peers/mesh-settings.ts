@@ -103,16 +103,17 @@ export function buildHandshakeFeatures({
 /**
  * Serialises the settings, other than the password, that decide whether peers accept this router.
  * The next router compares the result with its own, so keep the format the same across releases.
+ * The default ciphers are left out, because peers could otherwise veto a release that adds one.
  */
 export function formatHandshakeSettings(config: RouterConfig, isEncrypted: boolean): string {
-  const { minProtocolVersion, maxProtocolVersion, host, ciphers } = config;
+  const { minProtocolVersion, maxProtocolVersion, host, cipherRestriction } = config;
   const ranges = buildHandshakeFeatures(config);
   return JSON.stringify([
     isEncrypted,
     minProtocolVersion,
     maxProtocolVersion,
     host,
-    ciphers,
+    cipherRestriction,
     ranges,
   ]);
 }

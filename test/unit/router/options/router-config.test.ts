@@ -17,6 +17,7 @@ import {
   parseStartupAction,
   type StartupAction,
 } from '../../../../router/options/router-config.js';
+import { formatHandshakeSettings } from '../../../../router/peers/mesh-settings.js';
 import { fc } from '../../../support/fast-check.js';
 
 const YAML = '/etc/weave/weave.yaml';
@@ -72,6 +73,7 @@ test('uses the default configuration when no options are given', () => {
     followsHostName: true,
     trustedSubnets: [],
     ciphers: ['aegis-256', 'aes-256-gcm', 'chacha20-poly1305', 'nacl'],
+    cipherRestriction: null,
     disabled: [],
     forceTcp: [],
     fastdp: true,
@@ -643,4 +645,11 @@ test('option parsing never throws on arbitrary arguments or config files', () =>
     }),
     { numRuns: 500 },
   );
+});
+
+test('the saved handshake settings name ciphers only if the user restricted them', () => {
+  const saved = (...args: string[]) => formatHandshakeSettings(loaded(args).config, true);
+  assert.doesNotMatch(saved(), /nacl/);
+  assert.notEqual(saved('--cipher=nacl'), saved());
+  assert.notEqual(saved('--cipher=nacl'), saved('--cipher=aes-256-gcm'));
 });
