@@ -7,7 +7,7 @@
  *
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
-import { type Answer, encode } from 'dns-packet';
+import { type Answer, decode, encode } from 'dns-packet';
 import { type Random, randomIntBelow } from '../lib/core/random.js';
 import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
 import {
@@ -35,10 +35,12 @@ const COPIED_FLAGS = 0x7910;
 const POINTER = Buffer.from([0xc0, DNS_HEADER_BYTES]);
 
 /**
- * The record types that are copied from the response for a CNAME's external target: A, TXT, AAAA,
- * SRV and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
+ * The record types that are copied from the response for a CNAME's external target: A, TXT, AAAA
+ * and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
  */
-const COPIED_TYPES = [1, 16, 28, 33, 65];
+const COPIED_TYPES = [1, 16, 28, 65];
+/** Some servers compress an SRV record's target (RFC 3597 4), so these records are decoded. */
+const SRV_TYPE = 33;
 
 /** The contents of a response. An error response has a response code and no records. */
 export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
@@ -108,11 +110,21 @@ export function appendExternalRecords(
     (name) => RCODES[name] === ((response[3] as number) & 15),
   );
   if (all === null || rcode === undefined) return createDnsErrorResponse('SERVFAIL');
-  const records = all
+  let services: Answer[] = [];
+  try {
+    if (all.some(({ type }) => type === SRV_TYPE)) services = decode(response).answers ?? [];
+  } catch {
+    return createDnsErrorResponse('SERVFAIL');
+  }
+  const copied = all
     .slice(0, response.readUInt16BE(6))
     .filter(({ type }) => COPIED_TYPES.includes(type))
     // `dns-packet` writes the data of an unknown type unchanged.
     .map(({ type, ttl, data }) => ({ owner: target, type: `UNKNOWN_${type}`, ttl, data }));
+  const records = [
+    ...copied,
+    ...services.filter(({ type }) => type === 'SRV').map((each) => ({ ...each, owner: target })),
+  ];
   return { ...content, rcode, records: records as DnsZoneRecord[], authorities: [] };
 }
 
