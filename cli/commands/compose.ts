@@ -108,7 +108,12 @@ function findObstacle(
     );
   if (network.enable_ipv6 || (project.ipv6Networks.includes(name) && mayHaveIpv6Clients))
     return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
+  // The move deletes the network, and a project can name any network as its own.
+  const owner = project.owners.get(name);
+  if (owner && owner !== project.name)
+    return `it belongs to the project ${toSafeWord(owner)}; move that first`;
   if (network.external) return explainExternal(name, project);
+  if (owner === '') return `this project did not create ${name}; declare it as external`;
   const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
   if (option && driver === 'bridge')
     return `Weave Net would ignore its option ${toSafeWord(option[0])}`;

@@ -1,9 +1,11 @@
 /**
  * Reads the Compose project in the working directory through the `docker` command, and writes its
- * override file. The resolved configuration contains secrets, so it is never printed or stored.
+ * override file. The resolved configuration contains secrets, so only its names are printed.
  *
  * This runs as root, and the project's author may be hostile. Names must match a grammar, no file is
- * written through a link, and the project cannot choose the directory that is written to.
+ * written through a link, and the project cannot choose the directory that is written to. Reading is
+ * not confined: Compose opens any file that the project names, and its errors may quote that file.
+ * Only a `.env` that leads out of the project is refused.
  */
 
 import { spawnSync } from 'node:child_process';
@@ -121,11 +123,21 @@ function docker(...args: string[]): string[] {
     },
   });
   if (status === 0) return stdout.split('\n').filter(Boolean);
-  throw fail(`docker ${args[0]} failed: ${stderr?.trim() || 'it did not finish'}`);
+  // A project can choose the text of an error, for example with `${NAME:?text}`.
+  const quoted = JSON.stringify(truncateText(stderr?.trim().replace(/\s+/g, ' ') ?? '', 450));
+  const reason = stderr
+    ? `its message, which may come from the project, was ${quoted}`
+    : 'it did not finish';
+  throw fail(`docker ${args[0]} failed: ${reason}`);
 }
 
 /** @throws {CliCommandError} If the arguments do not describe the project as it was started. */
 export function readProject(givenFiles: string[], envFiles: string[], givenName?: string) {
+  const usesDefaultEnv = envFiles.length === 0 && read('.env') !== '';
+  if (usesDefaultEnv && !realpathSync('.env').startsWith(`${process.cwd()}/`))
+    throw fail(
+      '.env is a link to a file outside the project; if you trust that, add --env-file .env',
+    );
   const options = [...repeat('--env-file', envFiles), ...(givenName ? ['-p', givenName] : [])];
   const query = (files: string[], ...args: string[]) =>
     docker('compose', ...options, ...repeat('-f', files), ...args);
@@ -166,8 +178,14 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
       `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same -p, -f and --env-file options`,
     );
 
-  const drivers = docker('network', 'ls', '--format={{.Name}}\t{{.Driver}}');
+  const mapNetworks = (field: string) =>
+    new Map(
+      docker('network', 'ls', `--format={{.Name}}\t{{${field}}}`).map(
+        (line) => line.split('\t') as [string, string],
+      ),
+    );
   return {
+    name,
     services,
     networks,
     containers,
@@ -175,7 +193,9 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     outsiders: all.filter((each) => !containers.includes(each)),
     enabledServices: query(givenFiles, 'config', '--services').sort(),
     /** The drivers of the existing networks, by name. */
-    drivers: new Map(drivers.map((line) => line.split('\t') as [string, string])),
+    drivers: mapNetworks('.Driver'),
+    /** The project that created each existing network, or an empty string if Compose did not. */
+    owners: mapNetworks('.Label "com.docker.compose.project"'),
     /** The existing networks that have IPv6, even if the Compose file does not say so. */
     ipv6Networks: docker('network', 'ls', '--format={{if eq .IPv6 "true"}}{{.Name}}{{end}}'),
     invocation: { options, files, envFile, isExplicit: !!explicit, isListed: !!listed },

@@ -261,7 +261,8 @@ networks:
   await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
     const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
     const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+/g);
-    await odd('docker network create busy; docker run -d --net=busy --name=guest busybox true');
+    await odd('docker network create --label=com.docker.compose.project=odd busy');
+    await odd('docker run -d --net=busy --name=guest busybox true');
     assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);
     await odd('weave compose second');
     assert.deepEqual(await listWritten(), ['second']);

@@ -1,6 +1,6 @@
 /**
  * Runs `weave compose` in the projects of a hostile author. Docker Compose is real, and the Docker
- * engine is a script that has no containers or networks.
+ * engine is a script that has no containers, and lists networks from the files `drivers` and `owners`.
  *
  * @suite ci
  */
@@ -41,7 +41,9 @@ async function attack(t: TestContext, yaml: string, setUp = ':') {
   const root = mkdtempSync(join(tmpdir(), 'weave-compose-'));
   t.after(() => rmSync(root, { recursive: true }));
   const script = sh`cd ${root}; mkdir bin outside project; cat >project/compose.yaml
-    echo '[ "$1" = compose ] || exit 0; shift; exec docker-compose "$@"' >bin/docker
+    echo 'case $* in *.Driver*) cat ../drivers;; network*.Label*) cat ../owners;; esac' >bin/docker
+    echo '[ "$1" = compose ] || exit 0; shift; exec docker-compose "$@"' >>bin/docker
+    touch drivers owners
     echo 'touch ../outside/git-ran' >bin/git; sed -i '1i#!/bin/sh' bin/*; chmod +x bin/*
     echo A=1 >outside/victim; cp project/compose.yaml outside; cd project; `;
   await runOk(['sh', '-ec', script + setUp], { input: yaml });
@@ -113,4 +115,25 @@ test("new files belong to the project's owner", async (t) => {
   if (!requireRoot(t)) return;
   const { pathOf } = await attack(t, PLAIN, `${OWN_OVERRIDE}; chown 1234 .`);
   for (const name of ['compose.weave.yaml', '.env']) assert.equal(statSync(pathOf(name)).uid, 1234);
+});
+
+test('a .env that leads out of the project is not read', async (t) => {
+  const yaml = withNetwork('a', { name: `n-$\{A}` });
+  const { output } = await attack(t, yaml, 'ln -s ../outside/victim .env');
+  assert.match(output, /^\.env is a link to a file outside the project/);
+});
+
+test('an error that the project wrote is shown as a quotation', async (t) => {
+  const { output } = await attack(t, `services: { app: { image: '$\{X:?a". Run evil}' } }`);
+  assert.match(output, /may come from the project, was "[^"]*a\\". Run evil"$/);
+});
+
+test("the advice deletes only the project's own network", async (t) => {
+  const advise = async (owner: string, external = false) => {
+    const setUp = `printf 'idle\\tbridge\\n' >../drivers; printf 'idle\\t${owner}\\n' >../owners`;
+    return (await attack(t, withNetwork('a', { name: 'idle', external }), setUp)).output;
+  };
+  assert.match(await advise('project'), /docker network rm idle/);
+  assert.match(await advise(''), /did not create idle.*\nNo network can move\.$/);
+  assert.match(await advise('bank', true), /the project bank; move that first\.\nNo network/);
 });
