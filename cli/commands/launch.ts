@@ -179,7 +179,7 @@ async function describeNextSteps(
   if (!context.host.isTerminal || action !== 'started') {
     if (joinCommand !== null) {
       context.printNote(
-        `To add a host, get a secret token from 'weave join-token', and enter it into this command on the new host: ${joinCommand}`,
+        `To add a host, get a secret token from 'weave join-token', and pass it on standard input to this command on the new host: ${joinCommand}`,
       );
     }
     return joinCommand;
