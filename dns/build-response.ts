@@ -7,7 +7,7 @@
  *
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
-import { type Answer, decode, encode } from 'dns-packet';
+import { type Answer, encode } from 'dns-packet';
 import { type Random, randomIntBelow } from '../lib/core/random.js';
 import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
 import {
@@ -35,12 +35,16 @@ const COPIED_FLAGS = 0x7910;
 const POINTER = Buffer.from([0xc0, DNS_HEADER_BYTES]);
 
 /**
- * The record types that are copied from the response for a CNAME's external target: A, TXT, AAAA
- * and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
+ * The record types that are copied from the response for a CNAME's external target: A, TXT, AAAA,
+ * SRV and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
  */
-const COPIED_TYPES = [1, 16, 28, 65];
-/** Some servers compress an SRV record's target (RFC 3597 4), so these records are decoded. */
-const SRV_TYPE = 33;
+const COPIED_TYPES = [1, 16, 28, 33, 65];
+/**
+ * Returns whether a record is an SRV record with a compression pointer, which RFC 2782 forbids. It
+ * is not expanded, because a container's resolver could make following pointers expensive.
+ */
+const isCompressedSrv = ({ type, data }: { type: number; data: Buffer }): boolean =>
+  type === 33 && data.subarray(6).some((byte) => byte >= 0xc0);
 
 /** The contents of a response. An error response has a response code and no records. */
 export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
@@ -109,22 +113,13 @@ export function appendExternalRecords(
   const rcode = (['NOERROR', 'NXDOMAIN'] as const).find(
     (name) => RCODES[name] === ((response[3] as number) & 15),
   );
-  if (all === null || rcode === undefined) return createDnsErrorResponse('SERVFAIL');
-  let services: Answer[] = [];
-  try {
-    if (all.some(({ type }) => type === SRV_TYPE)) services = decode(response).answers ?? [];
-  } catch {
+  if (all === null || rcode === undefined || all.some(isCompressedSrv))
     return createDnsErrorResponse('SERVFAIL');
-  }
-  const copied = all
+  const records = all
     .slice(0, response.readUInt16BE(6))
     .filter(({ type }) => COPIED_TYPES.includes(type))
     // `dns-packet` writes the data of an unknown type unchanged.
     .map(({ type, ttl, data }) => ({ owner: target, type: `UNKNOWN_${type}`, ttl, data }));
-  const records = [
-    ...copied,
-    ...services.filter(({ type }) => type === 'SRV').map((each) => ({ ...each, owner: target })),
-  ];
   return { ...content, rcode, records: records as DnsZoneRecord[], authorities: [] };
 }
 

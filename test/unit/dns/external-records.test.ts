@@ -4,24 +4,20 @@ import { test } from 'node:test';
 import { encode } from 'dns-packet';
 import { appendExternalRecords, createDnsErrorResponse } from '../../../dns/build-response.js';
 
-/** Copies an SRV record for port 80 whose target is a compression pointer to this offset. */
-function copySrvRecord(offset: number) {
+/** Copies an SRV record whose target is given in hex. */
+function copySrvRecord(target: string) {
   const response = Buffer.concat([
     encode({ type: 'response', questions: [{ type: 'SRV', name: 'a.example' }] }),
-    Buffer.from('c00c002100010000003c0008000100020050c0', 'hex'),
-    Buffer.of(offset),
+    Buffer.from('c00c002100010000003c', 'hex'),
+    Buffer.of(0, 6 + target.length / 2),
+    Buffer.from(`00010002c0c0${target}`, 'hex'),
   ]);
   response.writeUInt16BE(1, 6);
-  return appendExternalRecords(createDnsErrorResponse('NOERROR'), 'a.example', response);
+  const content = appendExternalRecords(createDnsErrorResponse('NOERROR'), 'a.example', response);
+  return [content.rcode, content.records.length];
 }
 
-test("an SRV record's compressed target is expanded", () => {
-  assert.deepEqual(
-    copySrvRecord(14).records.map(({ owner, type, data }) => [owner, type, data]),
-    [['a.example', 'SRV', { priority: 1, weight: 2, port: 80, target: 'example' }]],
-  );
-});
-
-test('an SRV record with an invalid pointer gives SERVFAIL', () => {
-  assert.equal(copySrvRecord(200).rcode, 'SERVFAIL');
+test('an SRV record is copied only if its target has no compression pointer', () => {
+  assert.deepEqual(copySrvRecord('016200'), ['NOERROR', 1]);
+  assert.deepEqual(copySrvRecord('0162c00e'), ['SERVFAIL', 0]);
 });
