@@ -3,9 +3,9 @@
  * override file. The resolved configuration contains secrets, so only its names are printed.
  *
  * This runs as root, and the project's author may be hostile. Names must match a grammar, no file is
- * written through a link, and the project cannot choose the directory that is written to. Reading is
- * not confined: Compose opens any file that the project names, and its errors may quote that file.
- * Only a `.env` that leads out of the project is refused.
+ * written through a link, and the project cannot choose the directory that is written to. Reading
+ * is not confined: Compose opens any file that the project names, and its errors may quote that
+ * file. Only a `.env` that leads out of the project is refused.
  */
 
 import { spawnSync } from 'node:child_process';

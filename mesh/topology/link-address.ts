@@ -87,7 +87,7 @@ const RESERVED_RANGES = [
   // The metadata services of Alibaba Cloud, Azure, AWS and Google Cloud that are not link-local.
   ...['100.100.100.200/32', '168.63.129.16/32', 'fd00:ec2::/32', 'fd20:ce::254/128'],
 ].map(parseCidr);
-/** A NAT64 gateway forwards these addresses to the IPv4 address in their last 32 bits (RFC 6052). */
+/** NAT64 forwards these addresses to the IPv4 address in their last 32 bits (RFC 6052). */
 const NAT64_RANGE = parseCidr('64:ff9b::/96');
 
 /** Returns whether this host may contact an endpoint that another host has supplied. */
