@@ -114,8 +114,11 @@ e2e('weave compose', [], async (lab, t) => {
       'compose.yaml': SMALL,
       'compose.override.yaml': SMALL,
     });
-    for (const setUp of ['echo A=1 >../shared; ln -s ../shared .env', 'rm .env; mkdir .env'])
-      assert.match(await git(`${setUp}; weave compose 2>&1`), /-f compose.weave.yaml up/);
+    for (const script of [
+      'echo A=1 >../shared; ln -s ../shared .env; weave compose --env-file .env',
+      'rm .env; mkdir .env; weave compose',
+    ])
+      assert.match(await git(`${script} 2>&1`), /-f compose.weave.yaml up/);
     assert.equal((await git('cat ../shared')).trim(), 'A=1');
   });
 
