@@ -39,6 +39,12 @@ const POINTER = Buffer.from([0xc0, DNS_HEADER_BYTES]);
  * SRV and HTTPS. Their data has no compressed names (RFC 3597 4), so it is valid in any message.
  */
 const COPIED_TYPES = [1, 16, 28, 33, 65];
+/**
+ * Returns whether a record is an SRV record with a compression pointer, which RFC 2782 forbids. It
+ * is not expanded, because a container's resolver could make following pointers expensive.
+ */
+const isCompressedSrv = ({ type, data }: { type: number; data: Buffer }): boolean =>
+  type === 33 && data.subarray(6).some((byte) => byte >= 0xc0);
 
 /** The contents of a response. An error response has a response code and no records. */
 export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
@@ -107,7 +113,8 @@ export function appendExternalRecords(
   const rcode = (['NOERROR', 'NXDOMAIN'] as const).find(
     (name) => RCODES[name] === ((response[3] as number) & 15),
   );
-  if (all === null || rcode === undefined) return createDnsErrorResponse('SERVFAIL');
+  if (all === null || rcode === undefined || all.some(isCompressedSrv))
+    return createDnsErrorResponse('SERVFAIL');
   const records = all
     .slice(0, response.readUInt16BE(6))
     .filter(({ type }) => COPIED_TYPES.includes(type))

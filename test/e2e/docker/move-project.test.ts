@@ -114,8 +114,11 @@ e2e('weave compose', [], async (lab, t) => {
       'compose.yaml': SMALL,
       'compose.override.yaml': SMALL,
     });
-    for (const setUp of ['echo A=1 >../shared; ln -s ../shared .env', 'rm .env; mkdir .env'])
-      assert.match(await git(`${setUp}; weave compose 2>&1`), /-f compose.weave.yaml up/);
+    for (const script of [
+      'echo A=1 >../shared; ln -s ../shared .env; weave compose --env-file .env',
+      'rm .env; mkdir .env; weave compose',
+    ])
+      assert.match(await git(`${script} 2>&1`), /-f compose.weave.yaml up/);
     assert.equal((await git('cat ../shared')).trim(), 'A=1');
   });
 
@@ -261,7 +264,8 @@ networks:
   await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
     const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
     const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+/g);
-    await odd('docker network create busy; docker run -d --net=busy --name=guest busybox true');
+    await odd('docker network create --label=com.docker.compose.project=odd busy');
+    await odd('docker run -d --net=busy --name=guest busybox true');
     assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);
     await odd('weave compose second');
     assert.deepEqual(await listWritten(), ['second']);
