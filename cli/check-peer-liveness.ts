@@ -1,22 +1,32 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
 
-import { LIVENESS_ENDPOINT } from '../lib/api/probe-endpoints.js';
+import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../lib/api/probe-endpoints.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { joinLabels } from '../lib/core/untrusted-text.js';
 import type { CommandContext } from './command-interface.js';
 
 const MAX_NAMED_HOSTS = 5;
 
-/** Asks the router to probe all hosts, and prints a note if the result is inconclusive for some. */
-export async function checkLiveness({
-  router,
-  printNote,
-}: Pick<CommandContext, 'router' | 'printNote'>): Promise<void> {
+/**
+ * Asks the router to probe all hosts, and prints a note if the result is inconclusive for some.
+ * @param withDelivery Whether to check as well that frames pass from bridge to bridge.
+ */
+export async function checkLiveness(
+  { router, printNote }: Pick<CommandContext, 'router' | 'printNote'>,
+  withDelivery = false,
+): Promise<void> {
   try {
-    const { silent } = await router.call(LIVENESS_ENDPOINT, {});
-    if (silent.length === 0) return;
-    const hosts = joinLabels(silent, MAX_NAMED_HOSTS);
-    printNote(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
+    const query = withDelivery ? { delivery: 'true' } : {};
+    const { silent, unchecked = [] } = await router.call(LIVENESS_ENDPOINT, query);
+    if (silent.length > 0) {
+      const hosts = joinLabels(silent, MAX_NAMED_HOSTS);
+      printNote(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
+    }
+    const others = unchecked.filter((host) => !silent.includes(host));
+    if (others.length === 0) return;
+    printNote(
+      `UNCHECKED: delivery to ${joinLabels(others, MAX_NAMED_HOSTS)}; each run tests up to ${MAX_DELIVERY_CHECKS} hosts, which must run Weave Net 3 and reply`,
+    );
   } catch (error) {
     // Weave Net 2 lacks the endpoint. Any other refusal also affects the command's own requests.
     if (!(error instanceof ApiResponseError)) throw error;

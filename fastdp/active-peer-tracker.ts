@@ -5,6 +5,8 @@
  */
 import type { PeerName } from '../lib/core/peer-name.js';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.js';
+import { isDeliveryProbe } from './packet/delivery-probe.js';
+import type { Frame } from './packet/frame.js';
 
 export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;
@@ -25,10 +27,12 @@ export class ActivePeerTracker {
     this.#onActive = onActive;
   }
 
-  noteTraffic(peer: PeerName, nowMs: number): void {
+  /** @param frame The frame, unless it cannot be a probe of the delivery check. */
+  noteTraffic(peer: PeerName, nowMs: number, frame?: Frame): void {
     if (peer === this.#lastPeer && nowMs < this.#lastPeerCachedUntilMs) return;
     let reportedMs = this.#reportedMsByPeer.get(peer);
     if (reportedMs === undefined || nowMs - reportedMs >= PEER_ACTIVITY_REPORT_INTERVAL_MS) {
+      if (frame !== undefined && isDeliveryProbe(frame)) return;
       reportedMs = nowMs;
       this.#reportedMsByPeer.set(peer, nowMs);
       this.#onActive(peer);

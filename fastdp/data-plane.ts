@@ -346,7 +346,11 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  /** Checks immediately whether large packets still reach the neighbour. */
+  suspendUdp(connId: number, durationMs: number, nowMs: number): void {
+    this.#links.suspendUdp(connId, durationMs, nowMs);
+    this.flush(nowMs);
+  }
+
   setEndpoints(connId: number, endpoints: readonly Endpoint[], nowMs: number): void {
     this.#links.setEndpoints(connId, endpoints, nowMs);
   }

@@ -150,6 +150,13 @@ export class LinkSupervisor {
     this.markDirty(link);
   }
 
+  suspendUdp(connId: number, durationMs: number, nowMs: number): void {
+    const link = this.#links.get(connId);
+    if (link === undefined) return;
+    link.lifecycle.suspendUdp(durationMs, nowMs);
+    this.markDirty(link);
+  }
+
   setEndpoints(connId: number, endpoints: readonly Endpoint[], nowMs: number): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;

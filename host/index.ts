@@ -27,6 +27,7 @@ export {
   isWorkloadInterface,
   VXLAN_DEVICE_NAME,
 } from './linux/interface-names.js';
+export { readLink } from './linux/ip-configurator.js';
 export {
   describeLeftoverResources,
   listRemovableHostResources,

@@ -131,6 +131,8 @@ export class Mesh {
    * transport. The callback must arrange for `handlePending` and then `pollAction` to be called.
    */
   onPending: () => void = () => {};
+  /** Called for each `active` event of a transport. */
+  onTraffic: (peer: PeerName, kernelFrames?: number) => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
   readonly endpoints: HostEndpoints;
@@ -790,6 +792,19 @@ export class Mesh {
     this.onPending();
   }
 
+  /**
+   * Moves the frames for a peer to the next path for a while: from VXLAN to sleeve, and from there
+   * to a relay or TCP. A peer that is already relayed gets a new key.
+   */
+  suspendPath(peer: PeerName, durationMs: number, nowMs: number): void {
+    this.#nowMs = nowMs;
+    const connId = this.#sessionTable.byPeer(peer)?.connId;
+    if (connId === undefined || this.nextHops.get(peer) !== peer)
+      this.#relayedPeers.suspendPath(peer, durationMs, nowMs);
+    else this.#transports.suspend(connId, durationMs);
+    this.onPending();
+  }
+
   /** Changes this host's nickname, unless it has a certified host name. */
   rename(nickname: string, nowMs: number): void {
     this.#nowMs = nowMs;
@@ -933,6 +948,7 @@ export class Mesh {
       case 'active':
         this.#relayedPeers.holePuncher?.noteTraffic(event.peer, nowMs);
         this.#neighbours.noteTraffic(event.peer, nowMs);
+        this.onTraffic(event.peer, event.kernelFrames);
         break;
       default:
         event satisfies never;

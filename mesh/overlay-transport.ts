@@ -223,9 +223,10 @@ export type TransportEvent =
     }
   /**
    * Local workloads are exchanging frames with this peer, directly or through relays. The event
-   * repeats every PEER_ACTIVITY_REPORT_INTERVAL_MS while traffic continues.
+   * repeats every PEER_ACTIVITY_REPORT_INTERVAL_MS while traffic continues. The kernel fast path
+   * cannot tell delivery probes from other frames, and so gives the number that it has sent.
    */
-  | { readonly type: 'active'; readonly peer: PeerName }
+  | { readonly type: 'active'; readonly peer: PeerName; readonly kernelFrames?: number }
   /**
    * Frames to or from this peer need an end-to-end key. The event repeats every second until there
    * is one.
@@ -253,7 +254,7 @@ export type TransportEvent =
       readonly mtu: number;
     };
 
-export const PEER_ACTIVITY_REPORT_INTERVAL_MS = 30_000;
+export const PEER_ACTIVITY_REPORT_INTERVAL_MS = 10_000;
 
 export interface OverlayTransport {
   /** The overlay transport's name in the `Overlays` feature, such as `sleeve`. */
@@ -293,6 +294,11 @@ export interface OverlayTransport {
    * that omit this method are stopped instead.
    */
   forceTcp?(connId: number): void;
+  /**
+   * Stops using a connection's UDP path for a while, because it loses frames although it passes the
+   * transport's own probes.
+   */
+  suspend?(connId: number, durationMs: number): void;
   /**
    * Installs a key that the neighbour will start encrypting with soon (peer/session-rekeyer.ts).
    * The overlay transport must respond with `key-ready`. Transports without encryption omit this

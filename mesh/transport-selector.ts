@@ -315,6 +315,12 @@ export class TransportSelector {
     this.#noteKeys(connection);
   }
 
+  /** Suspends the transport in use, so that the connection falls back to the next, or to TCP. */
+  suspend(connId: number, durationMs: number): void {
+    const candidates = this.#connections.get(connId)?.candidates ?? [];
+    selectOverlay(candidates)?.transport.suspend?.(connId, durationMs);
+  }
+
   /** Makes every transport of a connection check that its path still works. */
   testPath(connId: number, isTcpLost?: boolean): void {
     for (const transport of liveTransports(this.#connections.get(connId)))

@@ -71,7 +71,7 @@ async function printStatus(
   context: CommandContext,
 ): Promise<void> {
   const { router, host, isJsonOutput, stdout } = context;
-  await failIfRouterUnreachable(checkLiveness(context));
+  await failIfRouterUnreachable(checkLiveness(context, view === null));
   if (isJsonOutput) {
     stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
     return;

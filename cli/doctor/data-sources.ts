@@ -21,7 +21,7 @@ export function createDoctorDataSources({ host, router, printNote }: CommandCont
     /** Returns the router's report, or null if no router is running. */
     report: async () => {
       if (!(await router.isRunning())) return null;
-      await checkLiveness({ router, printNote });
+      await checkLiveness({ router, printNote }, true);
       return await router.report();
     },
     /** Returns the reason why the router is not ready, or null if it is ready. */

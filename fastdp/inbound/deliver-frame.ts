@@ -71,7 +71,7 @@ export function deliverInboundFrame(
     writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayHavePartialChecksum);
   } else writeToGroup(deps, frame);
   if (isLocalDestination) {
-    deps.activePeers.noteTraffic(source, nowMs);
+    deps.activePeers.noteTraffic(source, nowMs, frame);
     return true;
   }
   if (!isPrivate) forwarder.broadcast(frame, source, from, nowMs);

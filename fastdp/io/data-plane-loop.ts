@@ -464,6 +464,9 @@ export class DataPlaneLoop {
       case 'traffic':
         dataPlane.noteTraffic(command.connId, command.traffic, this.#nowMs);
         return;
+      case 'suspend':
+        dataPlane.suspendUdp(command.connId, command.durationMs, this.#nowMs);
+        return;
       case 'force-tcp':
         dataPlane.forceTcp(command.connId, this.#nowMs);
         return;

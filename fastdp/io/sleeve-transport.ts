@@ -205,6 +205,10 @@ export class SleeveTransport implements OverlayTransport {
     this.#send({ type: 'traffic', connId, traffic });
   }
 
+  suspend(connId: number, durationMs: number): void {
+    this.#send({ type: 'suspend', connId, durationMs });
+  }
+
   forceTcp(connId: number): void {
     this.#send({ type: 'force-tcp', connId });
   }

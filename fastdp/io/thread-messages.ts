@@ -70,6 +70,7 @@ export type DataPlaneCommand =
   | { readonly type: 'use-new-key'; readonly connId: number }
   | { readonly type: 'endpoints'; readonly connId: number; readonly endpoints: readonly Endpoint[] }
   | { readonly type: 'test-path'; readonly connId: number; readonly isTcpLost: boolean }
+  | { readonly type: 'suspend'; readonly connId: number; readonly durationMs: number }
   | { readonly type: 'force-tcp'; readonly connId: number }
   | { readonly type: 'stop'; readonly connId: number }
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }

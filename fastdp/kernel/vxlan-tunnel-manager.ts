@@ -296,6 +296,13 @@ export class VxlanTunnelManager {
     this.#performActions(path, nowMs);
   }
 
+  suspend(connId: number, durationMs: number, nowMs: number): void {
+    const path = this.#paths.get(connId);
+    if (path === undefined) return;
+    path.stateMachine.suspend(durationMs, nowMs);
+    this.#performActions(path, nowMs);
+  }
+
   /**
    * Acknowledges a rekey immediately. The fast path has no keys, but the session waits for an
    * acknowledgement from every transport.

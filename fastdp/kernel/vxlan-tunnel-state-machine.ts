@@ -120,6 +120,8 @@ export class VxlanTunnelStateMachine {
   #lastHeartbeatSentMs = Number.NEGATIVE_INFINITY;
   #lastProbeMs = Number.NEGATIVE_INFINITY;
   #echoSentMs = 0;
+  /** The time until which the peer's heartbeats are ignored, so that neither end uses the path. */
+  #suspendedUntilMs = Number.NEGATIVE_INFINITY;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
   /**
@@ -200,7 +202,7 @@ export class VxlanTunnelStateMachine {
 
   /** Handles a valid heartbeat of `frameBytes` bytes from the peer. */
   handleHeartbeat(remoteIp: Ip, frameBytes: number, isV3Peer: boolean, nowMs: number): void {
-    if (this.#state === 'prepared') return;
+    if (this.#state === 'prepared' || nowMs < this.#suspendedUntilMs) return;
     this.#isV3Peer = isV3Peer;
     if (isV3Peer && this.#handleLivenessProbe(frameBytes, nowMs)) return;
     const previous = this.#inboundHeartbeats;
@@ -244,6 +246,12 @@ export class VxlanTunnelStateMachine {
     this.#reportSilence();
     this.#restartProbing(nowMs);
     this.#stopUsingPath(reason);
+  }
+
+  /** Stops using the path for a while, even though its heartbeats arrive. */
+  suspend(durationMs: number, nowMs: number): void {
+    this.#suspendedUntilMs = nowMs + durationMs;
+    this.giveUp('heartbeats arrive, but other frames do not', nowMs);
   }
 
   /** Handles a control message from the peer. The payload is untrusted. */

@@ -215,6 +215,11 @@ export class LinkLifecycle {
     this.#collectActions(nowMs);
   }
 
+  /** Moves the link's frames to TCP for a while, even though its probes pass over UDP. */
+  suspendUdp(durationMs: number, nowMs: number): void {
+    if (this.#isLive()) this.#tcpFallback?.suspendUdp(durationMs, nowMs);
+  }
+
   /** Moves the link's frames to TCP permanently, and stops probing UDP. */
   forceTcp(nowMs: number): void {
     if (this.#tcpFallback === null || !this.#isLive()) return;

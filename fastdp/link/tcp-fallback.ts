@@ -54,6 +54,8 @@ export class TcpFallback {
   readonly #send: (action: ReachabilityAction) => void;
   #isLocalUdpDown = false;
   #isRemoteUdpDown = false;
+  /** The time until which UDP counts as down although it answers probes, or null. */
+  #suspendedUntilMs: number | null = null;
   #isResponsive = false;
   #fallBackAtMs = Number.POSITIVE_INFINITY;
   #timeoutAtMs = Number.POSITIVE_INFINITY;
@@ -84,6 +86,11 @@ export class TcpFallback {
     this.#fallBackAtMs = Number.POSITIVE_INFINITY;
     this.#isLocalUdpDown = true;
     this.#isResponsive = true;
+  }
+
+  suspendUdp(durationMs: number, nowMs: number): void {
+    this.#suspendedUntilMs = nowMs + durationMs;
+    this.#probe(nowMs);
   }
 
   handleUdpDown(nowMs: number): void {
@@ -134,10 +141,14 @@ export class TcpFallback {
   }
 
   nextTimeoutMs(): number {
-    return Math.min(this.#fallBackAtMs, this.#timeoutAtMs);
+    return Math.min(this.#fallBackAtMs, this.#timeoutAtMs, this.#suspendedUntilMs ?? Infinity);
   }
 
   handleTimeout(nowMs: number): void {
+    if (nowMs >= (this.#suspendedUntilMs ?? Infinity)) {
+      this.#suspendedUntilMs = null;
+      this.#sendState(LinkControlMessageType.tcpReport);
+    }
     if (nowMs >= this.#timeoutAtMs) {
       this.#timeoutAtMs = Number.POSITIVE_INFINITY;
       this.#isResponsive = false;
@@ -153,7 +164,11 @@ export class TcpFallback {
   }
 
   get #isNeeded(): boolean {
-    return this.#isLocalUdpDown || this.#isRemoteUdpDown;
+    return this.#refusesUdp || this.#isRemoteUdpDown;
+  }
+
+  get #refusesUdp(): boolean {
+    return this.#isLocalUdpDown || this.#suspendedUntilMs !== null;
   }
 
   #noteResponse(nowMs: number): void {
@@ -174,6 +189,6 @@ export class TcpFallback {
   }
 
   #sendState(subTag: number): void {
-    this.#send({ type: 'control', subTag, data: Uint8Array.of(this.#isLocalUdpDown ? 1 : 0) });
+    this.#send({ type: 'control', subTag, data: Uint8Array.of(this.#refusesUdp ? 1 : 0) });
   }
 }

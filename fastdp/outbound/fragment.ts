@@ -16,6 +16,7 @@ import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { LinkLifecycle } from '../link/link-lifecycle.js';
 import { checksumAdd, checksumFinish } from '../packet/checksum.js';
 import { copyBytes, readU16, writeU16 } from '../packet/datagram-layout.js';
+import { isDeliveryProbe } from '../packet/delivery-probe.js';
 import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.js';
 
 const MIN_FRAME_BYTES = 60;
@@ -63,7 +64,7 @@ export function chooseMtuAction(
   return MtuAction.nonDf;
 }
 
-/** Returns whether the action drops the frame, or relies on fragments that may not arrive. */
+/** Returns whether the action drops a workload's frame, or relies on fragments that may be lost. */
 export const isLostToMtu = (
   action: MtuAction,
   frame: Frame,
@@ -71,6 +72,7 @@ export const isLostToMtu = (
   path: Pick<LinkLifecycle, 'isKernelFragmentationTrusted'>,
 ): boolean =>
   frame.bytes > mtu + ETHERNET_HEADER_BYTES &&
+  !isDeliveryProbe(frame) &&
   (action === MtuAction.nonDf ? !path.isKernelFragmentationTrusted : action !== MtuAction.fragment);
 
 export interface FragmentSink {

@@ -145,7 +145,7 @@ export class FrameForwarder implements FragmentSink {
       return sent === DropReason.noRoute ? this.#counters.countDrop(sent) : sent;
     }
     target.destination = peer as PeerName;
-    this.#activePeers.noteTraffic(target.destination, nowMs);
+    this.#activePeers.noteTraffic(target.destination, nowMs, frame);
     target.link = this.#routes.plainLink(target.destination);
     if (target.link === null) return this.#seal(target, frame, nowMs);
     return this.sendTo(target, frame);

@@ -1,7 +1,7 @@
 /** Parses ARP (RFC 826) and IPv6 neighbour discovery (RFC 4861 4.3, 4.4) requests and replies. */
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
-import { type Frame, FrameKind } from './frame.js';
+import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.js';
 
 /** An IP address as a map key: an unsigned number for IPv4, or a 16-character string for IPv6. */
 export type IpAddressMapKey = number | string;
@@ -17,7 +17,6 @@ export interface AddressResolutionMessage {
   readonly mac: number;
 }
 
-const ETHERTYPE_ARP = 0x0806;
 const ARP_BYTES = 28;
 /**
  * The first six bytes of every ARP packet for IPv4 over Ethernet: hardware type 1, protocol type

@@ -8,6 +8,7 @@ import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';
 
 export const ETHERTYPE_IPV4 = 0x0800;
+export const ETHERTYPE_ARP = 0x0806;
 export const ETHERTYPE_IPV6 = 0x86dd;
 export const ETHERTYPE_VLAN = 0x8100;
 export const ETHERTYPE_QINQ = 0x88a8;

@@ -11,6 +11,7 @@ import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
 import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.js';
+import { isDeliveryProbe } from './delivery-probe.js';
 import { type Frame, FrameKind } from './frame.js';
 
 /** Maximum size of an ICMP error frame, including two VLAN tags. */
@@ -132,6 +133,8 @@ function writePacketTooBig(
 
 function mayAnswerIpv4(info: Frame, buffer: Uint8Array, ip: number, present: number): boolean {
   if ((readU16(buffer, ip + 6) & 0x1fff) !== 0) return false;
+  // A delivery probe has no unicast addresses, but must learn the path's MTU as a workload does.
+  if (buffer[ip + 9] !== PROTOCOL_ICMP && isDeliveryProbe(info)) return true;
   if (readU32(buffer, ip + 12) === 0) return false;
   // Skip multicast, reserved and broadcast addresses, whose first octet is 224 or higher.
   if ((buffer[ip + 12] as number) >= 224 || (buffer[ip + 16] as number) >= 224) return false;

@@ -22,6 +22,8 @@ export const HOST_STATES = [
   'slow',
   /** Connected, with packet loss. */
   'lossy',
+  /** The routers are connected, but frames do not pass between the bridges. */
+  'undelivered',
   /** The first connection attempt is still in progress. */
   'connecting',
   /**

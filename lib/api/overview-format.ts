@@ -11,6 +11,7 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   relayed: 'relayed',
   slow: 'slow',
   lossy: 'lossy',
+  undelivered: 'no delivery',
   connecting: 'connecting',
   stopped: 'stopped',
   absent: 'absent',

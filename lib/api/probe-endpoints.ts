@@ -44,15 +44,22 @@ export const MAX_PING_BYTES = 65_000;
 
 /**
  * Returns once every host has replied or is known to be unreachable, so that the next report is up
- * to date. That takes one round trip in a healthy network, and at most five seconds.
+ * to date. That takes one round trip in a healthy network, and at most five seconds. With
+ * `delivery=true`, it also checks that frames pass from bridge to bridge, for up to ten seconds.
  */
-export const LIVENESS_ENDPOINT = defineGetEndpoint<LivenessReply>('/liveness', {
+export const LIVENESS_ENDPOINT = defineGetEndpoint<LivenessReply, 'delivery'>('/liveness', {
+  query: ['delivery'],
   timeoutMs: 15_000,
 });
+
+/** The most delivery checks that a router runs at a time, and the most that it answers. */
+export const MAX_DELIVERY_CHECKS = 32;
 
 export interface LivenessReply {
   /** The nicknames of the hosts that did not reply, although they still have a route. */
   readonly silent: readonly string[];
+  /** The nicknames of the reachable hosts to which delivery was not checked, if it was asked for. */
+  readonly unchecked?: readonly string[];
 }
 
 // `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them.

@@ -415,6 +415,8 @@ export interface ExtendedStatusReport {
    * is a phrase such as `30% packet loss`.
    */
   readonly avoidedLinks?: readonly { readonly peer: string; readonly reason: string }[];
+  /** The hosts with which the delivery check has failed. */
+  readonly deliveryFailures?: readonly ({ readonly peer: string } & DeliveryFailure)[];
   /** The network's members, or null if the network has no password. */
   readonly members?: MembershipReport | null;
   /** The software version and uptime of each router. Weave Net 2 peers are not listed. */
@@ -578,4 +580,11 @@ export interface ExitNodeReport {
   readonly summary: string | null;
   /** The reachable hosts that offer to be an exit node. */
   readonly offers: readonly { readonly name: string; readonly nickname: string }[];
+}
+
+export interface DeliveryFailure {
+  /** The kind of probe that is lost. TCP is tested only once ARP has passed. */
+  readonly frames: 'arp' | 'tcp';
+  /** Where the probes vanish. `outbound` and `inbound` lie between the two bridges' ports. */
+  readonly stage: 'local-bridge' | 'outbound' | 'inbound' | 'remote-bridge';
 }

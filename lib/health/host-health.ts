@@ -7,6 +7,7 @@ import type { HealthLevel, HostState, LinkSummary } from '../api/network-overvie
 import type {
   ClusterNodeReport,
   ConnectionStatusReport,
+  DeliveryFailure,
   MembershipReport,
   RouterStatusReport,
 } from '../api/status-report.js';
@@ -36,6 +37,7 @@ import {
   CONNECTION_FAILED,
   DIRECT_LINK_ONLY,
   HOST_UNREACHABLE,
+  NOT_DELIVERED,
   OVER_TCP,
   POOR_LINK,
 } from './problems.js';
@@ -131,6 +133,8 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
     if (name === router.Name) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
+    const failure = weaveNet?.deliveryFailures?.find(({ peer }) => peer === name);
+    if (failure !== undefined) return { ...host, ...assessUndelivered(subject, failure) };
     // A connection over TCP has its own diagnosis, which names the port to open.
     const isOverTcp = connection !== null && isConnectionOverTcp(connection);
     if (avoided.has(name) && !isOverTcp) {
@@ -219,6 +223,22 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
       assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
     ),
   ].map((host) => (isAbsentEphemeral(host) ? { ...host, ...ok('absent') } : host));
+}
+
+const DELIVERY_STAGES: Readonly<Record<DeliveryFailure['stage'], string>> = {
+  'local-bridge': "at this host's bridge",
+  outbound: 'on the way to that host',
+  inbound: 'on the way from that host',
+  'remote-bridge': "at that host's bridge",
+};
+
+function assessUndelivered(subject: string, { frames, stage }: DeliveryFailure): HostAssessment {
+  const kind = frames === 'arp' ? 'ARP frames' : 'full-size TCP segments';
+  const text = `connected, but ${kind} are lost ${DELIVERY_STAGES[stage]}`;
+  const fix = stage.endsWith('bridge')
+    ? "on the host with that bridge, run 'weave doctor', and look for a disabled port in 'bridge link', drops in 'tc -s qdisc', and other programs' filters in 'nft list ruleset'"
+    : undefined;
+  return { state: 'undelivered', problem: NOT_DELIVERED.create(subject, text, fix) };
 }
 
 /**

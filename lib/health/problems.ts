@@ -43,6 +43,13 @@ export const CONNECTION_FAILED = defineFault('connection-failed', {
   advice: "run 'weave doctor' on that host",
 });
 
+export const NOT_DELIVERED = defineFault('not-delivered', {
+  meaning:
+    "The routers are connected, but test frames do not pass between the hosts' bridges, so workloads' traffic is lost too.",
+  advice:
+    "run 'weave doctor' on both hosts; if it finds nothing else, look for a filter between them",
+});
+
 export const CONNECTING = defineWarning('connecting', {
   meaning: 'The first attempt to connect to a host has not ended yet.',
   advice: 'wait a few seconds',

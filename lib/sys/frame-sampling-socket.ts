@@ -3,7 +3,7 @@
  * other frames are never copied.
  * Source: packet(7), linux/filter.h (SKF_AD_OFF).
  */
-import { openPacketSocket } from './ethernet/packet-socket.js';
+import { ETH_P_ALL, openPacketSocket } from './ethernet/packet-socket.js';
 import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { NativeMemory } from './native-memory.js';
 import {
@@ -18,7 +18,6 @@ import {
   ClassicBpfOpcode,
 } from './udp/socket-filter.js';
 
-const ETH_P_ALL = 0x0003;
 const ETH_P_IPV4 = 0x0800;
 const ETH_P_IPV6 = 0x86dd;
 /**

@@ -53,6 +53,8 @@ export class RelayedPeerManager {
   #nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
   /** The topology entry of each peer with a direct link, kept if the peer leaves the topology. */
   readonly #linkedPeers = new Map<PeerName, PeerEntry>();
+  /** The time until which a peer gets no direct link. Each call of `suspendPath` prunes the map. */
+  readonly #suspendedUntilMs = new Map<PeerName, number>();
 
   constructor(options: MeshOptions, deps: RelayedPeerManagerDeps) {
     this.#options = options;
@@ -87,6 +89,17 @@ export class RelayedPeerManager {
   /** Updates forwarding after the set of avoided links has changed. */
   handleAvoidedChanged(): void {
     this.#setForwarding();
+  }
+
+  /** Closes a peer's direct link for a while, or renews its key if it has no such link. */
+  suspendPath(peer: PeerName, durationMs: number, nowMs: number): void {
+    for (const [other, untilMs] of this.#suspendedUntilMs) {
+      if (nowMs >= untilMs) this.#suspendedUntilMs.delete(other);
+    }
+    if (this.holePuncher?.isOpen(peer)) {
+      this.#suspendedUntilMs.set(peer, nowMs + durationMs);
+      this.holePuncher.forget(peer);
+    } else this.keyExchange?.requestKey(peer, nowMs);
   }
 
   /** Updates forwarding and direct links after host keys have been added or revoked. */
@@ -146,7 +159,8 @@ export class RelayedPeerManager {
 
   /** Returns false if hole punching is disabled, or if UDP must not be used with this peer. */
   #mayPunchHoleTo(peer: PeerName): boolean {
-    return this.holePuncher !== null && !this.#deps.forcedTcp.includes(peer);
+    const isSuspended = this.#deps.nowMs() < (this.#suspendedUntilMs.get(peer) ?? -Infinity);
+    return this.holePuncher !== null && !isSuspended && !this.#deps.forcedTcp.includes(peer);
   }
 
   #createHolePuncher(): HolePunchManager {

@@ -93,8 +93,12 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
   ];
 }
 
-export const createLivenessRoute = (check: () => Promise<LivenessReply>): Route =>
-  createGetRoute(LIVENESS_ENDPOINT, check, { mayBlock: true });
+export const createLivenessRoute = (
+  check: (withDelivery: boolean) => Promise<LivenessReply>,
+): Route =>
+  createGetRoute(LIVENESS_ENDPOINT, ({ delivery }) => check(delivery === 'true'), {
+    mayBlock: true,
+  });
 
 function pingTarget({ peer, address, bytes }: PingQuery): PingTarget {
   if (address !== undefined && peer === undefined) return { address };

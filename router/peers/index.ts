@@ -3,7 +3,9 @@
 import { createAuthority, findForkWarning } from '../../features/membership/index.js';
 import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
+import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
+import { singleFlight } from '../../lib/core/io/waiting.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -13,6 +15,7 @@ import type { Mesh } from '../../mesh/mesh.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import { RECORD_UNREADABLE } from '../../mesh/problems.js';
 import type { RouterContext } from '../context.js';
+import { startDeliveryCheck } from '../delivery/index.js';
 import { findPeerNameChangeWarning } from './change-identity.js';
 import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
 import { collectNetworkOptions } from './mesh-settings.js';
@@ -43,6 +46,15 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
   const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
   env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
+  const checkDelivery = singleFlight(startDeliveryCheck(context, mesh, dataPlane));
+  const checkHosts = async (withDelivery: boolean): Promise<LivenessReply> => {
+    const [reply, left] = await Promise.all([
+      liveness.check(),
+      withDelivery ? checkDelivery() : [],
+    ]);
+    const unchecked = left.map((peer) => mesh.findPeer(peer)?.nickname || formatPeerName(peer));
+    return { ...reply, unchecked };
+  };
 
   env.health.watch(() => {
     const status = runner.status();
@@ -57,7 +69,7 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   });
 
   context.register({
-    routes: [createLivenessRoute(() => liveness.check())],
+    routes: [createLivenessRoute(checkHosts)],
     registerMetrics: registerPeerMetrics,
     report: () => ({ routers: routerInfo.report() }),
   });

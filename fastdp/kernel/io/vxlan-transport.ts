@@ -17,6 +17,7 @@ import {
   type TransportConnectionParams,
   type TransportEvent,
 } from '../../../mesh/overlay-transport.js';
+import { subtractTraffic } from '../../counters.js';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
 import {
   type FrameCounts,
@@ -77,8 +78,8 @@ export class VxlanTransport implements OverlayTransport {
    * baseline.
    */
   readonly #trafficBaselines = new Map<PeerName, { shortId: number; before: FrameCounts }>();
-  /** Each neighbour's total frame count when this host last checked for activity. */
-  #lastFrameCounts = new Map<PeerName, number>();
+  /** Each neighbour's counters when this host last checked for activity. */
+  #lastFrameCounts = new Map<PeerName, FrameCounts>();
   readonly #activityTimer: NodeJS.Timeout;
   #timer: NodeJS.Timeout | undefined;
   #isClosed = false;
@@ -186,6 +187,10 @@ export class VxlanTransport implements OverlayTransport {
 
   useNewKey(): void {}
 
+  suspend(connId: number, durationMs: number): void {
+    this.#runAndDeliverEvents((nowMs) => this.#tunnels.suspend(connId, durationMs, nowMs));
+  }
+
   setPathMtu(connId: number, pathMtu: number): void {
     this.#runAndDeliverEvents((nowMs) => this.#tunnels.setPathMtu(connId, pathMtu, nowMs));
   }
@@ -267,10 +272,11 @@ export class VxlanTransport implements OverlayTransport {
     this.#lastFrameCounts = new Map();
     this.#runAndDeliverEvents(() => {
       for (const [peer, shortId] of this.#tunnels.neighbourShortIds()) {
-        const { framesSent, framesReceived } = this.#maps.traffic(shortId);
-        const frames = framesSent + framesReceived;
-        this.#lastFrameCounts.set(peer, frames);
-        if (frames !== (before.get(peer) ?? frames)) this.onEvent({ type: 'active', peer });
+        const counts = this.#maps.traffic(shortId);
+        this.#lastFrameCounts.set(peer, counts);
+        const traffic = subtractTraffic(counts, before.get(peer) ?? NO_TRAFFIC);
+        if (traffic !== null)
+          this.onEvent({ type: 'active', peer, kernelFrames: traffic.framesSent });
       }
     });
   }

@@ -1,10 +1,23 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
-import { checkSyscall, libc, sysError } from '../libc.js';
+import { writeSync } from 'node:fs';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
 import { NativeMemory } from '../native-memory.js';
-import { AF_PACKET, createSocket, SOCK_NONBLOCK, SOCK_RAW } from '../socket-options.js';
+import {
+  AF_PACKET,
+  createSocket,
+  SO_ATTACH_FILTER,
+  SOCK_NONBLOCK,
+  SOCK_RAW,
+} from '../socket-options.js';
+import { attachSocketFilter, type ClassicBpfInstruction } from '../udp/socket-filter.js';
 
 const SOCKADDR_LL_BYTES = 20;
 const MAC_BYTES = 6;
+/** The protocol that captures every frame, in both directions. */
+export const ETH_P_ALL = 0x0003;
+const MAX_FRAME_BYTES = 65_535 + 14;
+/** Maximum number of frames per `receive` call, so that a flood cannot block the caller. */
+const MAX_FRAMES = 256;
 
 /**
  * Sends a complete Ethernet frame on an interface.
@@ -57,5 +70,51 @@ export function openPacketSocket(
   } catch (error) {
     libc.close(fd);
     throw error;
+  }
+}
+
+/** A packet socket that captures the frames which its filter accepts. */
+export class PacketSocket {
+  readonly #fd: number;
+  readonly #frame = new NativeMemory(MAX_FRAME_BYTES);
+
+  /** @throws {SysError} `ENODEV` if the interface does not exist. */
+  constructor(interfaceName: string, protocol: number, filter: readonly ClassicBpfInstruction[]) {
+    this.#fd = openPacketSocket(interfaceName, protocol, (fd) =>
+      attachSocketFilter(fd, filter, SO_ATTACH_FILTER),
+    );
+  }
+
+  setFilter(filter: readonly ClassicBpfInstruction[]): void {
+    attachSocketFilter(this.#fd, filter, SO_ATTACH_FILTER);
+  }
+
+  /**
+   * Returns the frames received since the last call.
+   * @throws {SysError} `ENETDOWN` on the first call after the interface has gone down.
+   */
+  receive(): Uint8Array[] {
+    const frames: Uint8Array[] = [];
+    const { bytes } = this.#frame;
+    while (frames.length < MAX_FRAMES) {
+      const length = libc.read(this.#fd, bytes, MAX_FRAME_BYTES);
+      if (length < 0 && errno() === Errno.EAGAIN) break;
+      checkSyscall(length, 'read', 'captured frames');
+      frames.push(bytes.slice(0, length));
+    }
+    return frames;
+  }
+
+  /**
+   * Sends a frame. Unlike `sendFrame`, this does not block for the 15 ms that closing a packet socket
+   * takes.
+   * @throws {Error} `ENXIO` if the interface has been deleted.
+   */
+  send(frame: Uint8Array): void {
+    writeSync(this.#fd, frame);
+  }
+
+  close(): void {
+    libc.close(this.#fd);
   }
 }

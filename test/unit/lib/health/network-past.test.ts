@@ -61,6 +61,7 @@ test('the event log records that a host joined once it has exchanged data, even 
     relayed: true,
     slow: true,
     lossy: true,
+    undelivered: true,
     connecting: false,
     stopped: false,
     absent: false,

@@ -1,0 +1,310 @@
+/**
+ * Decides when to check that frames pass between this host's bridge and another host's, and judges
+ * the outcome. This is a sans-IO state machine.
+ *
+ *   request ──▶ the peer sends the probes that this host lacks, and replies
+ *   reply   ──▶ this host sends the probes that the peer lacks, pauses, and requests again
+ *
+ * A check passes once every probe has arrived in both directions. It fails if some are still missing
+ * after FAIL_MS of rounds that the peer has answered, so a stalled router causes no failure. Each
+ * host reports only what its own check has found.
+ * Source: docs/protocol.md 6.4.
+ */
+import { MAX_DELIVERY_CHECKS } from '../../lib/api/probe-endpoints.js';
+import type { DeliveryFailure } from '../../lib/api/status-report.js';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { type Random, randomIntBelow } from '../../lib/core/random.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.js';
+import {
+  ARP_PROBE,
+  type Bridge,
+  type CheckMessage,
+  decodeCheckMessage,
+  ProbeExchange,
+} from './probe-exchange.js';
+import { buildProbe, type CapturedProbe } from './probe-frames.js';
+
+/** The time between checks of a path that carries traffic, and before its first check. */
+const INTERVAL_MS = 10_000;
+const FIRST_CHECK_MS = 5_000;
+/** The time between checks of a path that has failed. */
+const RECHECK_MS = 2_000;
+/** How long checks continue after a report of traffic. The last follows the last frame. */
+const ACTIVE_MS = PEER_ACTIVITY_REPORT_INTERVAL_MS + INTERVAL_MS;
+/** The pause between rounds is as long as the check has lasted, within these limits. */
+const PAUSE_MS = { min: 2, max: 250 };
+/** A round counts for at most this long, so that a failure takes at least 16 rounds. */
+const MAX_ROUND_MS = 500;
+const SUSPECT_MS = 1_500;
+/** This is longer than a link needs to find a new path or MTU on its own. */
+const FAIL_MS = 8_000;
+const REPLY_TIMEOUT_MS = 1_000;
+const MAX_UNANSWERED = 3;
+const REQUEST_RATE = { capacity: 512, refillMs: 4 } as const;
+/** How long a failed path is left. The time doubles whenever delivery to the host fails again. */
+const SUSPEND_MS = { first: 60_000, max: 3_600_000 };
+
+export interface DeliveryCheckerDeps {
+  readonly random: Random;
+  /** The set of probes to exchange. See `CheckPlan.wanted`. */
+  readonly wanted: () => number;
+  /** Returns whether a host has a route and can answer. */
+  readonly canCheck: (peer: PeerName) => boolean;
+  /** Returns null if frames cannot be sent or captured on the bridge. */
+  readonly openBridge: () => Bridge | null;
+  /** Captures the probes with these IDs from now on, on the bridge and optionally on its port. */
+  readonly listen: (ids: readonly number[], watchesPort: boolean) => void;
+  /** Returns the probes that were captured since the last call. */
+  readonly receive: () => Iterable<readonly [probe: CapturedProbe, isAtPort: boolean]>;
+  readonly sendFrame: (frame: Uint8Array) => void;
+  readonly sendMessage: (peer: PeerName, payload: Uint8Array) => void;
+  readonly testPath: (peer: PeerName) => void;
+  /** Moves the traffic for a host to the next path, if there is one. */
+  readonly suspendPath: (peer: PeerName, durationMs: number) => void;
+  /** Called when delivery starts to fail, and with null when it works again. */
+  readonly onChange: (peer: PeerName, failure: DeliveryFailure | null) => void;
+}
+
+interface RunningCheck {
+  readonly exchange: ProbeExchange;
+  /** The duration of the answered rounds. */
+  waitedMs: number;
+  roundStartedMs: number;
+  /** The number of requests since the last reply. */
+  unanswered: number;
+}
+
+class PeerState {
+  check: RunningCheck | null = null;
+  /** The time of the running check's next request, or else of the next check. */
+  dueMs = Infinity;
+  activeUntilMs = -Infinity;
+  /** The time at which a check last passed or failed. */
+  judgedMs = -Infinity;
+  failure: DeliveryFailure | null = null;
+  suspendMs = SUSPEND_MS.first / 2;
+  /** The number of probes that were sent since the kernel last reported traffic. */
+  probesSent = 0;
+}
+
+export class DeliveryChecker {
+  readonly #deps: DeliveryCheckerDeps;
+  /** There is at most one entry for each host that has a route. */
+  readonly #peers = new Map<PeerName, PeerState>();
+  /** This host's halves of the checks that others run. Holds at most MAX_DELIVERY_CHECKS entries. */
+  readonly #answers = new Map<PeerName, { exchange: ProbeExchange; untilMs: number }>();
+  readonly #requestLimit = new TokenBucket(REQUEST_RATE, 0);
+
+  constructor(deps: DeliveryCheckerDeps) {
+    this.#deps = deps;
+  }
+
+  /** Whether a check is running whose result may differ from what is being reported. */
+  get isBusy(): boolean {
+    return [...this.#peers.values()].some(
+      ({ check, failure }) => check !== null && (failure === null || !check.exchange.isSuspect),
+    );
+  }
+
+  failureOf(peer: PeerName): DeliveryFailure | null {
+    return this.#peers.get(peer)?.failure ?? null;
+  }
+
+  /** Returns whether delivery to a host is failing, or has been confirmed since the given time. */
+  isChecked(peer: PeerName, sinceMs: number): boolean {
+    const state = this.#peers.get(peer);
+    return state !== undefined && (state.failure !== null || state.judgedMs >= sinceMs);
+  }
+
+  /** Starts checks of up to MAX_DELIVERY_CHECKS hosts, preferring those that were checked longest ago. */
+  checkNow(peers: readonly PeerName[], nowMs: number): void {
+    const idle = peers
+      .filter(this.#deps.canCheck)
+      .map((peer) => [peer, this.#stateOf(peer)] as const)
+      .filter(([, { check }]) => check === null)
+      .sort(([, a], [, b]) => a.judgedMs - b.judgedMs || 0);
+    for (const [peer, state] of idle.slice(0, MAX_DELIVERY_CHECKS)) this.#start(peer, state, nowMs);
+  }
+
+  /**
+   * Schedules checks of a host with which workloads exchange frames.
+   * @param kernelFrames The number of frames that the kernel fast path has sent, including probes.
+   */
+  handleTraffic(peer: PeerName, kernelFrames: number | undefined, nowMs: number): void {
+    if (!this.#deps.canCheck(peer)) return;
+    const state = this.#stateOf(peer);
+    if (kernelFrames !== undefined) {
+      const { probesSent } = state;
+      state.probesSent = 0;
+      if (kernelFrames <= probesSent) return;
+    }
+    state.activeUntilMs = nowMs + ACTIVE_MS;
+    if (state.dueMs === Infinity) state.dueMs = nowMs + FIRST_CHECK_MS;
+  }
+
+  /** @throws {DecodeError} If the untrusted payload is malformed. */
+  handleMessage(peer: PeerName, payload: Uint8Array, nowMs: number): void {
+    const message = decodeCheckMessage(payload);
+    if (isMulticastOrBroadcastMac(message.mac as Mac) || !this.#deps.canCheck(peer)) return;
+    if (message.isReply) this.#handleReply(peer, message, nowMs);
+    else if (this.#requestLimit.tryTake(nowMs)) this.#handleRequest(peer, message, nowMs);
+  }
+
+  nextTimeoutMs(): number {
+    let nextMs = Infinity;
+    for (const { dueMs } of this.#peers.values()) nextMs = Math.min(nextMs, dueMs);
+    for (const { untilMs } of this.#answers.values()) nextMs = Math.min(nextMs, untilMs);
+    return nextMs;
+  }
+
+  handleTimeout(nowMs: number): void {
+    for (const [peer, { untilMs }] of this.#answers) {
+      if (nowMs >= untilMs) this.#answers.delete(peer);
+    }
+    for (const [peer, state] of this.#peers) {
+      const { check } = state;
+      // A host without a route is reported as unreachable instead.
+      if (!this.#deps.canCheck(peer)) this.#peers.delete(peer);
+      else if (nowMs < state.dueMs) continue;
+      else if (check === null) {
+        if (!this.#start(peer, state, nowMs)) this.#scheduleNext(state, nowMs);
+      } else if (check.unanswered < MAX_UNANSWERED) this.#request(peer, state, check, nowMs);
+      else this.#scheduleNext(state, nowMs);
+    }
+    this.#listen();
+  }
+
+  #stateOf(peer: PeerName): PeerState {
+    const state = this.#peers.get(peer) ?? new PeerState();
+    this.#peers.set(peer, state);
+    return state;
+  }
+
+  #listRunning(): ProbeExchange[] {
+    return [...this.#peers.values()].flatMap(({ check }) => check?.exchange ?? []);
+  }
+
+  #listExchanges(): ProbeExchange[] {
+    return [...this.#listRunning(), ...[...this.#answers.values()].map(({ exchange }) => exchange)];
+  }
+
+  #listen(): void {
+    const exchanges = this.#listExchanges();
+    this.#deps.listen(
+      exchanges.flatMap(({ plan }) => [plan.arpId, plan.tcpId]),
+      exchanges.some(({ isSuspect }) => isSuspect),
+    );
+  }
+
+  #receive(): void {
+    const exchanges = this.#listExchanges();
+    for (const [probe, isAtPort] of this.#deps.receive()) {
+      for (const exchange of exchanges) exchange.handleProbe(probe, isAtPort);
+    }
+  }
+
+  /** Returns false if the check cannot run now. */
+  #start(peer: PeerName, state: PeerState, nowMs: number): boolean {
+    const { openBridge, random, wanted } = this.#deps;
+    const bridge = this.#listRunning().length < MAX_DELIVERY_CHECKS ? openBridge() : null;
+    if (bridge === null) return false;
+    const createId = (): number => randomIntBelow(random, 2 ** 32);
+    const plan = { arpId: createId(), tcpId: createId(), wanted: wanted() };
+    const exchange = new ProbeExchange(plan, bridge);
+    state.check = { exchange, waitedMs: 0, roundStartedMs: nowMs, unanswered: 0 };
+    this.#listen();
+    this.#request(peer, state, state.check, nowMs);
+    return true;
+  }
+
+  #request(peer: PeerName, state: PeerState, check: RunningCheck, nowMs: number): void {
+    check.unanswered += 1;
+    state.dueMs = nowMs + REPLY_TIMEOUT_MS;
+    this.#receive();
+    this.#deps.sendMessage(peer, check.exchange.encodeMessage(false));
+  }
+
+  #handleRequest(peer: PeerName, request: CheckMessage, nowMs: number): void {
+    let exchange = this.#answers.get(peer)?.exchange;
+    if (exchange?.plan.tcpId !== request.tcpId) {
+      const hasRoom = exchange !== undefined || this.#answers.size < MAX_DELIVERY_CHECKS;
+      const bridge = hasRoom ? this.#deps.openBridge() : null;
+      if (bridge === null) return;
+      exchange = new ProbeExchange(request, bridge);
+    }
+    this.#answers.set(peer, { exchange, untilMs: nowMs + MAX_UNANSWERED * REPLY_TIMEOUT_MS });
+    exchange.isSuspect = request.isSuspect;
+    this.#listen();
+    this.#receive();
+    // The reply must not describe the probes below, which have had no time to leave.
+    const reply = exchange.encodeMessage(true);
+    const state = this.#stateOf(peer);
+    this.#sendProbes(state, exchange, request);
+    this.#deps.sendMessage(peer, reply);
+    // Find out whether this host has the same problem, so that both ends report it.
+    if (request.isSuspect && state.check === null)
+      state.dueMs = Math.min(state.dueMs, Math.max(nowMs, state.judgedMs + RECHECK_MS));
+  }
+
+  #handleReply(peer: PeerName, reply: CheckMessage, nowMs: number): void {
+    const state = this.#stateOf(peer);
+    const { check } = state;
+    if (check?.exchange.plan.tcpId !== reply.tcpId || check.unanswered === 0) return;
+    const { exchange } = check;
+    check.unanswered = 0;
+    check.waitedMs += Math.min(nowMs - check.roundStartedMs, MAX_ROUND_MS);
+    check.roundStartedMs = nowMs;
+    this.#receive();
+    const isDelivered = (exchange.missing | reply.missing) === 0;
+    if (isDelivered || check.waitedMs >= FAIL_MS) {
+      this.#judge(peer, state, isDelivered ? null : diagnose(exchange, reply), nowMs);
+      return;
+    }
+    if (check.waitedMs >= SUSPECT_MS && !exchange.isSuspect) {
+      exchange.isSuspect = true;
+      this.#listen();
+      this.#deps.testPath(peer);
+    }
+    this.#sendProbes(state, exchange, reply);
+    state.dueMs = nowMs + Math.min(Math.max(check.waitedMs, PAUSE_MS.min), PAUSE_MS.max);
+  }
+
+  #sendProbes(state: PeerState, exchange: ProbeExchange, message: CheckMessage): void {
+    for (const probe of exchange.takeProbes(message)) {
+      state.probesSent += 1;
+      this.#deps.sendFrame(buildProbe(probe, exchange.mac, exchange.packetBytes));
+    }
+  }
+
+  #judge(peer: PeerName, state: PeerState, failure: DeliveryFailure | null, nowMs: number): void {
+    const hasChanged = (failure === null) !== (state.failure === null);
+    state.failure = failure;
+    state.judgedMs = nowMs;
+    this.#scheduleNext(state, nowMs);
+    this.#listen();
+    if (hasChanged) this.#deps.onChange(peer, failure);
+    // Another path would end at the same bridges.
+    if (failure?.stage !== 'outbound' && failure?.stage !== 'inbound') return;
+    if (hasChanged) state.suspendMs = Math.min(2 * state.suspendMs, SUSPEND_MS.max);
+    this.#deps.suspendPath(peer, Math.max(state.suspendMs, SUSPEND_MS.first));
+  }
+
+  /** Ends the running check. A failure stands until a later check passes. */
+  #scheduleNext(state: PeerState, nowMs: number): void {
+    state.check = null;
+    if (state.failure !== null) state.dueMs = nowMs + RECHECK_MS;
+    else state.dueMs = nowMs < state.activeUntilMs ? nowMs + INTERVAL_MS : Infinity;
+  }
+}
+
+/** Names the first kind of probe that is missing, and the stage at which it vanishes. */
+function diagnose(exchange: ProbeExchange, reply: CheckMessage): DeliveryFailure {
+  const lacksArp = ((exchange.missing | reply.missing) & ARP_PROBE) !== 0;
+  const frames = lacksArp ? 'arp' : 'tcp';
+  if (exchange.isBridgeAtFault) return { frames, stage: 'local-bridge' };
+  if (reply.isBridgeAtFault) return { frames, stage: 'remote-bridge' };
+  const isOutbound = (lacksArp ? reply.missing & ARP_PROBE : reply.missing) !== 0;
+  return { frames, stage: isOutbound ? 'outbound' : 'inbound' };
+}
