@@ -252,6 +252,7 @@ export class VxlanTunnelStateMachine {
   suspend(durationMs: number, nowMs: number): void {
     this.#suspendedUntilMs = nowMs + durationMs;
     this.giveUp('heartbeats arrive, but other frames do not', nowMs);
+    this.#heartbeatAtMs = this.#suspendedUntilMs;
   }
 
   /** Handles a control message from the peer. The payload is untrusted. */

@@ -25,7 +25,8 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
   Diagnostics: {
     'GET /endpoint': 'Resolves an address, or the name of a host, pod or other workload.',
     'GET /ping': 'Sends one probe to a neighbour or to an overlay address.',
-    'GET /liveness': 'Waits until every host has replied or is known to be unreachable.',
+    'GET /liveness':
+      'Waits until every host has replied or is known to be unreachable, and optionally checks delivery.',
     'POST /packet-filter': "Sends probe packets through this host's firewall.",
     'POST /vms/check': 'Probes the bridge ports of VMs.',
   },

@@ -69,3 +69,12 @@ export async function findCrashedRouters(sandbox: Sandbox, model: Model): Promis
   });
   return (await Promise.all(found)).flat();
 }
+
+/**
+ * Finds failed delivery checks in the logs, including those that ended before a status was read. No
+ * operation stops frames while the routers can still talk, so each is a false alarm or a lost path.
+ */
+export async function findDeliveryFailures(sandbox: Sandbox): Promise<Violation[]> {
+  const { output } = await sandbox.run(`grep -sH 'delivery check failed' "$LAB"/*/log/weave.log`);
+  return output === '' ? [] : [violation('delivery-alarm', 'the logs', output)];
+}

@@ -6,6 +6,7 @@ import {
   checkIdleCpu,
   checkLeftovers,
   findCrashedRouters,
+  findDeliveryFailures,
 } from './final-checks.js';
 import { findStep, type Scenario, type StepReference } from './generator.js';
 import { listMembershipChecks } from './membership-checks.js';
@@ -208,6 +209,7 @@ class ScenarioRun {
       return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);
     };
     const setback = await settle(stages, limitMs, isReported);
+    this.#assertNone(await findDeliveryFailures(this.#sandbox));
     if (!setback?.isFinal) return setback;
     const when = `after ${Math.round(setback.atMs / 1000)} s`;
     throw new ViolationsFound([

@@ -43,6 +43,7 @@ import {
 import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
 import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
+import { decodeCheckMessage } from '../../router/delivery/probe-exchange.js';
 import { PeerLivenessChecker } from '../../router/peers/peer-liveness-checker.js';
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { decodeContainerSummaries } from '../../workloads/containers/container-directory.js';
@@ -169,6 +170,7 @@ const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
   'peer-names': (all) => all.map(({ payload }) => decodePeerNameMessage(payload)),
   liveness: (all) =>
     replay(all, (mesh) => new PeerLivenessChecker(mesh, fake({}), fake({ nowMs: () => 0 }))),
+  delivery: (all) => all.map(({ payload }) => decodeCheckMessage(payload)),
   join: (all) => replay(all, startIssuer),
   direct: (all) => replay(all, startDirectLink),
 };

@@ -90,3 +90,19 @@ test('a path whose heartbeats were acknowledged comes up after a long one-way ou
   path.handleHeartbeat(remoteIp, 1280, true, 120_000);
   assert.equal(path.state, 'in-use');
 });
+
+test('a suspended path ignores heartbeats, and is probed again when the suspension ends', () => {
+  const remoteIp = parseIp('192.0.2.2');
+  const path = new VxlanTunnelStateMachine({ remoteIp, maxFrameBytes: 1280 });
+  const hear = (nowMs: number): string => {
+    path.handleHeartbeat(remoteIp, 1280, true, nowMs);
+    path.handleControl(FastPathControlMessageType.heard, Uint8Array.of(5, 0), nowMs);
+    return path.state;
+  };
+  path.confirm(0);
+  assert.equal(hear(0), 'in-use');
+  path.suspend(60_000, 0);
+  assert.equal(hear(1_000), 'probing');
+  assert.equal(path.nextTimeoutMs(), 60_000);
+  assert.equal(hear(60_000), 'in-use');
+});

@@ -1,0 +1,94 @@
+/**
+ * Tests that a host counts as connected only while workloads' traffic arrives. Each fault leaves the
+ * routers' sessions and their own probes intact.
+ *
+ *   w1 10.40.0.1 ── [h1] ── switch ── [h2] ── 10.40.0.2 w2
+ *
+ * @suite ci
+ */
+import assert from 'node:assert/strict';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import type { Host, RouterOptions } from '../../support/lab/host.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { switchedHosts } from '../../support/lab/topologies.js';
+import type { Workload } from '../../support/lab/workload.js';
+import { waitFor } from '../../support/wait.js';
+
+const DETECTION_MS = 30_000;
+
+async function startHosts(lab: Lab, options: RouterOptions, overlay: string) {
+  const hosts = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  await startMesh(hosts, options);
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
+  await h1.waitOverlay(h2, overlay);
+  await h2.waitOverlay(h1, overlay);
+  await waitFor('the first reply', 5_000, () => w1.reaches(w2.address));
+  return { h1, h2, w1, w2 };
+}
+
+const addFilter = (host: Host, family: string, hook: string, rule: string): void =>
+  host.lab.nft(
+    host.netns,
+    `table ${family} other {\nchain c {\ntype filter hook ${hook} priority -500;\n${rule}\n}\n}`,
+  );
+
+async function faultOf(host: Host): Promise<string | undefined> {
+  const problems = (await host.report()).WeaveNet?.problems ?? [];
+  return problems.find(({ code }) => code === 'not-delivered')?.message;
+}
+
+/** Checks delivery as `weave status` does, and asserts that it was confirmed. */
+async function assertDelivers(host: Host): Promise<void> {
+  const { body } = await host.api('GET', '/liveness?delivery=true');
+  assert.deepEqual(JSON.parse(body), { silent: [], unchecked: [] });
+  assert.equal(await faultOf(host), undefined);
+}
+
+e2e('faults at the bridge are reported at both ends, and others are avoided', [], async (lab) => {
+  const { h1, h2, w1, w2 } = await startHosts(lab, { password: PASSWORD }, 'sleeve');
+
+  // Neither a closed firewall, a reverse path filter nor a narrow path is a fault.
+  addFilter(h2, 'inet', 'prerouting', 'fib saddr . iif oif missing drop');
+  lab.nft(h2.netns, 'add chain inet other f { type filter hook forward priority 0; policy drop; }');
+  lab.ip(h1.netns, ['link set eth0 mtu 1300']);
+  await assertDelivers(h1);
+  lab.nft(h2.netns, 'delete table inet other');
+
+  const argv = ['ping', '-q', '-i', '0.5', w2.address];
+  lab.start(w1.netns, argv, { label: 'traffic' });
+  addFilter(h2, 'bridge', 'prerouting', 'iifname vethwe-tap drop');
+  for (const host of [h1, h2]) {
+    await waitFor('the metric', DETECTION_MS, async () =>
+      /^weave_problems\{code="not-delivered",severity="fault".* 1$/m.test(
+        (await host.api('GET', '/metrics')).body,
+      ),
+    );
+  }
+  assert.equal(await faultOf(h1), "connected, but ARP frames are lost at that host's bridge");
+  assert.equal(await faultOf(h2), "connected, but ARP frames are lost at this host's bridge");
+  assert.match((await h1.weave('status')).stdout, /^FAULT/m);
+  lab.nft(h2.netns, 'delete table bridge other');
+  for (const host of [h1, h2])
+    await waitFor('the end of the fault', 5_000, async () => (await faultOf(host)) === undefined);
+
+  // ARP travels in datagrams without the DF bit.
+  addFilter(h2, 'ip', 'prerouting', 'udp dport 6783 ip frag-off & 0x4000 == 0 drop');
+  lab.ip(w1.netns, ['neigh flush all']);
+  lab.ip(w2.netns, ['neigh flush all']);
+  await waitFor('the fallback to TCP', DETECTION_MS, async () =>
+    (await h1.connections()).some(({ Info }) => Info.includes('over TCP')),
+  );
+  await waitFor('a reply', 5_000, () => w1.reaches(w2.address));
+});
+
+e2e("traffic leaves the kernel fast path if VXLAN's inner TCP is lost", [], async (lab) => {
+  const { h1, h2 } = await startHosts(lab, {}, 'fastdp');
+  await assertDelivers(h1);
+  addFilter(h2, 'ip', 'prerouting', 'udp dport 6784 @th,224,16 0x0800 @th,312,8 6 drop');
+  assert.match((await h1.weave('status')).stdout, /^FAULT/m);
+  await h1.waitOverlay(h2, 'sleeve');
+  await h2.waitOverlay(h1, 'sleeve');
+  await waitFor('the end of the fault', 5_000, async () => (await faultOf(h1)) === undefined);
+  await assertDelivers(h2);
+});

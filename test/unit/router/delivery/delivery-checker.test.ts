@@ -1,0 +1,361 @@
+/** Tests the delivery check between simulated hosts, whose frames and messages a test can lose. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { isDeliveryProbe } from '../../../../fastdp/packet/delivery-probe.js';
+import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
+import {
+  buildIcmpTooBig,
+  MAX_ICMP_ERROR_FRAME_BYTES,
+} from '../../../../fastdp/packet/icmp-too-big.js';
+import { MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.js';
+import { DecodeError } from '../../../../lib/core/errors.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/overlay-transport.js';
+import { DeliveryChecker } from '../../../../router/delivery/delivery-checker.js';
+import {
+  buildProbe,
+  type CapturedProbe,
+  parseProbe,
+} from '../../../../router/delivery/probe-frames.js';
+import { SeededRandom } from '../../../sim/world/seeded-random.js';
+
+const MTU = 1376;
+const A = 1 as PeerName;
+const B = 2 as PeerName;
+const ALL_FLOWS = 0xff;
+
+/** The places at which a frame can be lost, in the order in which it passes them. */
+type Place = 'sending bridge' | 'path' | 'receiving bridge';
+type Loss = (place: Place, from: PeerName, frame: Buffer) => boolean;
+
+const isArp = (frame: Buffer): boolean => frame.readUInt16BE(12) === 0x0806;
+
+interface SimulatedHost {
+  readonly checker: DeliveryChecker;
+  captured: [CapturedProbe, boolean][];
+  ids: readonly number[];
+  watchesPort: boolean;
+  /** The router handles no input before this time. */
+  stalledUntilMs: number;
+  readonly suspensions: number[];
+  alarms: number;
+}
+
+/** Hosts whose bridge's MAC address is their peer name. */
+class Network {
+  nowMs = 0;
+  delayMs = 1;
+  pathMtu = MTU;
+  loses: Loss = () => false;
+  readonly random: SeededRandom;
+  readonly legacy = new Set<PeerName>();
+  readonly frames: Buffer[] = [];
+  messageCount = 0;
+  readonly #hosts = new Map<PeerName, SimulatedHost>();
+  #events: { atMs: number; run: () => void }[] = [];
+
+  constructor({ hosts = 2, wanted = 0b11, seed = 1 } = {}) {
+    this.random = new SeededRandom(seed);
+    for (let name = 1; name <= hosts; name++) this.restart(name as PeerName, wanted);
+  }
+
+  host(name: PeerName): SimulatedHost {
+    return this.#hosts.get(name) as SimulatedHost;
+  }
+
+  restart(name: PeerName, wanted = 0b11): void {
+    const host: SimulatedHost = {
+      captured: [],
+      ids: [],
+      watchesPort: false,
+      stalledUntilMs: 0,
+      suspensions: [],
+      alarms: 0,
+      checker: new DeliveryChecker({
+        random: this.random,
+        wanted: () => wanted,
+        canCheck: (peer) => !this.legacy.has(peer),
+        openBridge: () => ({ mac: name, mtu: MTU }),
+        listen: (ids, watchesPort) => Object.assign(host, { ids, watchesPort }),
+        receive: () => host.captured.splice(0),
+        sendFrame: (frame) => this.#carry(name, Buffer.from(frame)),
+        sendMessage: (peer, payload) => this.#send(name, peer, payload),
+        testPath: () => {},
+        suspendPath: (_peer, durationMs) => host.suspensions.push(durationMs),
+        onChange: (_peer, failure) => {
+          if (failure !== null) host.alarms += 1;
+        },
+      }),
+    };
+    this.#hosts.set(name, host);
+  }
+
+  /** @param withTraffic Whether A's workloads send to B's meanwhile. B's send nothing. */
+  run(durationMs: number, withTraffic = false): void {
+    const endMs = this.nowMs + durationMs;
+    for (let atMs = this.nowMs; withTraffic && atMs < endMs; ) {
+      this.#events.push({ atMs, run: () => this.reportTraffic() });
+      atMs += PEER_ACTIVITY_REPORT_INTERVAL_MS;
+    }
+    const dueMs = ({ checker, stalledUntilMs }: SimulatedHost): number =>
+      Math.max(checker.nextTimeoutMs(), stalledUntilMs);
+    for (;;) {
+      const hosts = [...this.#hosts.values()];
+      const nextMs = Math.min(...this.#events.map(({ atMs }) => atMs), ...hosts.map(dueMs));
+      this.nowMs = Math.max(this.nowMs, Math.min(nextMs, endMs));
+      if (nextMs > endMs) return;
+      // As in Node, timers run before input is read.
+      for (const host of hosts) if (dueMs(host) <= nextMs) host.checker.handleTimeout(this.nowMs);
+      const due = this.#events.filter(({ atMs }) => atMs <= nextMs);
+      this.#events = this.#events.filter(({ atMs }) => atMs > nextMs);
+      for (const { run } of due) run();
+    }
+  }
+
+  reportTraffic(kernelFrames?: number): void {
+    this.host(A).checker.handleTraffic(B, kernelFrames, this.nowMs);
+  }
+
+  checkNow(peers = [B]): void {
+    this.host(A).checker.checkNow(peers, this.nowMs);
+  }
+
+  get failures() {
+    return [this.host(A).checker.failureOf(B), this.host(B).checker.failureOf(A)];
+  }
+
+  get alarms(): number {
+    return this.host(A).alarms + this.host(B).alarms;
+  }
+
+  capture(name: PeerName, frame: Uint8Array, isAtPort: boolean): void {
+    const host = this.host(name);
+    const probe = parseProbe(frame);
+    if (probe !== null && host.ids.includes(probe.id) && (!isAtPort || host.watchesPort))
+      host.captured.push([probe, isAtPort]);
+  }
+
+  #send(from: PeerName, to: PeerName, payload: Uint8Array): void {
+    this.messageCount += 1;
+    const run = (): void => {
+      const { checker, stalledUntilMs } = this.host(to);
+      if (this.nowMs < stalledUntilMs) this.#events.push({ atMs: stalledUntilMs, run });
+      else checker.handleMessage(from, payload, this.nowMs);
+    };
+    this.#events.push({ atMs: this.nowMs + this.delayMs, run });
+  }
+
+  #carry(from: PeerName, frame: Buffer): void {
+    this.frames.push(frame);
+    const parsed = parseFrame(new Frame(), frame, 0, frame.length);
+    assert.ok(isDeliveryProbe(parsed));
+    if (this.loses('sending bridge', from, frame)) return;
+    this.capture(from, frame, true);
+    if (frame.length - 14 > this.pathMtu) {
+      const error = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
+      this.capture(from, error.subarray(0, buildIcmpTooBig(error, parsed, this.pathMtu)), false);
+      return;
+    }
+    if (this.loses('path', from, frame)) return;
+    const to = parsed.destinationMac as PeerName;
+    const run = (): void => {
+      this.capture(to, frame, true);
+      if (!this.loses('receiving bridge', from, frame)) this.capture(to, frame, false);
+    };
+    // The frame arrives after the message that was sent with it.
+    this.#events.push({ atMs: this.nowMs + this.delayMs + 1, run });
+  }
+}
+
+test('a check of a healthy path takes milliseconds, and then the network is silent', () => {
+  const network = new Network();
+  network.run(3_600_000);
+  assert.equal(network.messageCount, 0);
+  network.checkNow();
+  network.run(40);
+  assert.ok(network.host(A).checker.isChecked(B, 3_600_000));
+  assert.ok(!network.host(A).checker.isBusy);
+  const sizes = new Set(network.frames.map((frame) => `${frame[11]} sends ${frame.length}`));
+  assert.deepEqual(sizes, new Set(['1 sends 42', '2 sends 42', '1 sends 1390', '2 sends 1390']));
+  network.run(5_000);
+  for (const name of [A, B]) {
+    assert.equal(network.host(name).checker.nextTimeoutMs(), Infinity);
+    assert.deepEqual(network.host(name).ids, []);
+  }
+});
+
+const FAULTS: Record<string, { loses: Loss; frames: string; stages: [string, string] }> = {
+  'ARP is lost towards B': {
+    loses: (place, from, frame) => place === 'path' && from === A && isArp(frame),
+    frames: 'arp',
+    stages: ['outbound', 'inbound'],
+  },
+  'long frames are lost towards A': {
+    loses: (place, from, frame) => place === 'path' && from === B && frame.length > MTU,
+    frames: 'tcp',
+    stages: ['inbound', 'outbound'],
+  },
+  'TCP is corrupted towards B': {
+    loses: (place, from, frame) => {
+      if (place === 'path' && from === A && !isArp(frame)) frame[900] = 1;
+      return false;
+    },
+    frames: 'tcp',
+    stages: ['outbound', 'inbound'],
+  },
+  "B's bridge drops what it receives": {
+    loses: (place, from) => place === 'receiving bridge' && from === A,
+    frames: 'arp',
+    stages: ['remote-bridge', 'local-bridge'],
+  },
+  "A's bridge port sends nothing": {
+    loses: (place, from) => place === 'sending bridge' && from === A,
+    frames: 'arp',
+    stages: ['local-bridge', 'remote-bridge'],
+  },
+};
+
+for (const [title, { loses, frames, stages }] of Object.entries(FAULTS)) {
+  test(`both ends name the stage within 25 s, until it is repaired, if ${title}`, () => {
+    for (let ageMs = 1; ageMs < 26_000; ageMs += 3_100) {
+      const network = new Network();
+      network.run(ageMs, true);
+      // A fault at the bridge also ends the reports of traffic.
+      network.loses = loses;
+      network.run(25_000);
+      assert.deepEqual(
+        network.failures,
+        stages.map((stage) => ({ frames, stage })),
+      );
+      assert.equal(network.host(A).suspensions.length > 0, !stages[0].endsWith('bridge'));
+      network.run(40_000);
+      assert.equal(network.alarms, 2);
+      network.loses = () => false;
+      network.run(3_000);
+      assert.deepEqual(network.failures, [null, null]);
+      network.run(30_000);
+      assert.equal(network.host(A).checker.nextTimeoutMs(), Infinity);
+    }
+  });
+}
+
+test('one dead flow among several fails the check', () => {
+  const network = new Network({ wanted: ALL_FLOWS });
+  network.loses = (place, _from, frame) =>
+    place === 'path' && !isArp(frame) && frame.readUInt16BE(36) === 5;
+  network.checkNow();
+  network.run(9_000);
+  assert.deepEqual(network.failures[0], { frames: 'tcp', stage: 'outbound' });
+});
+
+test('a path that fails again is left for twice as long', () => {
+  const network = new Network();
+  const { suspensions } = network.host(A);
+  for (let failures = 1; failures <= 3; failures++) {
+    network.loses = (place) => place === 'path' && suspensions.length < failures;
+    network.run(60_000, true);
+  }
+  assert.deepEqual(suspensions, [60_000, 120_000, 240_000]);
+  assert.deepEqual(network.failures, [null, null]);
+});
+
+test('a narrow path raises no alarm, because the probes shrink to its MTU', () => {
+  const network = new Network();
+  network.pathMtu = 1200;
+  network.checkNow();
+  network.run(100);
+  assert.ok(network.host(A).checker.isChecked(B, 0));
+  assert.deepEqual(network.failures, [null, null]);
+  assert.equal(network.frames.at(-1)?.length, 1214);
+});
+
+test('loss, delay, short outages, stalls and restarts raise no alarm', () => {
+  for (let seed = 1; seed <= 4; seed++) {
+    const network = new Network({ seed, wanted: ALL_FLOWS });
+    const { random } = network;
+    for (let step = 0; step < 50; step++) {
+      network.delayMs = random.float() < 0.5 ? 1 : 300;
+      const outageEndsMs = network.nowMs + 3_000 * random.float();
+      network.loses = (place) =>
+        place === 'path' && (network.nowMs < outageEndsMs || random.float() < 0.33);
+      network.run(10_000 + 10_000 * random.float(), true);
+      assert.equal(network.alarms, 0, `seed ${seed}, step ${step}`);
+      const victim = random.float() < 0.5 ? A : B;
+      if (random.float() < 0.3) network.restart(victim, ALL_FLOWS);
+      else network.host(victim).stalledUntilMs = network.nowMs + 20_000 * random.float();
+    }
+    assert.ok(network.frames.length > 100);
+  }
+});
+
+test('a host that does not reply, or cannot, stays unchecked', () => {
+  const network = new Network({ hosts: 3 });
+  const legacy = 3 as PeerName;
+  network.legacy.add(legacy);
+  network.host(B).stalledUntilMs = 60_000;
+  network.checkNow([B, legacy]);
+  network.run(3_500);
+  const { checker } = network.host(A);
+  assert.ok(!checker.isBusy && !checker.isChecked(B, 0) && !checker.isChecked(legacy, 0));
+  assert.equal(network.alarms, 0);
+});
+
+test('a failure stands while the other router does not reply', () => {
+  const network = new Network();
+  network.loses = (place) => place === 'path';
+  network.run(20_000, true);
+  network.host(B).stalledUntilMs = 100_000;
+  network.run(60_000);
+  assert.notEqual(network.failures[0], null);
+});
+
+test('a large network is checked a bounded number of hosts at a time, in rotation', () => {
+  const network = new Network({ hosts: 2 * MAX_DELIVERY_CHECKS + 1 });
+  const peers = Array.from({ length: 2 * MAX_DELIVERY_CHECKS }, (_, i) => (i + 2) as PeerName);
+  for (const expected of [MAX_DELIVERY_CHECKS, 2 * MAX_DELIVERY_CHECKS]) {
+    network.checkNow(peers);
+    network.run(1_000);
+    const checked = peers.filter((peer) => network.host(A).checker.isChecked(peer, 0));
+    assert.equal(checked.length, expected);
+  }
+});
+
+test("the probes that the kernel counts do not keep an idle path's checks running", () => {
+  const network = new Network({ wanted: ALL_FLOWS });
+  network.reportTraffic(1);
+  for (let report = 0; report < 10; report++) {
+    network.run(PEER_ACTIVITY_REPORT_INTERVAL_MS);
+    network.reportTraffic(network.frames.splice(0).filter((frame) => frame[11] === A).length);
+  }
+  assert.ok(network.host(A).checker.isChecked(B, 0));
+  assert.equal(network.host(A).checker.nextTimeoutMs(), Infinity);
+});
+
+test('a workload that has seen the flooded ARP probe cannot stand in for the TCP probe', () => {
+  const network = new Network();
+  network.loses = (place, from, frame) => {
+    if (place !== 'path' || !isArp(frame)) return place === 'path';
+    const destination = from === A ? B : A;
+    const forged = buildProbe({ destination, id: frame.readUInt32BE(38), index: 1 }, from, MTU);
+    network.capture(destination, forged, false);
+    return false;
+  };
+  network.run(25_000, true);
+  assert.deepEqual(
+    network.failures.map((failure) => failure?.frames),
+    ['tcp', 'tcp'],
+  );
+});
+
+test("a peer's requests cause a bounded number of frames, no broadcast and no alarm", () => {
+  const network = new Network();
+  const { checker } = network.host(A);
+  const request = (mac: string): Buffer => Buffer.from(`060000000100000002ffff${mac}`, 'hex');
+  checker.handleMessage(B, request('ffffffffffff'), 0);
+  assert.equal(network.frames.length, 0);
+  assert.throws(() => checker.handleMessage(B, request('00'), 0), DecodeError);
+  for (let i = 0; i < 5_000; i++) checker.handleMessage(B, request('000000000002'), 0);
+  assert.ok(network.frames.length <= 512);
+  network.run(60_000);
+  assert.equal(network.alarms, 0);
+});
