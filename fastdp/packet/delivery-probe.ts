@@ -13,12 +13,7 @@ export const PROBE_ARP_OPERATION = 24;
 
 /** Returns whether a frame is a probe, or an ICMP error about one. */
 export function isDeliveryProbe({ kind, buffer, offset }: Frame): boolean {
-  if (kind === FrameKind.ipv4) {
-    return (
-      readU32(buffer, offset + 26) >>> 0 === PROBE_ADDRESS ||
-      readU32(buffer, offset + 30) >>> 0 === PROBE_ADDRESS
-    );
-  }
+  if (kind === FrameKind.ipv4) return readU32(buffer, offset + 30) >>> 0 === PROBE_ADDRESS;
   return (
     readU16(buffer, offset + 12) === ETHERTYPE_ARP &&
     readU16(buffer, offset + 20) === PROBE_ARP_OPERATION

@@ -93,6 +93,8 @@ function writeFragNeeded(
   writeU16(out, at + 10, 0);
   copyBytes(buffer, ip + 16, out, at + 12, 4);
   copyBytes(buffer, ip + 12, out, at + 16, 4);
+  // A delivery probe's addresses pass reverse path filters only in their original order.
+  if (isDeliveryProbe(info)) copyBytes(buffer, ip + 12, out, at + 12, 8);
   writeU16(out, at + 10, checksumFinish(checksumAdd(0, out, at, 20)));
   out[icmp] = 3;
   out[icmp + 1] = 4;

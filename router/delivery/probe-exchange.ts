@@ -8,8 +8,8 @@ import type { CapturedProbe, Probe } from './probe-frames.js';
 
 /** The bit of the ARP probe in a set of probes. The other seven bits are TCP flows. */
 export const ARP_PROBE = 1;
-/** The lowest MTU that an ICMP error can set. No path carries less. */
-const MIN_PACKET_BYTES = 256;
+/** The lowest MTU that an ICMP error can set, which is the minimum of IPv4. */
+const MIN_PACKET_BYTES = 68;
 const Flag = { reply: 1, suspect: 2, bridgeAtFault: 4 } as const;
 
 /** What the host that starts a check chooses. */

@@ -49,11 +49,16 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
   const { h1, h2, w1, w2 } = await startHosts(lab, { password: PASSWORD }, 'sleeve');
 
   // Neither a closed firewall, a reverse path filter nor a narrow path is a fault.
-  addFilter(h2, 'inet', 'prerouting', 'fib saddr . iif oif missing drop');
-  lab.nft(h2.netns, 'add chain inet other f { type filter hook forward priority 0; policy drop; }');
-  lab.ip(h1.netns, ['link set eth0 mtu 1300']);
+  for (const host of [h1, h2]) {
+    addFilter(host, 'inet', 'prerouting', 'fib saddr . iif oif missing drop');
+    lab.nft(
+      host.netns,
+      'add chain inet other f { type filter hook forward priority 0; policy drop; }',
+    );
+    lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 1', 'link set eth0 mtu 1300']);
+  }
   await assertDelivers(h1);
-  lab.nft(h2.netns, 'delete table inet other');
+  for (const host of [h1, h2]) lab.nft(host.netns, 'delete table inet other');
 
   const argv = ['ping', '-q', '-i', '0.5', w2.address];
   lab.start(w1.netns, argv, { label: 'traffic' });

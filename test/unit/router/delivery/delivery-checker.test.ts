@@ -261,12 +261,12 @@ test('a path that fails again is left for twice as long', () => {
 
 test('a narrow path raises no alarm, because the probes shrink to its MTU', () => {
   const network = new Network();
-  network.pathMtu = 1200;
+  network.pathMtu = 200;
   network.checkNow();
   network.run(100);
   assert.ok(network.host(A).checker.isChecked(B, 0));
   assert.deepEqual(network.failures, [null, null]);
-  assert.equal(network.frames.at(-1)?.length, 1214);
+  assert.equal(network.frames.at(-1)?.length, 214);
 });
 
 test('loss, delay, short outages, stalls and restarts raise no alarm', () => {
