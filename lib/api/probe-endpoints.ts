@@ -58,7 +58,7 @@ export const MAX_DELIVERY_CHECKS = 32;
 export interface LivenessReply {
   /** The nicknames of the hosts that did not reply, although they still have a route. */
   readonly silent: readonly string[];
-  /** The nicknames of the reachable hosts to which delivery was not checked, if it was asked for. */
+  /** The nicknames of the hosts to which a requested delivery check gave no result. */
   readonly unchecked?: readonly string[];
 }
 

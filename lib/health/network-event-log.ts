@@ -41,7 +41,7 @@ const STATE_TEXTS: Partial<Record<LoggedState, string>> = {
   relayed: 'is relayed through other hosts',
   slow: 'became slow',
   lossy: 'started losing packets',
-  undelivered: 'failed the delivery check',
+  undelivered: 'stopped exchanging frames',
   stopped: 'was stopped',
   absent: 'is absent',
   unreachable: 'became unreachable',

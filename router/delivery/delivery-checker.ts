@@ -5,7 +5,7 @@
  *   request ──▶ the peer sends the probes that this host lacks, and replies
  *   reply   ──▶ this host sends the probes that the peer lacks, pauses, and requests again
  *
- * A check passes once every probe has arrived in both directions. It fails if some are still missing
+ * A check passes once every probe has arrived in both directions. It fails if some are missing
  * after FAIL_MS of rounds that the peer has answered, so a stalled router causes no failure. Each
  * host reports only what its own check has found.
  * Source: docs/protocol.md 6.4.

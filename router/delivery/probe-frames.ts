@@ -1,7 +1,7 @@
 /**
- * Builds and parses the frames of the delivery check. No network stack accepts them: ARP ignores the
- * operation, and TCP ignores a multicast destination. The source address 0.0.0.0 passes reverse path
- * filters, even on a host without an overlay address.
+ * Builds and parses the frames of the delivery check. No network stack accepts them: ARP ignores
+ * the operation, and TCP ignores a multicast destination. The source address 0.0.0.0 passes reverse
+ * path filters, even on a host without an overlay address.
  * Source: docs/protocol.md 6.4.
  */
 import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
