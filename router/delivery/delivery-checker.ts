@@ -118,7 +118,7 @@ export class DeliveryChecker {
     return state !== undefined && (state.failure !== null || state.judgedMs >= sinceMs);
   }
 
-  /** Starts checks of up to MAX_DELIVERY_CHECKS hosts, preferring those that were checked longest ago. */
+  /** Starts checks of up to MAX_DELIVERY_CHECKS hosts, least recently checked first. */
   checkNow(peers: readonly PeerName[], nowMs: number): void {
     const idle = peers
       .filter(this.#deps.canCheck)
