@@ -8,7 +8,7 @@ import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
 import { isEstablished, listConnections } from '../lib/health/list-connections.js';
 import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
-import type { CommandContext } from './command-interface.js';
+import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.js';
 
 const POLL_MS = 200;
@@ -51,6 +51,25 @@ export async function waitForFirstPeerConnection(
       );
       const lines = problems.flatMap((problem) => formatProblemLines(problem));
       return lines.join('\n') || 'no other host has connected';
+    }
+    await host.sleep(POLL_MS);
+  }
+}
+
+/** How long `weave join` waits for this host's overlay address. */
+const ADDRESS_TIMEOUT_MS = 30_000;
+
+/**
+ * Waits until this host has its overlay address, unless it is not going to get one.
+ * @throws {CliCommandError} If the address is still pending after the timeout.
+ */
+export async function waitForOverlayAddress({ router, host }: CommandContext): Promise<void> {
+  const deadlineMs = host.nowMs() + ADDRESS_TIMEOUT_MS;
+  while ((await router.report()).WeaveNet?.ownAddress?.isPending) {
+    if (host.nowMs() > deadlineMs) {
+      const text =
+        "this host has joined the network, but has no overlay address yet; run 'weave ipam check' to find out why";
+      throw new CliCommandError(text, EXIT_CODES.timeout);
     }
     await host.sleep(POLL_MS);
   }

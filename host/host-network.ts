@@ -5,6 +5,7 @@
  * reach each other.
  * Source: docs/weave-net-2/host-network.md.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import {
   ALLOW_RULES_NFT_TABLE,
@@ -13,6 +14,7 @@ import {
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
+import { deferFirewallError } from '../lib/core/io/commit-barrier.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { type Mac, parseMac } from '../lib/core/mac.js';
@@ -216,7 +218,7 @@ export class HostNetwork {
   hide(cidr: string): Promise<boolean> {
     return this.#queue.run(async () => {
       const changed = this.#exposures.hide(cidr);
-      await this.#firewall.apply();
+      await this.#firewall.apply().catch(deferFirewallError);
       this.routes.check();
       return changed;
     });

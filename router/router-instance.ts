@@ -110,7 +110,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
   const docker = await startDocker(context, context.linger);
   const rules = startRules({ ...context, lans: gateway.lans, docker }, enforcement);
-  context.register({ routes: createGatewayRoutes(gateway, rules) });
+  context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, { rules });
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).

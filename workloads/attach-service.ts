@@ -85,7 +85,7 @@ export class AttachService {
     addresses: readonly string[],
     options: AttachOptions,
   ): Promise<AddressesReply> {
-    const { workloads, workloadStore, names: dns, hostDeps } = this.#context;
+    const { workloads, names: dns, hostDeps } = this.#context;
     for (const name of options.names ?? []) dns?.assertNotReserved(name);
     const { id, cidrs, changed } = await this.#addressAssigner.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
@@ -108,8 +108,6 @@ export class AttachService {
       hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
       names ?? [],
     );
-    // Flush before returning, so that the attachment survives a router crash.
-    await workloadStore.flush();
     return { changed: changed || hasNewSpec || hasNewNames === true, addresses: cidrs };
   }
 
@@ -166,7 +164,6 @@ export class AttachService {
       if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
     await this.reconciler.check();
-    await Promise.all([this.#context.workloadStore.flush(), this.#context.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway === null) {
       const problem = describeMissingGateway(target, addresses.map(formatCidr));
@@ -190,7 +187,7 @@ export class AttachService {
 
   async #detach(target: string, addresses: readonly string[]): Promise<AddressesReply> {
     const { id, cidrs, changed, kept } = await this.#addressAssigner.detach(target, addresses);
-    const { workloads, workloadStore, names } = this.#context;
+    const { workloads, names } = this.#context;
     // A container that could not be reattached after a restart has its addresses only in its spec.
     const pending = (workloads.registry.getSpec(id)?.cidrs ?? []).filter((cidr) =>
       addresses.length === 0 ? kept.length === 0 : listExactCidrs(addresses).includes(cidr),
@@ -204,7 +201,6 @@ export class AttachService {
     workloads.detach(id, removed, isLast);
     names?.handleWorkloadDetached(id, removed);
     await this.reconciler.check();
-    await workloadStore.flush();
     // As in the reply to `attach`, an IPv4 address also stands for its derived IPv6 address.
     const implied = this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
     const others = pending.filter((cidr) => !cidr.startsWith('net:') && !implied.includes(cidr));
@@ -266,7 +262,6 @@ export class AttachService {
     const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
     await this.#context.names?.handleExposureChanged([]);
     await this.reconciler.check();
-    await this.#context.store.flush();
     return { changed, addresses: cidrs };
   }
 
@@ -301,7 +296,6 @@ export class AttachService {
       hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );
     const problem = await this.reconciler.check();
-    await this.#context.store.flush();
     return {
       changed,
       addresses: hidden,

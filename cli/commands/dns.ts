@@ -144,6 +144,19 @@ export async function assertDnsEnabled(option: string, { router }: CommandContex
   }
 }
 
+/**
+ * Makes a change for each record, and returns whether any was needed. A failure does not skip the
+ * other records, because each change may close access.
+ */
+async function changeEach(
+  records: readonly ContainerDnsRecord[],
+  change: (record: ContainerDnsRecord) => Promise<boolean>,
+): Promise<boolean> {
+  const changes = records.map(change);
+  await Promise.allSettled(changes);
+  return (await Promise.all(changes)).includes(true);
+}
+
 export const dnsAdd = defineChangeCommand({
   command: 'dns-add [ARGUMENTS..]',
   describe: 'add an address, CNAME or SRV record to DNS',
@@ -155,9 +168,9 @@ export const dnsAdd = defineChangeCommand({
     const recordArgs = readRecordArgs(args);
     const records = await buildRecords(recordArgs, context);
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
-    let changed = false;
-    for (const record of records)
-      if (await context.router.addDnsRecord(record, { checkAlive })) changed = true;
+    const changed = await changeEach(records, (record) =>
+      context.router.addDnsRecord(record, { checkAlive }),
+    );
     return { changed, text: '', fields: {} };
   },
 });
@@ -170,9 +183,8 @@ export const dnsRemove = defineChangeCommand({
   resultFields: [],
   async handler(args) {
     const { context } = args;
-    let changed = false;
-    for (const record of await buildRecords(readRecordArgs(args), context))
-      if (await context.router.removeDnsRecord(record)) changed = true;
+    const records = await buildRecords(readRecordArgs(args), context);
+    const changed = await changeEach(records, (record) => context.router.removeDnsRecord(record));
     return { changed, text: '', fields: {} };
   },
 });

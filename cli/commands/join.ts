@@ -26,7 +26,11 @@ import {
 } from '../../lib/core/peer-target-address.js';
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { waitAndDescribeOverlayAddress, warnIfUnjoinable } from '../after-launch.js';
+import {
+  waitAndDescribeOverlayAddress,
+  waitForOverlayAddress,
+  warnIfUnjoinable,
+} from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import {
   assertRoot,
@@ -274,6 +278,8 @@ export const join = defineChangeCommand({
     const { admittedAt, hasLaunched } = await joinNetwork(plan, { ...context, env });
     const changed = admittedAt !== null || hasLaunched;
     const { Router: router, WeaveNet: extras } = await context.router.report();
+    const connected = (router.Connections ?? []).some(({ State }) => State === 'established');
+    if (connected) await waitForOverlayAddress(context);
     const notes = changed ? [] : ['This host has already joined the network; nothing was changed.'];
     if (admittedAt !== null) {
       notes.push(...explainNameSuffix(router));
@@ -290,7 +296,7 @@ export const join = defineChangeCommand({
       role: extras?.members?.role ?? null,
       name: router.Name,
       nickname: router.NickName,
-      connected: (router.Connections ?? []).some(({ State }) => State === 'established'),
+      connected,
     };
     return { changed, text: '', fields, notes };
   },

@@ -109,6 +109,6 @@ export class ContainerReconnector {
 
   async #save(): Promise<void> {
     this.#context.saved.markDirty();
-    await this.#context.saved.waitUntilSaved();
+    await this.#context.saved.flush();
   }
 }

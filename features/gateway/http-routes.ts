@@ -25,9 +25,11 @@ const routeRequest = z.strictObject({
 
 const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
 
+/** @param onRoutesChanged Updates the access rules, whose sources can be routed networks. */
 export const createGatewayRoutes = (
   { lans, exitNode }: { readonly lans: LanRouteService; readonly exitNode: ExitNodeService },
   rules: PingRules | null,
+  onRoutesChanged: () => void,
 ): Route[] => [
   createGetRoute(LanRouteEndpoints.list, () => {
     // The user may have run `weave route` on another host since the last periodic check.
@@ -37,7 +39,13 @@ export const createGatewayRoutes = (
   createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose(rules) }), {
     mayBlock: true,
   }),
-  createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => lans.change(request)),
+  createPostRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
+    const reply = await lans.change(request);
+    onRoutesChanged();
+    // The exit node's tables exempt the routed networks.
+    await exitNode.check();
+    return reply;
+  }),
   createPostRoute(ExitNodeEndpoints.use, useRequest, async ({ host }) => {
     const reply = await exitNode.use(host);
     // The check enables IP forwarding, which workloads need to reach the exit node.

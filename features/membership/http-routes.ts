@@ -100,8 +100,12 @@ export const createMemberApiRoutes = (
   ),
 ];
 
+/** A join is saved before it is applied, and may restart the router instead of completing. */
 export const createJoinRoute = (service: Pick<RejoinService, 'join'>): Route =>
-  createPostRoute(JOIN_ENDPOINT, joinRequest, (body) => service.join(body), { mayBlock: true });
+  createPostRoute(JOIN_ENDPOINT, joinRequest, (body) => service.join(body), {
+    mayBlock: true,
+    skipsBarrier: true,
+  });
 
 export const createJoinTokenRoutes = (
   service: Pick<JoinService, 'issueToken' | 'listTokens' | 'revokeToken'>,

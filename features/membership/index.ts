@@ -55,9 +55,7 @@ export function startMembership(
     takeEvents: () => monitor.takeEvents(),
     routes: createMemberApiRoutes(service, (request) => {
       context.authority.assertAdmin();
-      const reply = renameHost(context, request);
-      membershipStore.saveSync();
-      return reply;
+      return renameHost(context, request);
     }),
     report: () => ({ members: buildMembersReport(context) }),
   });

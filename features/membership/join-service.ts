@@ -250,7 +250,7 @@ export class JoinService {
    * @throws {RequestError} If the token is unknown, or if the network has no password.
    */
   revokeToken(id: string): RevokeJoinTokenReply {
-    const { members, membershipStore, mesh } = this.#context;
+    const { members, mesh } = this.#context;
     if (members === null) {
       const text =
         'a token cannot be revoked, because any host can connect to a network without a password';
@@ -268,12 +268,6 @@ export class JoinService {
       throw new RequestError('join-token-unknown', text, 409);
     }
     if (!isRevoked) members.revokeToken(id);
-    try {
-      membershipStore.saveSync();
-    } catch (error) {
-      const text = `the token is revoked, but this host failed to save that: ${errorText(error)}`;
-      throw new RequestError('state-unwritable', text, 500);
-    }
     const issuer = used?.issuer ?? members.name;
     const isInformed = issuer === members.name || mesh.canGossipWith(issuer);
     return {

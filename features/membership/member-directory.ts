@@ -102,7 +102,7 @@ export function readMemberDirectory(context: MemberContext): MemberDirectory {
 
 /** Creates the authority with which the features sign changes. It needs only the mesh. */
 export function createAuthority(
-  { mesh, store, membershipStore }: Pick<MembershipContext, 'mesh' | 'store' | 'membershipStore'>,
+  { mesh, store }: Pick<MembershipContext, 'mesh' | 'store'>,
   members: NetworkMembership,
 ): PolicyAuthority {
   const findNickname = (peer: PeerName): string =>
@@ -137,7 +137,6 @@ export function createAuthority(
   return {
     members,
     assertAdmin,
-    flush: () => membershipStore.flush(),
     isSynced: () => mesh.isMembershipSynced(),
     nicknameOf: (peer) => findNickname(peer) || formatPeerName(peer),
   };

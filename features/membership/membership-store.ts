@@ -161,6 +161,8 @@ export class MembershipStore {
     const members = this.#restore(options, state);
     this.members = members;
     members.subscribe(({ caKeyChange }) => {
+      // The mesh reports the change too, but later, when the request that made it may have ended.
+      this.#saver.markChanged();
       if (caKeyChange !== null) this.#discardRetiredPassword(members);
     });
     this.reusableToken = toHex(members.psk) === state?.psk ? state.reusableToken : null;

@@ -198,11 +198,11 @@ export class RemovalAndRotationService {
     const removed = new Set([...removedNames, ...requested]);
     const addresses = countAddresses(this.#listOwners(removed));
     const changed = !plan.isRepeat || plan.tokenIds.length > 0;
-    const faults: string[] = [];
     let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
     if (summary.rotation === null) {
       members.removeWorkers(removedNames, plan.tokenIds);
-      faults.push(...this.#saveRevocations());
+      // A repeated removal changes nothing, but must not succeed before the first one is saved.
+      membershipStore.handleMembershipChanged();
       saved = { passwordFile: null, password: null };
     } else {
       const password = members.generatePassword();
@@ -227,21 +227,8 @@ export class RemovalAndRotationService {
       members: remainingHosts.size + 1,
       confirmations,
       addresses: Math.max(0, addresses - countAddresses(pending)),
-      faults: [
-        ...faults,
-        ...pending.map((owner) => this.#explainPendingRelease(owner, unreachable)),
-      ],
+      faults: pending.map((owner) => this.#explainPendingRelease(owner, unreachable)),
     };
-  }
-
-  /** Returns a message if saving fails. The revocations are in effect and spread regardless. */
-  #saveRevocations(): string[] {
-    try {
-      this.#context.membershipStore.saveSync();
-      return [];
-    } catch (error) {
-      return [`the removal is in effect, but this host failed to save it: ${errorText(error)}`];
-    }
   }
 
   #rotate(plan: MemberChangePlan, password: string, own?: OwnCertificateChange): void {

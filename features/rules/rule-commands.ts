@@ -9,6 +9,7 @@ import type {
   RuleFileRequest,
 } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
+import { commitChanges } from '../../lib/core/io/commit-barrier.js';
 import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
@@ -150,19 +151,14 @@ export class RuleCommands {
     };
   }
 
-  /**
-   * Applies changes, and waits until the rules are saved and in the kernel. Without changes, this
-   * completes an earlier call that failed.
-   */
+  /** Applies changes, and publishes the resulting faults, which the CLI reads next. */
   async #commit(changes: readonly RuleChange[]): Promise<void> {
-    const { store, source, authority, enforcement, faults } = this.#context;
+    const { source, enforcement, faults } = this.#context;
     if (changes.length > 0) source.set(changes);
-    await Promise.all([enforcement.settle(), store.flush(), authority.flush()]);
+    else enforcement.rebuild();
+    await commitChanges();
     await enforcement.check();
     faults.update();
-    if (store.saveError === null) return;
-    const text = `the rule change is in effect, but could not be saved (${store.saveError}); it may be lost when this router restarts`;
-    throw new RequestError('rules-unsaved', text, 503);
   }
 
   /**

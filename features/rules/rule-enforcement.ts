@@ -6,6 +6,7 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
@@ -20,7 +21,8 @@ import { listSavedRules } from './rule-source.js';
 
 const MAX_TEXT_CHARS = 300;
 
-export class RuleEnforcement implements WorkloadRules {
+export class RuleEnforcement implements WorkloadRules, Committable {
+  readonly medium = 'firewall';
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
   /** The ports of the VMs whose names were lost, as of the last `check`. */
@@ -88,7 +90,10 @@ export class RuleEnforcement implements WorkloadRules {
     this.#network = network;
     const { names, workloads, authority } = network;
     if (names === null || authority === null) return;
-    names.table.onChange = (added) => this.#enforcer?.handleNameChange(added);
+    names.table.onChange = (added) => {
+      this.#noteChange();
+      this.#enforcer?.handleNameChange(added);
+    };
     workloads.subscribe({
       handleContainer: ({ kind, id }) => {
         if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
@@ -99,13 +104,24 @@ export class RuleEnforcement implements WorkloadRules {
   /** Schedules a rebuild of the tables, because the rules or the meaning of a name changed. */
   rebuild(): void {
     const network = this.#network;
+    this.#noteChange();
     this.#enforcer?.update(this.#rules, network?.authority && hasDns(network) ? network : null);
   }
 
-  /** Waits until the kernel has accepted or rejected the current rules. */
-  async settle(): Promise<void> {
-    await this.#enforcerSync;
-    await this.#enforcer?.settle();
+  /** Waits until the kernel has the current rules, or has no tables if there are no rules. */
+  async commit(): Promise<void> {
+    await this.#syncEnforcer();
+    await this.#enforcer?.commit();
+  }
+
+  /**
+   * Registers a change with the commit barrier. It includes `state.json`, to which each rebuild
+   * saves the protected names, because the rebuild may run on behalf of another caller.
+   */
+  #noteChange(): void {
+    if (this.#rules.length === 0 && !this.#hasTables) return;
+    noteChange(this);
+    noteChange(this.#context.store);
   }
 
   /** Retries what failed, and polls for changes to the host. Call this twice a second. */
@@ -131,6 +147,7 @@ export class RuleEnforcement implements WorkloadRules {
    * port then accepts the traffic that the allow rules permit.
    */
   async admitWorkload(id: string): Promise<void> {
+    this.#noteChange();
     await this.#enforcer?.admitWorkload(id);
   }
 
@@ -153,7 +170,8 @@ export class RuleEnforcement implements WorkloadRules {
     );
     if (addedText || removedText)
       env.log.info('allow rules changed', { added: addedText, removed: removedText });
-    // An error can be ignored here, because the periodic `check` tries again.
+    this.#noteChange();
+    // The periodic `check` retries after an error, and `commit` reports it.
     this.#syncEnforcer().catch(() => {});
   }
 

@@ -171,9 +171,14 @@ export class AllowRuleEnforcer {
       this.#managedTables.handleChange();
   }
 
+  /** Waits until the kernel has the current rules. */
+  commit(): Promise<void> {
+    return this.#managedTables.commit();
+  }
+
   /**
-   * Resolves when the kernel has accepted or rejected the current rules. A rejection is reported
-   * through `fault`.
+   * Waits until the kernel has accepted or rejected the current rules, for a caller that carries on
+   * either way. A rejection is reported through `fault`, and new ports stay blocked.
    */
   async settle(): Promise<void> {
     await this.#managedTables.settle().catch(() => {});

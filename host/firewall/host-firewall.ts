@@ -250,7 +250,7 @@ export class HostFirewall {
     );
   }
 
-  /** A failure is reported as a fault, and is retried. */
+  /** A failure is retried. It is reported as a fault, and by the commit barrier. */
   async #applyTransitRules(): Promise<void> {
     // A router that is stopping must not start the tables again.
     if (this.#managedTables.isRunning) this.#transitTables.start();

@@ -182,6 +182,11 @@ export class NftRuleEnforcer<State> {
     );
   }
 
+  /** Whether the kernel has ever had the tables, which shows that it supports them. */
+  get wasInstalled(): boolean {
+    return this.#integrity !== 'never-installed';
+  }
+
   /**
    * Whether the kernel may lack rules that are about to be installed or restored. Rules that it has
    * never accepted do not count, because it may not support them.

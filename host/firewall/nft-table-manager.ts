@@ -3,9 +3,12 @@
  * functions that render its state as rules. nft-rule-enforcer.ts decides when to apply the rules,
  * and this file performs the I/O. The tables remain in the kernel after the process exits.
  */
+
 import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
+import { waitAtMost } from '../../lib/core/io/waiting.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { NftTableName } from '../../lib/core/nftables-types.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -68,11 +71,15 @@ export class NftTableManager {
   }
 }
 
+/** How long a request waits for tables that are kept until their sources have been loaded. */
+const SYNC_TIMEOUT_MS = 10_000;
+
 const stopping = (): WeaveError =>
   new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
 
 /** Keeps a feature's nftables tables in sync with the feature's desired state. */
-export class ManagedNftTables<State> {
+export class ManagedNftTables<State> implements Committable {
+  readonly medium = 'firewall';
   readonly tables: readonly NftTableName[];
   readonly #deps: HostDeps;
   readonly #flushGuard: FlushGuard;
@@ -162,6 +169,7 @@ export class ManagedNftTables<State> {
   }
 
   handleChange(): void {
+    this.#noteChange();
     this.#enforcer.handleChange(this.#clock.nowMs());
     this.#drive();
   }
@@ -174,10 +182,30 @@ export class ManagedNftTables<State> {
    */
   async settle(): Promise<void> {
     if (!this.#isRunning) throw stopping();
+    this.#noteChange();
     await new Promise<void>((resolve, reject) => {
       this.#enforcer.handleUrgentChange({ resolve, reject }, this.#clock.nowMs());
       this.#drive();
     });
+  }
+
+  /** Like `settle`, but waits for `handleSynced` only briefly, and ignores stopped tables. */
+  async commit(): Promise<void> {
+    const settled = this.settle().catch((error: unknown) => {
+      if (this.#isRunning) throw error;
+    });
+    if (this.phase === 'waiting') await waitAtMost(settled, SYNC_TIMEOUT_MS);
+    if (this.#isRunning && this.phase === 'waiting')
+      throw new WeaveError('router-starting', 'the router is waiting for data from its peers');
+    await settled;
+  }
+
+  /**
+   * Registers a change with the commit barrier. Tables that ignore changes for now, or that the
+   * kernel may not support, hold up no request, unless their owner registers them.
+   */
+  #noteChange(): void {
+    if (this.phase === 'enforcing' && this.#enforcer.wasInstalled) noteChange(this);
   }
 
   /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */

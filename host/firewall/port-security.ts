@@ -262,7 +262,7 @@ export class PortSecurity {
     return true;
   }
 
-  /** Applies the rules. A failure is reported as a fault, and is retried. */
+  /** Applies the rules. A failure is retried. It is reported as a fault, and by the commit barrier. */
   async #settle(): Promise<void> {
     await this.#managedTables.settle().catch(() => {});
   }

@@ -8,8 +8,9 @@ export interface StoredState<State> {
    * Updates the given keys. The file is written shortly afterwards, and a failed write is retried.
    */
   update(change: Partial<State>): void;
-  /** Writes pending changes now. */
+  /** `medium` and `commit` let the commit barrier wait for the file (io/commit-barrier.ts). */
+  readonly medium: 'disk';
+  commit(): Promise<void>;
+  /** Writes pending changes now. Unlike `commit`, it only raises a warning if that fails. */
   flush(): Promise<void>;
-  /** The reason why the last write failed, or null if it succeeded. */
-  readonly saveError: string | null;
 }

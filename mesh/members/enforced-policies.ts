@@ -73,8 +73,6 @@ export interface PolicyAuthority {
    *   the admin hosts.
    */
   readonly assertAdmin: () => void;
-  /** Writes the membership state to disk. */
-  readonly flush: () => Promise<void>;
   /**
    * Returns whether this host has synchronised its trust store with at least one neighbour since it
    * adopted the current CA key.

@@ -12,6 +12,7 @@ import {
   createRequestListener,
   type HttpResponse,
   type HttpRoute,
+  holdResponse,
   type IncomingHttpMessage,
   type RequestListener,
 } from '../../lib/core/http/io/http-routes.js';
@@ -22,6 +23,7 @@ import {
   sendJson,
   sendText,
 } from '../../lib/core/http/io/route-helpers.js';
+import { runAndCommit } from '../../lib/core/io/commit-barrier.js';
 import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
 import type { OptionalListenerName } from '../../lib/core/io/optional-listeners.js';
 import { isLoopback, type ListenAddress } from '../../lib/core/listen-address.js';
@@ -187,18 +189,23 @@ export function createApiHandler(
 }
 
 /**
- * Wraps a route's handler with two checks. If the route lists its parameters, requests with unknown
- * parameters are rejected. If the route can block, the number of concurrent requests is limited.
+ * Wraps a route's handler. If the route lists its parameters, requests with unknown parameters are
+ * rejected. If the route can block, the number of concurrent requests is limited. The response to a
+ * change waits at the commit barrier.
  */
 function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
-  const { parameters, mayBlock = false, handle } = route;
+  const { method, parameters, mayBlock = false, skipsBarrier = method === 'GET', handle } = route;
   return {
     ...route,
     handle: (request, reply) => {
       if (parameters !== undefined) rejectUnknownParameters(request, parameters);
-      return mayBlock
-        ? pending.run(async () => await handle(request, reply))
-        : handle(request, reply);
+      const run = async () => await handle(request, reply);
+      const runLimited = mayBlock ? () => pending.run(run) : run;
+      if (skipsBarrier) return runLimited();
+      const { body } = request;
+      const content = body instanceof URLSearchParams ? body : JSON.stringify(body);
+      const key = `${method} ${reply.req.url} ${content}`;
+      return holdResponse(reply, () => runAndCommit(key, runLimited));
     },
   };
 }

@@ -65,6 +65,8 @@ export function createPeerApiRoutes(commands: PeerCommandHandlers): Route[] {
     {
       method: 'DELETE',
       path: ApiPath.ownPeer,
+      // This is the first step of a reset. It waits for the allocator's state, which alone matters.
+      skipsBarrier: true,
       handle: async (_request, reply) => {
         await commands.leave();
         return sendText(reply, 204, '');

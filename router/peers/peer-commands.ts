@@ -68,7 +68,6 @@ export class PeerCommands {
     hostnameResolver.track(items);
     if (items.length > 0 || replaces) runner.connect(items, replaces);
     const changed = !isDeepStrictEqual(before, this.#listTargets());
-    await this.#context.store.flush();
     return { changed, errors };
   }
 
@@ -96,7 +95,6 @@ export class PeerCommands {
       wasRemembered ||
       this.#listTargets().size < before.size ||
       runner.status().connections.length < connections.length;
-    await this.#context.store.flush();
     return { changed, unknown: peers.filter((peer) => !targets.has(normalizeTargetAddress(peer))) };
   }
 
@@ -144,7 +142,6 @@ export class PeerCommands {
       const removedPeers = [...others, { peer, nickname: known?.nickname ?? '' }];
       store.update({ removedPeers: removedPeers.slice(-MAX_REMOVED_PEERS) });
     }
-    await store.flush();
     return { addresses, changed, isKnown: changed || isAbsent };
   }
 

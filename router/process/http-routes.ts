@@ -36,6 +36,8 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
   {
     method: 'POST',
     path: ApiPath.reset,
+    // The state is about to be deleted, so a full disk must not prevent this.
+    skipsBarrier: true,
     handle: async (_request, reply) => sendJson(reply, await lifecycle.reset()),
   },
   createPostRoute(SETTINGS_ENDPOINT, z.strictObject({}), () => lifecycle.describeSettings()),

@@ -39,6 +39,7 @@ export type RouterState = Readonly<z.infer<typeof stateSchema>>;
 export const EMPTY_STATE: RouterState = stateSchema.parse({});
 
 export class StateStore implements StoredState<RouterState> {
+  readonly medium = 'disk';
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
   readonly #saver: DebouncedSaver;
@@ -113,6 +114,10 @@ export class StateStore implements StoredState<RouterState> {
     this.#saver.markChanged();
   }
 
+  commit(): Promise<void> {
+    return this.#saver.commit();
+  }
+
   /** Writes pending changes immediately. */
   async flush(): Promise<void> {
     await this.#saver.flush();
@@ -126,10 +131,5 @@ export class StateStore implements StoredState<RouterState> {
   /** Allows writing again after `close`. The caller must load the state before updating it. */
   reopen(): void {
     this.#saver.resume();
-  }
-
-  /** The error from the last write, or null if it succeeded. */
-  get saveError(): string | null {
-    return this.#saver.saveError;
   }
 }

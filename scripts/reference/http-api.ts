@@ -9,7 +9,10 @@ import { assertAllDescribed, findSources, importMatching } from './sources.js';
 const INTRODUCTION = `The \`weave\` command, the CNI plugin and the dashboard all use the router's HTTP API, for example
 \`curl -H 'Accept: application/json' http://127.0.0.1:6784/report\`. Parameters go in the query string or in a form body,
 except for those marked as JSON, which need \`Content-Type: application/json\`. An error has a status of 400 or above and a
-message in plain text, and the routes of a disabled feature respond with 404.`;
+message in plain text, and the routes of a disabled feature respond with 404.
+
+A change is acknowledged once this host's firewall and state files contain it. If they cannot be updated, the status is 500,
+and the message says whether the change is in effect and whether a restart would undo it.`;
 
 type ListenerRow = readonly [option: keyof typeof optionSpecs, access: string];
 

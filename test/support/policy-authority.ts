@@ -29,7 +29,6 @@ export const authorityOf = (
   assertAdmin: () => {
     if (!members.isAdmin) throw new RequestError('not-admin', 'this host is a worker', 403);
   },
-  flush: async () => {},
   nicknameOf: (name) => `host${name}`,
 });
 

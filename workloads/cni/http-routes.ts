@@ -21,9 +21,9 @@ export const createCniApiRoutes = (cni: {
     CniEndpoints.run,
     cniRequestSchema,
     (request, signal) => cni.run(request, signal),
-    {
-      mayBlock: true,
-    },
+    // A pod waits for its own address, port and policies. It starts without waiting for
+    // `workloads.json`, and no other table may keep it from starting or from being deleted.
+    { mayBlock: true, skipsBarrier: true },
   ),
 ];
 

@@ -25,6 +25,7 @@ import {
 } from '../../lib/core/containers.js';
 import { isSingleLabel } from '../../lib/core/domain-name.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
+import { deferFirewallError } from '../../lib/core/io/commit-barrier.js';
 import {
   cidrContains,
   isIpv6,
@@ -59,8 +60,8 @@ const PEER_SYNC_TIMEOUT_MS = 30_000;
 export interface WorkloadRules {
   /** Applies a workload's rules. An attach or a DHCP reply waits for this. */
   admitWorkload(id: string): Promise<void>;
-  /** Waits until the kernel has accepted or rejected the rules for the current names. */
-  settle(): Promise<void>;
+  /** Schedules an update of the rules, because a port, an address or a name has changed. */
+  rebuild(): void;
   /**
    * Is called when an operator removes names, even if no registered name matches the filter.
    * Returns whether the rules have released a name.
@@ -260,8 +261,7 @@ export class NameService {
   }
 
   /**
-   * Registers a DNS record, and returns whether it is new. The name may be a rule's target, so this
-   * waits until this host enforces the rules for it.
+   * Registers a DNS record, and returns whether it is new.
    * @param name A fully qualified name within the domain, or null to derive it from the container.
    * @param options.checkAlive Whether the ID refers to a container. If so, the ID is expanded to
    *   the full container ID, and the name is only added if the container is running.
@@ -272,7 +272,7 @@ export class NameService {
     name: string | null,
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<boolean> {
-    const { workloads, workloadStore } = this.#context;
+    const { workloads } = this.#context;
     const id = checkAlive ? await this.#identify(containerId) : containerId;
     const hostname =
       name ?? (checkAlive ? await this.#workloadRegistrar.nameOf(containerId) : null);
@@ -306,16 +306,10 @@ export class NameService {
       );
     }
     if (checkAlive && workloads.registry.mayRun(id)) workloads.expectWorkload(id);
-    const [saveError] = await Promise.all([workloadStore.waitUntilSaved(), this.#rules?.settle()]);
-    if (saveError === null) return changed;
-    const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
-    throw new RequestError('names-unsaved', text, 503);
+    return changed;
   }
 
-  /**
-   * Removes the matching local records, and returns whether there were any. The name may be a
-   * rule's source, so this waits until this host has withdrawn its access.
-   */
+  /** Removes the matching local records, and returns whether there were any. */
   async remove(filter: DnsEntryFilter): Promise<boolean> {
     const { containerId } = filter;
     const id = containerId === undefined ? undefined : await this.#identify(containerId);
@@ -323,7 +317,7 @@ export class NameService {
     const isReleased = this.#rules?.releaseNames(resolved);
     const removed = [filter, resolved].flatMap((selected) => this.#names.remove(selected));
     const changed = isReleased || removed.length > 0;
-    await this.#rules?.settle();
+    if (isReleased) this.#rules?.rebuild();
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
     // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
     const [, derived] = this.#addressesOf([`${filter.record.data}/32`]);
@@ -364,6 +358,7 @@ export class NameService {
   /** Removes the DNS records for addresses that were detached from a workload. */
   handleWorkloadDetached(id: string, cidrs: readonly string[]): void {
     this.#workloadRegistrar.handleDetached(id, cidrs);
+    this.#rules?.rebuild();
   }
 
   /**
@@ -389,7 +384,9 @@ export class NameService {
     for (const record of this.#addressesOf(hidden).map(parseAddressRecord)) {
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
-    await this.server.handleExposureChanged();
+    this.#hostRegistrar?.check();
+    this.#rules?.rebuild();
+    await this.server.handleExposureChanged().catch(deferFirewallError);
   }
 
   #inspect(target: string) {

@@ -111,7 +111,7 @@ export interface LeasedAddress {
 
 /** Gives a feature access to its section of `workloads.json`. */
 export interface WorkloadStoreSectionAccessor<State>
-  extends Pick<WorkloadStore, 'markDirty' | 'waitUntilSaved' | 'flush'> {
+  extends Pick<WorkloadStore, 'markDirty' | 'flush'> {
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
   /**
@@ -201,7 +201,6 @@ export class WorkloadStore {
       loaded: this.loaded as unknown as State,
       registerProvider: (part, current) => void this.#providers.set(part, current),
       markDirty: () => this.markDirty(),
-      waitUntilSaved: () => this.waitUntilSaved(),
       flush: () => this.flush(),
     };
   }
@@ -217,14 +216,6 @@ export class WorkloadStore {
   /** Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. */
   markDirty(): void {
     this.#save.markChanged();
-  }
-
-  /**
-   * Waits for pending changes to be written. Returns an error message if the write failed, or null
-   * on success.
-   */
-  waitUntilSaved(): Promise<string | null> {
-    return this.#save.saveNow();
   }
 
   /** Writes pending changes now. */

@@ -161,7 +161,6 @@ export class VmService {
     // The operator has freed the name, so a VM that asked for it gets it even if rules protect it.
     for (const vm of this.#registry.list()) if (vm.label === label) this.#updateName(vm, true);
     await this.#context.ipam.client.flush();
-    await this.#context.workloadStore.flush();
     return found.cidrs;
   }
 

@@ -115,7 +115,7 @@ export class ExitNodeService {
       store.update({ exitNode });
       this.#decision = null;
       if (changed) this.#selector = new ExitSelector(null, env.clock.nowMs());
-      await Promise.all([this.#apply(), store.flush()]);
+      await this.#apply();
       await this.#updateMarker(exitNode !== null);
       const failure = this.#installError === null ? null : this.#findProblem();
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);

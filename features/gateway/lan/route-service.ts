@@ -15,6 +15,7 @@ import {
 } from '../../../lib/api/allow-and-route-endpoints.js';
 import { isDockerBridge } from '../../../lib/core/containers.js';
 import { errorText } from '../../../lib/core/errors.js';
+import { deferFirewallError } from '../../../lib/core/io/commit-barrier.js';
 import { type Cidr, formatCidr, type Ip } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
@@ -99,14 +100,13 @@ export class LanRouteService {
    *   change needs an admin.
    */
   async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
-    const { store, authority } = this.#context;
+    const { store } = this.#context;
     // Approvals that have just arrived from other hosts must not count as this request's change.
     this.directory.approvals?.update();
     const before = { ...store.state };
     const isSigned = this.#saveRequest(request);
     const changed = !isDeepStrictEqual(before, { ...store.state });
-    await this.check();
-    await Promise.all([store.flush(), authority?.flush()]);
+    await this.check().catch(deferFirewallError);
     return { changed, isSigned };
   }
 

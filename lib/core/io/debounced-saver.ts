@@ -4,9 +4,10 @@
  * this only where that is acceptable.
  */
 
-import { errorText } from '../errors.js';
+import { errorText, WeaveError } from '../errors.js';
 import type { HealthTracker } from '../health-tracker.js';
 import { OPERATION_FAILED } from '../problems.js';
+import { type Committable, noteChange } from './commit-barrier.js';
 
 /**
  * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the
@@ -28,7 +29,8 @@ export interface DebouncedSaverDeps {
   readonly health: HealthTracker;
 }
 
-export class DebouncedSaver {
+export class DebouncedSaver implements Committable {
+  readonly medium = 'disk';
   readonly #deps: DebouncedSaverDeps;
   /** Whether the state has changed since the last write started. */
   #isDirty = false;
@@ -41,7 +43,7 @@ export class DebouncedSaver {
    * Callers waiting for the next write to finish. The size of the list is limited by the number of
    * concurrent API requests.
    */
-  readonly #waiters: ((fault: string | null) => void)[] = [];
+  readonly #waiters: ((error: string | null) => void)[] = [];
   #lastSaveMs = 0;
   #isEnded = false;
 
@@ -58,17 +60,25 @@ export class DebouncedSaver {
     });
   }
 
-  /** The error from the last write, or null if it succeeded. */
-  get saveError(): string | null {
-    return this.#saveError;
+  /**
+   * Writes all changes made so far without the usual delay, including those of a write that has
+   * failed. Concurrent callers share one write.
+   * @throws {WeaveError} `state-unwritable`. The write is retried later.
+   */
+  async commit(): Promise<void> {
+    const error = await this.#saveNow();
+    if (error !== null) throw new WeaveError('state-unwritable', error);
   }
 
-  /**
-   * Writes all changes made so far without the usual delay. Concurrent callers share one write.
-   * Returns null if the write succeeded, or otherwise its error message.
-   */
-  async saveNow(): Promise<string | null> {
-    if (!this.#isDirty) {
+  /** Like `commit`, for a caller that carries on after a failure. A warning reports the failure. */
+  async flush(): Promise<void> {
+    await this.#saveNow();
+  }
+
+  /** Returns the error of the write that contains all changes so far, or null if it succeeded. */
+  async #saveNow(): Promise<string | null> {
+    const needsRetry = this.#saveError !== null && this.#writeInProgress === null;
+    if (this.#isEnded || !(this.#isDirty || needsRetry)) {
       await this.#writeInProgress;
       return this.#saveError;
     }
@@ -82,18 +92,9 @@ export class DebouncedSaver {
   markChanged(): void {
     if (this.#isEnded) return;
     this.#isDirty = true;
+    noteChange(this);
     // If a write is already in progress, the next write is scheduled when it finishes.
     if (this.#writeInProgress === null) this.#schedule();
-  }
-
-  /**
-   * Writes unsaved changes immediately. If the write fails, a warning is raised and the write is
-   * retried later.
-   */
-  async flush(): Promise<void> {
-    await this.#writeInProgress;
-    if (this.#isDirty || this.#saveError !== null) this.#write();
-    await this.#writeInProgress;
   }
 
   /**
@@ -151,7 +152,7 @@ export class DebouncedSaver {
     this.#retryTimer = null;
   }
 
-  #resolveWaiters(waiting: readonly ((fault: string | null) => void)[]): void {
+  #resolveWaiters(waiting: readonly ((error: string | null) => void)[]): void {
     for (const resolve of waiting) resolve(this.#saveError);
   }
 }

@@ -103,10 +103,9 @@ export async function importLegacyDatabase(
     configuredTargets: [],
     exposures: [],
   });
-  await store.flush();
-  if (store.saveError !== null) {
-    throw new WeaveError('state-unwritable', `cannot import ${path}: ${store.saveError}`);
-  }
+  await store.commit().catch((error: unknown) => {
+    throw new WeaveError('state-unwritable', `cannot import ${path}: ${errorText(error)}`);
+  });
   const fields = { file: path, peer, addresses, targets: state.targets.length };
   log.info('imported the Weave Net 2 database', fields);
 }

@@ -79,9 +79,9 @@ e2e(
     assert.equal(name.code, 1);
     assert.match(
       name.stderr,
-      /nine\.weave\.local was added but could not be saved, .* router restarts: .*ENOSPC/,
+      /the change is in effect; it could not be saved, so a restart would undo it .*ENOSPC/,
     );
-    await h1.weaveOk('connect', '198.51.100.77');
+    assert.match((await h1.weave('connect', '198.51.100.77')).stderr, /restart would undo it/);
     assert.match(
       await h1.weaveOk('status'),
       /Warning: .* cannot be saved and will be lost on restart: .*ENOSPC/,

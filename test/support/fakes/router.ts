@@ -109,8 +109,10 @@ export class FakeRouter {
             diagnose: async () => [],
             check: async () => {},
           },
+          exitNode: { check: async () => {} },
         }),
         null,
+        () => {},
       ),
       ...createAllowRuleRoutes({
         countConfirmations: () => 0,

@@ -2,10 +2,12 @@
  * Tests the last line printed by `weave launch` and `weave join`, which shows this host's address
  * and name.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { waitAndDescribeOverlayAddress } from '../../../cli/after-launch.js';
+import { waitAndDescribeOverlayAddress, waitForOverlayAddress } from '../../../cli/after-launch.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fake } from '../../support/context.js';
 
 const named = (number: number) => ({
   peer: `host${number}`,
@@ -78,4 +80,19 @@ test('the launch summary says when the host has no peers or no overlay address y
   assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
   assert.equal(await describe([{ own: null }]), null);
   assert.match((await describe([{ own: null, isPending: true }])) ?? '', /no overlay address yet/);
+});
+
+test('weave join waits for a pending address, and fails if it does not arrive', async () => {
+  for (const assignedAtMs of [5000, Infinity]) {
+    let nowMs = 0;
+    const report = async () => ({ WeaveNet: { ownAddress: { isPending: nowMs < assignedAtMs } } });
+    const sleep = async (ms: number): Promise<void> => {
+      nowMs += ms;
+    };
+    const wait = waitForOverlayAddress(
+      fake({ router: { report }, host: { nowMs: () => nowMs, sleep } }),
+    );
+    if (assignedAtMs === Infinity) await assert.rejects(wait, /no overlay address yet/);
+    else await wait.then(() => assert.equal(nowMs, assignedAtMs));
+  }
 });

@@ -139,7 +139,7 @@ function createSlowHost({ env, io }: World) {
 }
 
 const savingWith =
-  (method: 'flush' | 'saveNow' | null) =>
+  (method: 'flush' | 'commit' | null) =>
   (world: World): Subject => {
     const counter = createCounter(world);
     const saver = new DebouncedSaver('numbers', { save: counter.write, health: world.env.health });
@@ -189,7 +189,7 @@ function createIpam({ env: { clock, log }, io }: World) {
 const WAITS: Readonly<Record<string, Wait>> = {
   'the wait for an nftables transaction': {
     covers: [
-      'host/firewall/nft-table-manager.ts settle #pendingScript #timer',
+      'host/firewall/nft-table-manager.ts settle commit #pendingScript #timer',
       'features/docker/networks/network-coordinator.ts waitUntilIsolated',
     ],
     create(world) {
@@ -231,14 +231,14 @@ const WAITS: Readonly<Record<string, Wait>> = {
   },
   'the wait of weave allow and weave attach for the access rules': {
     covers: [
-      'features/rules/rule-enforcement.ts settle #enforcerSync',
-      'features/rules/rule-enforcer.ts settle',
+      'features/rules/rule-enforcement.ts commit #enforcerSync',
+      'features/rules/rule-enforcer.ts settle commit',
     ],
     async create(world) {
       const { deps: hostDeps, assertApplied } = createSlowHost(world);
       const state = allowRulesStateSchema.parse({});
       const update = (change: object): void => void Object.assign(state, change);
-      const store = { state, update, flush: async () => {}, saveError: null };
+      const store = { state, update, flush: async () => {} };
       const enforcement = new RuleEnforcement(
         testContext({
           host: new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS)),
@@ -261,7 +261,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
         disturb: () => change('other'),
         async wait() {
           change('own');
-          await enforcement.settle();
+          await enforcement.commit();
           assertApplied(`10.1.${sources.own}.0`);
           change('own');
           await enforcement.admitWorkload('web');
@@ -281,10 +281,10 @@ const WAITS: Readonly<Record<string, Wait>> = {
   },
   'the wait for a save': {
     covers: [
-      'lib/core/io/debounced-saver.ts saveNow #waiters',
-      'workloads/registry/workload-store.ts waitUntilSaved',
+      'lib/core/io/debounced-saver.ts commit #saveNow #waiters',
+      'router/state/state-store.ts commit',
     ],
-    create: savingWith('saveNow'),
+    create: savingWith('commit'),
   },
   'the wait for an allocated address to be saved': {
     covers: ['ipam/io/ipam-runner.ts #requestCallbacks while'],
@@ -437,7 +437,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
 const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it has a deadline, which is fixed when the wait begins': [
     'cli/commands/launch.ts waitForReload',
-    'cli/after-launch.ts waitAndDescribeOverlayAddress',
+    'cli/after-launch.ts waitAndDescribeOverlayAddress waitForOverlayAddress',
     'cli/after-launch.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
@@ -463,6 +463,10 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'lib/sys/netlink/nftables-events.ts wait',
     'lib/sys/netlink/nftables-events.ts wait',
     'workloads/names/split-dns.ts settled',
+  ],
+  'it waits once for each table and store, whose waits are tested above': [
+    'lib/core/io/commit-barrier.ts commitChanges',
+    'features/rules/rule-commands.ts #commit',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
@@ -530,7 +534,7 @@ for (const [name, { create, stepMs = 5 }] of Object.entries(WAITS)) {
   });
 }
 
-const VERBS = 'settle|flush|drain|idle|saveNow|when[A-Z]|wait|until|hold';
+const VERBS = 'settle|flush|commit|drain|idle|saveNow|when[A-Z]|wait|until|hold';
 const PARAMETERS = String.raw`(?:[^()]|\((?:[^()]|\([^()]*\))*\))*`;
 
 /** The patterns of code that waits. The group `name` identifies the wait within its file. */

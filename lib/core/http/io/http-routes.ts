@@ -62,6 +62,22 @@ export interface HttpApplication {
   readonly onError: (error: unknown, path: string, response: HttpResponse) => void;
 }
 
+/** The responses that `holdResponse` delays, each with the function that sends it. */
+const heldResponses = new WeakMap<HttpResponse, () => void>();
+
+/** Runs `work`, and sends its response only after it has ended. If it throws, nothing is sent. */
+export async function holdResponse(response: HttpResponse, work: () => Promise<void>) {
+  heldResponses.set(response, () => {});
+  let send: (() => void) | undefined;
+  try {
+    await work();
+    send = heldResponses.get(response);
+  } finally {
+    heldResponses.delete(response);
+  }
+  send?.();
+}
+
 /**
  * Sends a response. If the headers have already been sent, it closes the connection instead, which
  * is the only way left to signal an error.
@@ -73,6 +89,10 @@ export function sendResponse(
   type: string,
   body: string | Buffer | null,
 ): void {
+  if (heldResponses.has(response)) {
+    heldResponses.set(response, () => sendResponse(response, status, type, body));
+    return;
+  }
   if (response.headersSent) {
     response.destroy();
     return;

@@ -29,6 +29,11 @@ export interface RouteOptions {
    * requests are still served.
    */
   readonly mayBlock?: boolean;
+  /**
+   * Whether the response bypasses the commit barrier (lib/core/io/commit-barrier.ts), as that of a
+   * GET request does. The handler must then wait for whatever its client relies on.
+   */
+  readonly skipsBarrier?: boolean;
 }
 
 export interface Route extends HttpRoute, RouteOptions {

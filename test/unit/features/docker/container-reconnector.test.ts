@@ -39,9 +39,8 @@ function rig(stored: readonly PendingContainerReconnect[] = []) {
       env,
       saved: {
         loaded: { reconnections: stored },
-        waitUntilSaved: async () => {
+        flush: async () => {
           state.saved.push(reconnections.list().length);
-          return null;
         },
       },
       engines: {

@@ -56,7 +56,7 @@ function makeService({
         loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
         registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
         markDirty: () => {},
-        waitUntilSaved: async () => null,
+        flush: async () => {},
       }),
     },
     hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },

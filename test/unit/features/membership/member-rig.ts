@@ -198,7 +198,9 @@ export class MemberRig {
         get passwordFile() {
           return rig.passwordFile;
         },
-        saveSync: () => save(this.members.state()),
+        handleMembershipChanged: () => {
+          if (!this.diskError) save(this.members.state());
+        },
         commitRotation: (rotation) => {
           save(rotation.state);
           rotation.apply();

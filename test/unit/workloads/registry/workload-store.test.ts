@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
+import { runAndCommit } from '../../../../lib/core/io/commit-barrier.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
@@ -130,7 +131,10 @@ test('repeated failures to write the workload state file are logged only once', 
     store.markDirty();
     await store.flush();
   }
-  assert.match((await store.waitUntilSaved()) ?? '', /ENOTDIR|EEXIST/);
+  await assert.rejects(
+    runAndCommit('dirty', () => store.markDirty()),
+    /ENOTDIR|EEXIST/,
+  );
   assert.equal(errors.length, 1);
 });
 

@@ -35,7 +35,7 @@ test('state changes made during a slow disk write are saved by a second write', 
   await waitFor('write', 5000, () => disk.writes.length === 1);
   change();
   change();
-  const saved = save.saveNow();
+  const saved = save.commit();
   const flushed = save.flush();
   await nextTurn();
   assert.equal(disk.writes.length, 1, 'only one write at a time');
@@ -43,7 +43,7 @@ test('state changes made during a slow disk write are saved by a second write', 
   await waitFor('second write', 5000, () => disk.writes.length === 2);
   assert.equal(disk.content, 1);
   disk.writes[1]?.();
-  assert.equal(await saved, null);
+  await saved;
   await flushed;
   assert.equal(disk.content, 3);
   assert.equal(disk.writes.length, 2);
@@ -74,11 +74,11 @@ test('a failed state write is retried even if the state does not change again', 
   change();
   t.mock.timers.tick(5);
   disk.writes[0]?.(new Error('ENOSPC'));
-  assert.equal(await save.saveNow(), 'ENOSPC');
+  await assert.rejects(save.commit(), /ENOSPC/);
   t.mock.timers.tick(10_000);
   assert.equal(disk.writes.length, 2);
   disk.writes[1]?.();
-  assert.equal(await save.saveNow(), null);
+  await save.commit();
   assert.equal(disk.content, 1);
 });
 
@@ -99,13 +99,13 @@ test('a caller that waits for a write is not delayed by the debounce timer', asy
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const { disk, save, change } = createFixture();
   change();
-  const first = save.saveNow();
+  const first = save.commit();
   assert.equal(disk.writes.length, 1);
   change();
-  const later = [save.saveNow(), save.saveNow()];
+  const later = [save.commit(), save.commit()];
   disk.writes[0]?.();
-  assert.equal(await first, null);
+  await first;
   disk.writes[1]?.();
-  assert.deepEqual(await Promise.all(later), [null, null]);
+  await Promise.all(later);
   assert.deepEqual([disk.content, disk.writes.length], [2, 2]);
 });

@@ -1,0 +1,96 @@
+/** Tests what a request waits for at the commit barrier, and what it reports. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
+import {
+  type Committable,
+  deferFirewallError,
+  noteChange,
+  runAndCommit,
+} from '../../../../../lib/core/io/commit-barrier.js';
+import { testEnv } from '../../../../support/env.js';
+import { withFakeNftables } from '../../../../support/fakes/nftables.js';
+
+function createTarget(medium: Committable['medium'], error: string | null = null) {
+  const target = {
+    medium,
+    error,
+    commits: 0,
+    async commit(): Promise<void> {
+      await nextTurn();
+      target.commits += 1;
+      if (target.error !== null) throw new Error(target.error);
+    },
+  };
+  return target;
+}
+
+test('a request waits for its own changes, and not for those of a concurrent one', async () => {
+  const [working, broken] = [createTarget('disk'), createTarget('firewall', 'rejected')];
+  const change = (target: Committable) => () => nextTurn().then(() => noteChange(target));
+  const own = runAndCommit('own', change(working));
+  const other = assert.rejects(runAndCommit('other', change(broken)), /rejected/);
+  noteChange(broken);
+  await own;
+  assert.equal(working.commits, 1);
+  await other;
+});
+
+test('the error says what is in force, and whether a restart would undo it', async () => {
+  for (const [nftError, diskError, message] of [
+    ['ENOMEM', null, /still has its previous rules \(ENOMEM\); a restart would not undo it/],
+    [null, 'ENOSPC', /is in effect; .* a restart would undo it \(ENOSPC\)/],
+    ['ENOMEM', 'ENOSPC', /previous rules \(ENOMEM\); .* a restart would undo it \(ENOSPC\)/],
+  ] as const) {
+    const targets = [createTarget('firewall', nftError), createTarget('disk', diskError)];
+    const request = runAndCommit(`${message}`, () => targets.map(noteChange));
+    await assert.rejects(request, { code: 'change-incomplete', message });
+  }
+});
+
+test('a repeated request fails until the first attempt is complete', async () => {
+  const file = createTarget('disk', 'ENOSPC');
+  await assert.rejects(runAndCommit('repeated', () => noteChange(file)));
+  await assert.rejects(runAndCommit('repeated', () => {}));
+  await runAndCommit('unrelated', () => {});
+  file.error = null;
+  await runAndCommit('repeated', () => {});
+  assert.equal(file.commits, 3);
+});
+
+test('a deferred firewall error fails the request after its other steps', async () => {
+  const file = createTarget('disk');
+  const request = runAndCommit('deferred', () => {
+    deferFirewallError(new Error('ENOMEM'));
+    noteChange(file);
+  });
+  await assert.rejects(request, /previous rules \(ENOMEM\)/);
+  assert.equal(file.commits, 1);
+  assert.throws(() => deferFirewallError(new Error('outside a request')), /outside/);
+});
+
+test('a table that is unsupported or waits for its sources holds up no request', async (t) => {
+  const deps = withFakeNftables(testEnv(), { apply: () => Promise.reject(new Error('rejected')) });
+  const manager = new NftTableManager(deps);
+  t.after(() => manager.stop());
+  const rules = { compile: () => 1, renderAll: String, renderChange: () => null };
+  const unsupported = manager.manage({ tables: [], rules });
+  const waiting = manager.manage({ tables: [], rules });
+  unsupported.handleSynced();
+  for (const table of [unsupported, waiting]) {
+    table.start();
+    await runAndCommit('optional', () => table.handleChange());
+  }
+
+  // The owner of an essential table registers it regardless.
+  await assert.rejects(
+    runAndCommit('essential', () => noteChange(unsupported)),
+    /rejected/,
+  );
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const request = runAndCommit('early', () => noteChange(waiting));
+  await nextTurn();
+  t.mock.timers.tick(10_000);
+  await assert.rejects(request, /waiting for data from its peers/);
+});
