@@ -55,7 +55,9 @@ export function startMembership(
     takeEvents: () => monitor.takeEvents(),
     routes: createMemberApiRoutes(service, (request) => {
       context.authority.assertAdmin();
-      return renameHost(context, request);
+      const reply = renameHost(context, request);
+      context.names?.updateHostName();
+      return reply;
     }),
     report: () => ({ members: buildMembersReport(context) }),
   });

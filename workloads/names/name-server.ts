@@ -217,6 +217,7 @@ export class NameServer {
   async handleExposureChanged(): Promise<void> {
     await this.reloadNetworks();
     await this.#server.refresh();
+    await this.#redirectClients(this.#server.status().addresses);
   }
 
   #withPort(address: string): string {

@@ -25,7 +25,6 @@ import {
 } from '../../lib/core/containers.js';
 import { isSingleLabel } from '../../lib/core/domain-name.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import { deferFirewallError } from '../../lib/core/io/commit-barrier.js';
 import {
   cidrContains,
   isIpv6,
@@ -173,6 +172,11 @@ export class NameService {
     });
   }
 
+  /** Updates this host's DNS records now, instead of at the next periodic check. */
+  updateHostName(): void {
+    this.#hostRegistrar?.check();
+  }
+
   /** The hosts that have a DNS name on the overlay, including this one. */
   get hosts(): readonly HostDnsNameEntry[] {
     return this.#hostRegistrar?.list() ?? [];
@@ -317,7 +321,6 @@ export class NameService {
     const isReleased = this.#rules?.releaseNames(resolved);
     const removed = [filter, resolved].flatMap((selected) => this.#names.remove(selected));
     const changed = isReleased || removed.length > 0;
-    if (isReleased) this.#rules?.rebuild();
     if (filter.record?.type !== 'A' || containerId === EXTERNAL_ADDRESS_ID) return changed;
     // Also remove the AAAA record derived from this IPv4 address, or the name would still resolve.
     const [, derived] = this.#addressesOf([`${filter.record.data}/32`]);
@@ -384,9 +387,9 @@ export class NameService {
     for (const record of this.#addressesOf(hidden).map(parseAddressRecord)) {
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
-    this.#hostRegistrar?.check();
+    this.updateHostName();
     this.#rules?.rebuild();
-    await this.server.handleExposureChanged().catch(deferFirewallError);
+    await this.server.handleExposureChanged();
   }
 
   #inspect(target: string) {

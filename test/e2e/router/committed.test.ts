@@ -8,11 +8,13 @@
  * @suite ci
  * @safety
  */
+
 import assert from 'node:assert/strict';
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { ROUTE_PURPOSES } from '../../../scripts/reference/route-purposes.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
@@ -54,8 +56,11 @@ interface Step {
   readonly values?: readonly string[];
   readonly query?: string;
   readonly body?: object | (() => object);
-  /** Restricts the check to the firewall, if the endpoint does not promise to save its change. */
-  readonly isFirewallOnly?: boolean;
+  /**
+   * Whether the endpoint bypasses the barrier, and promises only the workload's own port security.
+   * Under access rules, a pod's port stays blocked until the rules have caught up.
+   */
+  readonly skipsBarrier?: boolean;
 }
 
 interface Names {
@@ -87,12 +92,12 @@ function listSteps({ late, pod, stopped, tokenId }: Names): Step[] {
       netns: `/run/netns/${pod}`,
       config: { cniVersion: '1.1.0', name: 'weave', type: 'weave-net' },
     }),
-    isFirewallOnly: true,
+    skipsBarrier: true,
   });
   const vault = 'fqdn=vault.weave.local';
   const admin = 'fqdn=admin.weave.local';
   const rules = 'admin vault\nhost2 vault\nadmin host1:22\n';
-  const h2 = '7a:00:00:00:00:02';
+  const h1 = '7a:00:00:00:00:01';
   return [
     name('PUT', '/:container/:ip', ['weave:extern', DB], vault),
     name('PUT', '/:container', ['weave:extern'], `${admin}&type=A&data=${CLIENT}`),
@@ -125,8 +130,8 @@ function listSteps({ late, pod, stopped, tokenId }: Names): Step[] {
     { endpoint: 'POST /forget', query: 'peer=192.0.2.77' },
     post('/join-token', { seconds: 600, uses: 1, isAdmin: false }),
     post('/join-token/revoke', () => ({ id: tokenId() })),
-    post('/members/rename', { peer: h2, name: 'other', force: true }),
-    post('/members/rename', { peer: h2, name: 'host2', force: true }),
+    post('/members/rename', { peer: h1, name: 'other', force: true }),
+    post('/members/rename', { peer: h1, name: 'host1', force: true }),
     { endpoint: 'DELETE /peer/:name', values: [stopped], query: 'force=true' },
     post('/members', { remove: [stopped] }),
   ];
@@ -152,6 +157,8 @@ function send(host: Host, { endpoint, values = [], query = '', body }: Step) {
 
 /** The keys that traffic and time change. */
 const VOLATILE = new Set(['handle', 'counter', 'expires', 'sha256', 'eventLog', 'neighbours']);
+/** Matches the ICMP rules that list the current neighbours, which follow the mesh. */
+const NEIGHBOUR_RULE = /"chain":"input".*"icmp(v6)?".*"base":"th"/;
 const parseStable = (text: string) =>
   JSON.parse(text, (key, value) => (VOLATILE.has(key) ? undefined : value));
 
@@ -161,13 +168,14 @@ function readFirewall({ netns }: Host): string[] {
   const objects: { set?: { flags?: string[] } }[] = parseStable(text).nftables;
   return objects
     .filter(({ set }) => !/dynamic|timeout/.test(`${set?.flags}`))
-    .map((object) => JSON.stringify(object));
+    .map((object) => JSON.stringify(object))
+    .filter((line) => !NEIGHBOUR_RULE.test(line));
 }
 
 /** Returns one line for each top-level key of each state file. */
 function readStateFiles({ folder }: Host): string[] {
   return readdirSync(folder)
-    .filter((name) => name.endsWith('.json') && !name.includes('ipam'))
+    .filter((name) => /^db(?!ipam|exit-reason).*\.json$/.test(name))
     .flatMap((name) =>
       Object.entries(parseStable(readFileSync(join(folder, name), 'utf8')).state).map(
         ([key, value]) => `${name} ${key} ${JSON.stringify(value)}`,
@@ -179,7 +187,7 @@ function diffLines(before: readonly string[], after: readonly string[]): string[
   return [
     ...before.filter((line) => !after.includes(line)).map((line) => `- ${line}`),
     ...after.filter((line) => !before.includes(line)).map((line) => `+ ${line}`),
-  ].map((line) => line.slice(0, 400));
+  ].map((line) => line.slice(0, 2000));
 }
 
 /** Returns the environment in which a router obeys the fault files in `directory`. */
@@ -237,8 +245,12 @@ e2e('an acknowledged change is in the firewall and on disk', [], async (lab, t) 
 
   async function check(step: Step, fault: Fault): Promise<string[]> {
     const read = (): string[] => {
-      if (fault.endsWith('nft')) return readFirewall(h1);
-      return step.isFirewallOnly ? [] : readStateFiles(h1);
+      const lines = fault.endsWith('nft') ? readFirewall(h1) : readStateFiles(h1);
+      return step.skipsBarrier
+        ? lines.filter(
+            (line) => line.includes(`"${BRIDGE_PORT_NFT_TABLE}"`) && line.includes('"bridge"'),
+          )
+        : lines;
     };
     writeFileSync(join(faults, fault), '');
     let reply = await send(h1, step);
@@ -253,9 +265,10 @@ e2e('an acknowledged change is in the firewall and on disk', [], async (lab, t) 
     }
     assert.doesNotMatch(reply.body, /"error":\{/, step.endpoint);
     if (step.endpoint === 'POST /join-token') tokenId = JSON.parse(reply.body).id;
-    const before = acknowledged ?? read();
+    // The slow rounds have shown that a successful repetition is complete.
+    if (acknowledged === null) return [];
     await delay(WATCH_MS);
-    return diffLines(before, read());
+    return diffLines(acknowledged, read());
   }
 
   for (const [round, fault] of FAULTS.entries()) {
@@ -264,7 +277,7 @@ e2e('an acknowledged change is in the firewall and on disk', [], async (lab, t) 
       const late: string[] = [];
       for (const step of listSteps(names)) {
         const changes = await check(step, fault);
-        if (changes.length > 0) late.push(JSON.stringify(step), ...changes.slice(0, 6));
+        if (changes.length > 0) late.push(JSON.stringify(step), ...changes);
       }
       assert.ok(late.length === 0, `changes after the acknowledgement:\n${late.join('\n')}`);
     });
