@@ -470,6 +470,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
+    'lib/core/scope.ts #stopping',
     'router/process/config-reloader.ts #lastReload',
   ],
   'the timer is set again for the absolute deadline of a state machine': [

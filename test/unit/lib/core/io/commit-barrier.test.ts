@@ -71,7 +71,10 @@ test('a deferred firewall error fails the request after its other steps', async 
 });
 
 test('a table that is unsupported or waits for its sources holds up no request', async (t) => {
-  const deps = withFakeNftables(testEnv(), { apply: () => Promise.reject(new Error('rejected')) });
+  const deps = withFakeNftables(testEnv(), {
+    apply: () => Promise.reject(new Error('rejected')),
+    fingerprint: () => 'tables of the previous router',
+  });
   const manager = new NftTableManager(deps);
   t.after(() => manager.stop());
   const rules = { compile: () => 1, renderAll: String, renderChange: () => null };
