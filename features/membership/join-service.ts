@@ -268,6 +268,8 @@ export class JoinService {
       throw new RequestError('join-token-unknown', text, 409);
     }
     if (!isRevoked) members.revokeToken(id);
+    // A revocation that arrived from a peer must be saved too before this request succeeds.
+    this.#context.membershipStore.handleMembershipChanged();
     const issuer = used?.issuer ?? members.name;
     const isInformed = issuer === members.name || mesh.canGossipWith(issuer);
     return {

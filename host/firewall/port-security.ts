@@ -262,7 +262,7 @@ export class PortSecurity {
     return true;
   }
 
-  /** Applies the rules. A failure is retried. It is reported as a fault, and by the commit barrier. */
+  /** Applies the rules. A failure is retried, and reported as a fault and by the barrier. */
   async #settle(): Promise<void> {
     await this.#managedTables.settle().catch(() => {});
   }

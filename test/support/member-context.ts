@@ -9,7 +9,7 @@ export function memberContext(members: NetworkMembership, given: Fake<FullContex
     localPeer: members.name,
     mesh: { canReach: () => false },
     runner: { status: () => ({ peers: [], connections: [] }) },
-    membershipStore: { saveSync: () => {} },
+    membershipStore: { saveSync: () => {}, handleMembershipChanged: () => {} },
     ...given,
   });
   return { ...context, members, authority: createAuthority(context, members) };

@@ -85,6 +85,9 @@ function serve(t: TestContext, name = ISSUER) {
           client: { status: () => ({ owners: [...legacyOwners].map((peer) => ({ peer })) }) },
         },
         membershipStore: {
+          handleMembershipChanged: () => {
+            saved.state = known.state();
+          },
           saveSync: () => {
             saved.state = known.state();
           },
@@ -207,8 +210,6 @@ test('another admin revokes a token once a host has used it, and that survives a
   replicate(issuer.members, other.members);
   const reply = { id, changed: true, members: ['web'], unreachableIssuer: '00:00:00:00:00:01' };
   assert.deepEqual(other.service.revokeToken(id), reply);
-  // The store saves every change of the membership, and the commit barrier waits for that.
-  other.saved.state = other.members.state();
   assert.deepEqual(other.restart().revokeToken(id), { ...reply, changed: false });
   replicate(other.members, issuer.members);
   assert.equal(issuer.service.revokeToken(id).changed, false);
