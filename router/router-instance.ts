@@ -111,7 +111,10 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const docker = await startDocker(context, context.linger);
   const rules = startRules({ ...context, lans: gateway.lans, docker }, enforcement);
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
-  const membership = startMembership(context, { rules });
+  const membership = startMembership(context, {
+    rules,
+    onRemoved: () => gateway.lans.directory.update(),
+  });
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
   if (isTapHandedOver) {

@@ -25,7 +25,7 @@ const MEMBER_CHECK_INTERVAL_MS = 30_000;
  */
 export function startMembership(
   context: MembershipContext & { readonly networkOptions: NetworkWideOptions },
-  { rules }: Pick<MemberChangeContext, 'rules'>,
+  features: Pick<MemberChangeContext, 'rules' | 'onRemoved'>,
 ): RemovalAndRotationService | null {
   const { config, env, store, mesh, runner, membershipStore } = context;
   const joinService = new JoinService(context, context.networkOptions);
@@ -34,7 +34,7 @@ export function startMembership(
   context.register({ routes: createJoinTokenRoutes(joinService, context.authority) });
   if (!hasMembers(context)) return null;
 
-  const service = new RemovalAndRotationService({ ...context, rules, joinService });
+  const service = new RemovalAndRotationService({ ...context, ...features, joinService });
   const monitor = new MembershipMonitor(context);
   const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
   env.health.watch(() => findLinkFault(context, isLinkUp));
@@ -57,6 +57,7 @@ export function startMembership(
       context.authority.assertAdmin();
       const reply = renameHost(context, request);
       context.names?.updateHostName();
+      readMemberDirectory(context);
       return reply;
     }),
     report: () => ({ members: buildMembersReport(context) }),

@@ -54,6 +54,8 @@ export interface MemberChangeIntent {
 }
 
 export type MemberChangeContext = MemberContext & {
+  /** Called after hosts have been removed, so that other features forget them immediately. */
+  readonly onRemoved?: () => void;
   readonly joinService: JoinService;
   readonly rules: {
     /** Returns a warning for each name of a rule's target that ends with the given hosts. */

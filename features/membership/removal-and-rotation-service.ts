@@ -213,6 +213,7 @@ export class RemovalAndRotationService {
       const passwordFile = secret ?? membershipStore.passwordFile;
       saved = { passwordFile, password: passwordFile === null ? password : null };
     }
+    this.#context.onRemoved?.();
     // After a forced rotation, this host is alone.
     const isAlone = summary.rotation?.isNewCa === true;
     const confirmations = isAlone || !changed ? 0 : await this.#awaitConfirmations(remainingHosts);

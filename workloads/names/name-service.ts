@@ -126,7 +126,9 @@ export class NameService {
       ? new HostDnsNameRegistrar(localPeer, {
           names: nameRegistry,
           log,
-          nickname: () => mesh.topology.self.nickname,
+          // The topology adopts a new certified name only at the mesh's next poll.
+          nickname: () =>
+            context.members?.hostNames.nameOf(localPeer) ?? mesh.topology.self.nickname,
           addresses: () => this.#ownAddresses(),
           isSynced: () => this.#hasPeerNames(),
         })

@@ -25,7 +25,7 @@ import { runSync } from '../../support/shell.js';
 import { waitFor } from '../../support/wait.js';
 
 /** How long a slow boundary takes. It must exceed the time in which the test takes a snapshot. */
-const STALL_MS = 250;
+const STALL_MS = 400;
 /** How long the test watches for late changes. The router polls for some twice a second. */
 const WATCH_MS = 700;
 const LAN = '172.30.0.0/24';
