@@ -6,7 +6,6 @@
  *   db, client, late, pod ── [h1] ── switch ── [h2] ── LAN          h3 is a stopped worker
  *
  * @suite ci
- * @safety
  */
 
 import assert from 'node:assert/strict';
@@ -156,7 +155,15 @@ function send(host: Host, { endpoint, values = [], query = '', body }: Step) {
 }
 
 /** The keys that traffic and time change. */
-const VOLATILE = new Set(['handle', 'counter', 'expires', 'sha256', 'eventLog', 'neighbours']);
+const VOLATILE = new Set([
+  'handle',
+  'counter',
+  'expires',
+  'sha256',
+  'eventLog',
+  'neighbours',
+  'newForMs',
+]);
 /** Matches the ICMP rules that list the current neighbours, which follow the mesh. */
 const NEIGHBOUR_RULE = /"chain":"input".*"icmp(v6)?".*"base":"th"/;
 const parseStable = (text: string) =>
@@ -172,13 +179,18 @@ function readFirewall({ netns }: Host): string[] {
     .filter((line) => !NEIGHBOUR_RULE.test(line));
 }
 
+/** Whether a list element is a pod or a detached workload, whose entry expires on a timer. */
+const mayExpire = (item: { id?: unknown; spec?: unknown } | null): boolean =>
+  item?.spec === null || `${item?.id}`.startsWith('cni:');
+
 /** Returns one line for each top-level key of each state file. */
 function readStateFiles({ folder }: Host): string[] {
   return readdirSync(folder)
     .filter((name) => /^db(?!ipam|exit-reason).*\.json$/.test(name))
     .flatMap((name) =>
       Object.entries(parseStable(readFileSync(join(folder, name), 'utf8')).state).map(
-        ([key, value]) => `${name} ${key} ${JSON.stringify(value)}`,
+        ([key, value]) =>
+          `${name} ${key} ${JSON.stringify(Array.isArray(value) ? value.filter((item) => !mayExpire(item)) : value)}`,
       ),
     );
 }
