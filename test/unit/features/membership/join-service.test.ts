@@ -90,6 +90,9 @@ function serve(t: TestContext, name = ISSUER) {
           client: { status: () => ({ owners: [...legacyOwners].map((peer) => ({ peer })) }) },
         },
         membershipStore: {
+          handleMembershipChanged: () => {
+            saved.state = known.state();
+          },
           saveSync: () => {
             saved.state = known.state();
           },
