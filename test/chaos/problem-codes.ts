@@ -33,10 +33,13 @@ export const ABSENCE_CODES = [
   ...['cut-off', 'owner-gone', 'allocation-delayed', 'few-free', 'none-free'],
 ];
 
+/** The note on standard error about hosts that have no session, and so no delivery check. */
+const UNCHECKED_NOTE = /^UNCHECKED: .*$/m;
+
 /** Returns the problems in a command's JSON output, or null if the output has no such list. */
 export function parseProblems(output: string): ReportedProblem[] | null {
   try {
-    const { problems, WeaveNet } = JSON.parse(output) as {
+    const { problems, WeaveNet } = JSON.parse(output.replace(UNCHECKED_NOTE, '')) as {
       problems?: ReportedProblem[];
       WeaveNet?: { problems?: ReportedProblem[] };
     };
