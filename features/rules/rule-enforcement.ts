@@ -6,8 +6,8 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
