@@ -23,6 +23,7 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
       env,
       names: null,
       isSynced: () => false,
+      hasWaitedForPeers: () => false,
       scope: { add: () => {} },
       host: { nftTables: { manage: () => table } },
       mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },

@@ -100,7 +100,12 @@ for (const { family, own, gateway, far, any } of [
       interfaceIndex: device,
       gateway: parseIp(gateway),
     };
-    const onLink = { destination: networkOf(cidr), interfaceIndex: device, gateway: null };
+    const onLink = {
+      destination: networkOf(cidr),
+      interfaceIndex: device,
+      gateway: null,
+      ...(family === 4 && { source: cidr.address }),
+    };
     netlink.addRoute(route);
     const isOurs = ({ destination }: KernelRouteEntry): boolean => !isLinkLocal(destination);
     assert.deepEqual(netlink.routes(family).filter(isOurs), [onLink, route]);
