@@ -43,6 +43,7 @@ function start(t: TestContext) {
     env: { clock },
     mesh: {
       registerChannel: () => ({ unicast: () => false }),
+      catchUp: { isPending: false },
       hasAnnouncedDeparture: () => false,
       canReach: (name) => mesh.canReach(name),
       canGossipWith: (name) => mesh.canGossipWith(name),
