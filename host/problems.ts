@@ -3,7 +3,7 @@ import { defineWarning } from '../lib/core/problem.js';
 
 export const BRIDGE_MISCONFIGURED = defineWarning('bridge-misconfigured', {
   meaning:
-    'Another program has set a port down, enabled hairpin mode or lowered the MTU of the bridge. The router does not undo that.',
+    'Another program has set a port down, changed its hairpin mode or flooding, or lowered the MTU of the bridge. The router does not undo that.',
   advice: "if the change was not intended, find it with 'ip -d link' and undo it",
 });
 

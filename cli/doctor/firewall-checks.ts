@@ -4,7 +4,7 @@
  * host/firewall/probe-firewall.ts.
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import {
@@ -492,8 +492,8 @@ const ALLOW_COMMANDS = {
     joinWords(
       'nft insert rule',
       chain,
-      isFromBridge && 'iifname weave',
-      isToBridge && 'oifname weave',
+      isFromBridge && `iifname ${nameBridgeIn(chain)}`,
+      isToBridge && `oifname ${nameBridgeIn(chain)}`,
       from && `${detectFamily(from) === 6 ? 'ip6' : 'ip'} saddr ${from}`,
       to && `${detectFamily(to) === 6 ? 'ip6' : 'ip'} daddr ${to}`,
       service && `${service.protocol} ${isReply ? 's' : 'd'}port ${service.ports.join('-')}`,
@@ -507,6 +507,10 @@ const ALLOW_COMMANDS = {
 export type FirewallKind = keyof typeof ALLOW_COMMANDS;
 
 const splitChainName = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
+
+/** The bridge family sees ports instead of the bridge, and not every kernel has `meta ibrname`. */
+const nameBridgeIn = (chain: string | null): string =>
+  chain?.startsWith('bridge ') ? `${WEAVE_INTERFACE_NAME_PREFIX}*` : 'weave';
 
 const involvesBridge = ({ isFromBridge, isToBridge }: RuleMatch) => isFromBridge || isToBridge;
 

@@ -271,6 +271,12 @@ export class Bridge {
         const fix = fixByRunning(sh`bridge link set dev ${name} hairpin off`);
         return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, fix);
       }
+      // The delivery check misses this, because its probes are unicast.
+      if (name === this.#overlayPortName && link.isFloodingOff) {
+        const text = `flooding is off on ${name}, so workloads cannot find those on other hosts`;
+        const fix = fixByRunning(sh`bridge link set dev ${name} flood on bcast_flood on`);
+        return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, fix);
+      }
       if (!isDisabledWorkloadPort(link)) return [];
       const text = `the port ${name} is down, so its workload is cut off`;
       const advice = sh`if that is not intended, run 'ip link set ${name} up'`;

@@ -239,6 +239,7 @@ const toLinkState = (
   hairpin: link.isHairpin,
   isMulticastRouter: link.isMulticastRouter,
   isIsolated: link.isIsolated,
+  isFloodingOff: link.isFloodingOff,
   master: nameOf(link.masterIndex),
   peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
   peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,

@@ -32,6 +32,8 @@ export interface LinkState {
   readonly isMulticastRouter: boolean;
   /** Whether this bridge port is isolated, so that it cannot reach other isolated ports. */
   readonly isIsolated: boolean;
+  /** Whether this bridge port gets no broadcasts, or no frames for unknown addresses. */
+  readonly isFloodingOff: boolean;
   /** The interface group, which is 0 by default. */
   readonly group: number;
   /** The interface alias. `weave attach` stores the workload's name or ID in the alias. */

@@ -134,7 +134,8 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (name === router.Name) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
     const failure = weaveNet?.deliveryFailures?.find(({ peer }) => peer === name);
-    if (failure !== undefined) return { ...host, ...assessUndelivered(subject, failure) };
+    if (failure !== undefined)
+      return { ...host, ...assessUndelivered(subject, host.nickname, failure) };
     // A connection over TCP has its own diagnosis, which names the port to open.
     const isOverTcp = connection !== null && isConnectionOverTcp(connection);
     if (avoided.has(name) && !isOverTcp) {
@@ -232,11 +233,15 @@ const DELIVERY_STAGES: Readonly<Record<DeliveryFailure['stage'], string>> = {
   'remote-bridge': "at that host's bridge",
 };
 
-function assessUndelivered(subject: string, { frames, stage }: DeliveryFailure): HostAssessment {
+function assessUndelivered(
+  subject: string,
+  nickname: string,
+  { frames, stage }: DeliveryFailure,
+): HostAssessment {
   const kind = frames === 'arp' ? 'ARP frames' : 'full-size TCP segments';
   const text = `connected, but ${kind} are lost ${DELIVERY_STAGES[stage]}`;
   const fix = stage.endsWith('bridge')
-    ? "on the host with that bridge, run 'weave doctor', and look for a disabled port in 'bridge link', drops in 'tc -s qdisc', and other programs' filters in 'nft list ruleset'"
+    ? `on ${stage === 'local-bridge' ? 'this host' : nickname}, run 'weave doctor', and look for a disabled port in 'bridge link', drops in 'tc -s qdisc', and other programs' filters in 'nft list ruleset'${frames === 'tcp' ? ', which must let the probes from 0.0.0.0 to 224.0.0.254 pass' : ''}`
     : undefined;
   return { state: 'undelivered', problem: NOT_DELIVERED.create(subject, text, fix) };
 }
@@ -310,7 +315,7 @@ function assessConnection(
   const { Port: localPort, Encryption: hasPassword } = local.report.Router;
   if (isConnectionOverTcp(connection)) {
     const port = getPeerUdpPort(connection, localPort);
-    const text = 'connected over TCP, because UDP is blocked';
+    const text = 'connected over TCP, because UDP is blocked or loses some frames';
     const fix = `for more speed, ${adviseOnBlockedUdp({ port })}`;
     return {
       state: isUnencryptedConnection(connection.attributes, hasPassword)

@@ -42,7 +42,10 @@ const SUSPECT_MS = 1_500;
 const FAIL_MS = 8_000;
 const REPLY_TIMEOUT_MS = 1_000;
 const MAX_UNANSWERED = 3;
-const REQUEST_RATE = { capacity: 512, refillMs: 4 } as const;
+/** The limit on each host's requests. */
+const REQUEST_RATE = { capacity: 128, refillMs: 20 } as const;
+/** The port is watched for at least this long, because closing its sockets blocks the thread. */
+const MIN_WATCH_MS = 3_000;
 /** How long a failed path is left. The time doubles whenever delivery to the host fails again. */
 const SUSPEND_MS = { first: 60_000, max: 3_600_000 };
 
@@ -87,6 +90,7 @@ class PeerState {
   suspendMs = SUSPEND_MS.first / 2;
   /** The number of probes that were sent since the kernel last reported traffic. */
   probesSent = 0;
+  readonly requestLimit = new TokenBucket(REQUEST_RATE, 0);
 }
 
 export class DeliveryChecker {
@@ -95,7 +99,9 @@ export class DeliveryChecker {
   readonly #peers = new Map<PeerName, PeerState>();
   /** This host's halves of the checks that others run. Holds at most MAX_DELIVERY_CHECKS entries. */
   readonly #answers = new Map<PeerName, { exchange: ProbeExchange; untilMs: number }>();
-  readonly #requestLimit = new TokenBucket(REQUEST_RATE, 0);
+  #watchesPort = false;
+  /** The time until which the port stays watched even if no check is suspect. */
+  #watchUntilMs: number | null = null;
 
   constructor(deps: DeliveryCheckerDeps) {
     this.#deps = deps;
@@ -149,11 +155,12 @@ export class DeliveryChecker {
     const message = decodeCheckMessage(payload);
     if (isMulticastOrBroadcastMac(message.mac as Mac) || !this.#deps.canCheck(peer)) return;
     if (message.isReply) this.#handleReply(peer, message, nowMs);
-    else if (this.#requestLimit.tryTake(nowMs)) this.#handleRequest(peer, message, nowMs);
+    else if (this.#stateOf(peer).requestLimit.tryTake(nowMs))
+      this.#handleRequest(peer, message, nowMs);
   }
 
   nextTimeoutMs(): number {
-    let nextMs = Infinity;
+    let nextMs = this.#watchUntilMs ?? Infinity;
     for (const { dueMs } of this.#peers.values()) nextMs = Math.min(nextMs, dueMs);
     for (const { untilMs } of this.#answers.values()) nextMs = Math.min(nextMs, untilMs);
     return nextMs;
@@ -173,7 +180,7 @@ export class DeliveryChecker {
       } else if (check.unanswered < MAX_UNANSWERED) this.#request(peer, state, check, nowMs);
       else this.#scheduleNext(state, nowMs);
     }
-    this.#listen();
+    this.#listen(nowMs);
   }
 
   #stateOf(peer: PeerName): PeerState {
@@ -190,11 +197,15 @@ export class DeliveryChecker {
     return [...this.#listRunning(), ...[...this.#answers.values()].map(({ exchange }) => exchange)];
   }
 
-  #listen(): void {
+  #listen(nowMs: number): void {
     const exchanges = this.#listExchanges();
+    const hasSuspect = exchanges.some(({ isSuspect }) => isSuspect);
+    if (hasSuspect && !this.#watchesPort) this.#watchUntilMs = nowMs + MIN_WATCH_MS;
+    else if (nowMs >= (this.#watchUntilMs ?? 0)) this.#watchUntilMs = null;
+    this.#watchesPort = hasSuspect || this.#watchUntilMs !== null;
     this.#deps.listen(
       exchanges.flatMap(({ plan }) => [plan.arpId, plan.tcpId]),
-      exchanges.some(({ isSuspect }) => isSuspect),
+      this.#watchesPort,
     );
   }
 
@@ -214,7 +225,7 @@ export class DeliveryChecker {
     const plan = { arpId: createId(), tcpId: createId(), wanted: wanted() };
     const exchange = new ProbeExchange(plan, bridge);
     state.check = { exchange, waitedMs: 0, roundStartedMs: nowMs, unanswered: 0 };
-    this.#listen();
+    this.#listen(nowMs);
     this.#request(peer, state, state.check, nowMs);
     return true;
   }
@@ -235,8 +246,9 @@ export class DeliveryChecker {
       exchange = new ProbeExchange(request, bridge);
     }
     this.#answers.set(peer, { exchange, untilMs: nowMs + MAX_UNANSWERED * REPLY_TIMEOUT_MS });
+    exchange.peerMac = request.mac;
     exchange.isSuspect = request.isSuspect;
-    this.#listen();
+    this.#listen(nowMs);
     this.#receive();
     // The reply must not describe the probes below, which have had no time to leave.
     const reply = exchange.encodeMessage(true);
@@ -253,6 +265,7 @@ export class DeliveryChecker {
     const { check } = state;
     if (check?.exchange.plan.tcpId !== reply.tcpId || check.unanswered === 0) return;
     const { exchange } = check;
+    exchange.peerMac = reply.mac;
     check.unanswered = 0;
     check.waitedMs += Math.min(nowMs - check.roundStartedMs, MAX_ROUND_MS);
     check.roundStartedMs = nowMs;
@@ -264,7 +277,7 @@ export class DeliveryChecker {
     }
     if (check.waitedMs >= SUSPECT_MS && !exchange.isSuspect) {
       exchange.isSuspect = true;
-      this.#listen();
+      this.#listen(nowMs);
       this.#deps.testPath(peer);
     }
     this.#sendProbes(state, exchange, reply);
@@ -283,7 +296,7 @@ export class DeliveryChecker {
     state.failure = failure;
     state.judgedMs = nowMs;
     this.#scheduleNext(state, nowMs);
-    this.#listen();
+    this.#listen(nowMs);
     if (hasChanged) this.#deps.onChange(peer, failure);
     // Another path would end at the same bridges.
     if (failure?.stage !== 'outbound' && failure?.stage !== 'inbound') return;

@@ -58,6 +58,8 @@ export function decodeCheckMessage(payload: Uint8Array): CheckMessage {
 export class ProbeExchange {
   readonly plan: CheckPlan;
   readonly mac: number;
+  /** The MAC address of the other bridge, once a message has named it. */
+  peerMac: number | null = null;
   /** The size of a TCP probe: the bridge's MTU, or the path's if the router reports a lower one. */
   packetBytes: number;
   /** The set of probes that have not arrived at this host's bridge. */
@@ -65,8 +67,9 @@ export class ProbeExchange {
   /** Whether probes are overdue. Only then is the bridge port watched. */
   isSuspect = false;
   #seenAtPort = 0;
-  /** Whether the probes that were sent while the port was watched have left through it. */
-  #outbound: 'unsent' | 'sent' | 'left' = 'unsent';
+  /** The set of probes that were sent while the port was watched, and the set that left through it. */
+  #sent = 0;
+  #left = 0;
 
   constructor(plan: CheckPlan, { mac, mtu }: Bridge) {
     this.plan = plan;
@@ -77,15 +80,16 @@ export class ProbeExchange {
 
   /** Whether probes vanish between this host's bridge and its port, in either direction. */
   get isBridgeAtFault(): boolean {
-    return this.#outbound === 'sent' || (this.#seenAtPort & this.missing) !== 0;
+    return (this.#sent & ~this.#left) !== 0 || (this.#seenAtPort & this.missing) !== 0;
   }
 
-  handleProbe({ destination, id, index, mtu }: CapturedProbe, isAtPort: boolean): void {
+  handleProbe({ source, destination, id, index, mtu }: CapturedProbe, isAtPort: boolean): void {
     if (id !== this.#idOf(index)) return;
+    // A workload can learn the IDs, so only frames between the two bridges count.
+    if (isAtPort && source === this.mac && destination === this.peerMac) this.#left |= 1 << index;
+    if (source !== this.peerMac || destination !== this.mac) return;
     if (mtu !== undefined) {
       this.packetBytes = Math.max(MIN_PACKET_BYTES, Math.min(this.packetBytes, mtu));
-    } else if (destination !== this.mac) {
-      if (isAtPort) this.#outbound = 'left';
     } else if (isAtPort) this.#seenAtPort |= 1 << index;
     else this.missing &= ~(1 << index);
   }
@@ -96,7 +100,7 @@ export class ProbeExchange {
    */
   takeProbes({ mac: destination, missing }: CheckMessage): Probe[] {
     const due = missing & (this.missing === this.plan.wanted ? ARP_PROBE : this.plan.wanted);
-    if (due !== 0 && this.isSuspect && this.#outbound === 'unsent') this.#outbound = 'sent';
+    if (this.isSuspect) this.#sent |= due;
     return [0, 1, 2, 3, 4, 5, 6, 7]
       .filter((index) => (due & (1 << index)) !== 0)
       .map((index) => ({ destination, id: this.#idOf(index), index }));

@@ -29,7 +29,7 @@ export interface Probe {
 }
 
 /** A probe, or the router's report that a probe was larger than `mtu`. */
-export type CapturedProbe = Probe & { readonly mtu?: number };
+export type CapturedProbe = Probe & { readonly source: number; readonly mtu?: number };
 
 /** @param packetBytes The size of a TCP probe's IP packet. */
 export function buildProbe(
@@ -45,13 +45,16 @@ export function buildProbe(
   // IPv4 with the DF bit and a TTL of 1, like a workload's segment except for its addresses.
   writer.u16be(ETHERTYPE_IPV4).u16be(0x4500).u16be(packetBytes).u32be(0x4000).u8(1).u8(TCP);
   writer.u16be(0).u32be(0).u32be(PROBE_ADDRESS);
-  // TCP with ACK and PSH. The source port differs in each check, and with it the flow's hash.
+  // A SYN with an MSS option, because hardened firewalls let nothing else start a connection. The
+  // source port differs in each check, and with it the flow's hash.
   writer
     .u16be(0x8000 | (id & 0x7fff))
     .u16be(index)
     .u32be(id)
-    .u32be(1)
-    .u32be(0x5018_ffff);
+    .u32be(0)
+    .u32be(0x6002_ffff)
+    .u32be(0)
+    .u32be(0x0204_0400);
   const frame = Buffer.alloc(ETHERNET_HEADER_BYTES + packetBytes);
   frame.set(writer.finish());
   frame.writeUInt16BE(checksumFinish(checksumAdd(0, frame, ETHERNET_HEADER_BYTES, 20)), 24);
@@ -62,15 +65,15 @@ export function buildProbe(
 /** Parses a frame that `buildProbeFilter` has accepted. Returns null if it is damaged. */
 export function parseProbe(bytes: Uint8Array): CapturedProbe | null {
   const frame = Buffer.from(bytes);
-  const destination = frame.readUIntBE(0, 6);
+  const macs = { destination: frame.readUIntBE(0, 6), source: frame.readUIntBE(6, 6) };
   if (frame[PROTOCOL_AT] === ICMP) {
     const mtu = frame.readUInt16BE(TCP_AT + 6);
-    return { destination, id: frame.readUInt32BE(QUOTED_ID_AT), index: 1, mtu };
+    return { ...macs, id: frame.readUInt32BE(QUOTED_ID_AT), index: 1, mtu };
   }
   const id = frame.readUInt32BE(ID_AT);
-  if (frame.readUInt16BE(12) === ETHERTYPE_ARP) return { destination, id, index: 0 };
+  if (frame.readUInt16BE(12) === ETHERTYPE_ARP) return { ...macs, id, index: 0 };
   const index = frame.readUInt16BE(TCP_AT + 2);
-  return index > 0 && computeTcpChecksum(frame) === 0 ? { destination, id, index } : null;
+  return index > 0 && computeTcpChecksum(frame) === 0 ? { ...macs, id, index } : null;
 }
 
 /** Returns 0 if the frame already has a correct checksum. The sum starts at the IP addresses. */

@@ -98,6 +98,7 @@ export async function commitChanges(): Promise<void> {
   const saved = unsaved
     ? `it could not be saved, so a restart would undo it (${unsaved})`
     : 'a restart would not undo it';
-  const text = `${inForce}; ${saved}. The router keeps retrying: remove the cause, and repeat the command to confirm`;
+  const remedy = /ENOSPC|EDQUOT/.test(unsaved) ? 'free some disk space' : 'remove the cause';
+  const text = `${inForce}; ${saved}. The router keeps retrying: ${remedy}, and repeat the command to confirm`;
   throw new RequestError('change-incomplete', text, 500);
 }

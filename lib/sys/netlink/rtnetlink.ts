@@ -84,7 +84,13 @@ const IFLA_INFO_KIND = 1;
 const IFLA_INFO_DATA = 2;
 const IFLA_INFO_SLAVE_DATA = 5;
 const VETH_INFO_PEER = 1;
-const IFLA_BRIDGE_PORT = { mode: 4, multicastRouter: 25, isolated: 33 } as const;
+const IFLA_BRIDGE_PORT = {
+  mode: 4,
+  flood: 9,
+  multicastRouter: 25,
+  broadcastFlood: 30,
+  isolated: 33,
+} as const;
 /**
  * The value of the bridge port option `multicast_router` that makes a port receive the traffic of
  * all multicast groups permanently.
@@ -168,6 +174,8 @@ export interface NetlinkLink {
   readonly isMulticastRouter: boolean;
   /** Whether this bridge port is isolated, so that it cannot reach other isolated ports. */
   readonly isIsolated: boolean;
+  /** Whether this bridge port gets no broadcasts, or no frames for unknown addresses. */
+  readonly isFloodingOff: boolean;
   /** The UDP port of a VXLAN device, or 0 for other interfaces. */
   readonly vxlanPort: number;
   /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
@@ -678,6 +686,8 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
     isHairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
     isMulticastRouter: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
     isIsolated: portOption(IFLA_BRIDGE_PORT.isolated) === 1,
+    isFloodingOff:
+      portOption(IFLA_BRIDGE_PORT.flood) === 0 || portOption(IFLA_BRIDGE_PORT.broadcastFlood) === 0,
     vxlanPort: kind === 'vxlan' ? vxlanPort(options) : 0,
     tunnelRemoteIp: remoteOf(kind, options),
     bridge: kind === 'bridge' && options !== undefined ? parseBridge(options) : null,

@@ -278,10 +278,13 @@ function attachTcx(device: number, direction: TcDirection, program: LoadedProgra
       attribute.setUint32s(12, BPF_F_REPLACE, old),
       `replace program ${program.name}`,
     );
-    return true;
+  } catch (error) {
+    // The kernel refuses to replace a program with itself.
+    if (!hasErrno(error, Errno.EEXIST)) throw error;
   } finally {
     libc.close(old);
   }
+  return true;
 }
 
 /** Detaches the program with the given name, if it is attached. */

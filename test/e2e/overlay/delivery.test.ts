@@ -48,17 +48,30 @@ async function assertDelivers(host: Host): Promise<void> {
 e2e('faults at the bridge are reported at both ends, and others are avoided', [], async (lab) => {
   const { h1, h2, w1, w2 } = await startHosts(lab, { password: PASSWORD }, 'sleeve');
 
-  // Neither a closed firewall, a reverse path filter nor a narrow path is a fault.
+  // Neither a hardened firewall, a reverse path filter nor a narrow path is a fault.
   for (const host of [h1, h2]) {
     addFilter(host, 'inet', 'prerouting', 'fib saddr . iif oif missing drop');
     lab.nft(
       host.netns,
       'add chain inet other f { type filter hook forward priority 0; policy drop; }',
     );
+    lab.nft(
+      host.netns,
+      `add chain inet other p { type filter hook prerouting priority -150; }
+      add rule inet other p tcp flags & (fin | syn | rst | ack) != syn ct state new drop
+      add rule inet other p tcp flags syn tcp option maxseg size 1-536 drop`,
+    );
     lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 1', 'link set eth0 mtu 1300']);
   }
   await assertDelivers(h1);
   for (const host of [h1, h2]) lab.nft(host.netns, 'delete table inet other');
+
+  // The probes are unicast, so the port's own check must find this.
+  lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave bcast_flood off']);
+  await waitFor('the warning', DETECTION_MS, async () =>
+    (await h1.report()).WeaveNet?.problems.some(({ message }) => /flooding is off/.test(message)),
+  );
+  lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave bcast_flood on']);
 
   const argv = ['ping', '-q', '-i', '0.5', w2.address];
   lab.start(w1.netns, argv, { label: 'traffic' });
@@ -72,7 +85,7 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
   }
   assert.equal(await faultOf(h1), "connected, but ARP frames are lost at that host's bridge");
   assert.equal(await faultOf(h2), "connected, but ARP frames are lost at this host's bridge");
-  assert.match((await h1.weave('status')).stdout, /^FAULT/m);
+  assert.match((await h1.weave('status')).stdout, /^FAULT.*; on host2, run 'weave doctor'/ms);
   lab.nft(h2.netns, 'delete table bridge other');
   for (const host of [h1, h2])
     await waitFor('the end of the fault', 5_000, async () => (await faultOf(host)) === undefined);

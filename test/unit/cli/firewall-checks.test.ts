@@ -142,6 +142,10 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
     fixFor(4, policyOf('inet own in')),
     'nft insert rule inet own in iifname weave tcp dport 22 accept',
   );
+  assert.match(
+    fixFor(4, policyOf('bridge own in')),
+    /^nft insert rule bridge own in iifname ["']vethwe\*["'] tcp dport 22 accept$/,
+  );
   assert.match(fixFor(5, { ...input, isReply: true }), /-o weave -m conntrack .*ESTABLISHED/);
   const early = { ...policyOf('inet own pre'), isRouted: false };
   assert.equal(fixFor(6, early), 'nft insert rule inet own pre iifname weave accept');

@@ -16,6 +16,7 @@ const PLAIN: LinkState = {
   hairpin: false,
   isMulticastRouter: false,
   isIsolated: false,
+  isFloodingOff: false,
   alias: '',
   group: 0,
   isRestricted: false,

@@ -79,6 +79,7 @@ test('readLinks returns the attributes of a bridge, its ports and their veth pee
       filtersPackets: true,
       isMulticastRouter: false,
       isIsolated: false,
+      isFloodingOff: false,
       group: 0,
       addresses: [parseCidr('10.1.1.1/24'), parseCidr('10.1.1.2/24')],
     },

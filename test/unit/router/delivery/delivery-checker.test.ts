@@ -35,6 +35,8 @@ interface SimulatedHost {
   captured: [CapturedProbe, boolean][];
   ids: readonly number[];
   watchesPort: boolean;
+  /** How often the sockets on the port were opened or closed. */
+  watchChanges: number;
   /** The router handles no input before this time. */
   stalledUntilMs: number;
   readonly suspensions: number[];
@@ -68,6 +70,7 @@ class Network {
       captured: [],
       ids: [],
       watchesPort: false,
+      watchChanges: 0,
       stalledUntilMs: 0,
       suspensions: [],
       alarms: 0,
@@ -76,7 +79,10 @@ class Network {
         wanted: () => wanted,
         canCheck: (peer) => !this.legacy.has(peer),
         openBridge: () => ({ mac: name, mtu: MTU }),
-        listen: (ids, watchesPort) => Object.assign(host, { ids, watchesPort }),
+        listen: (ids, watchesPort) => {
+          if (watchesPort !== host.watchesPort) host.watchChanges += 1;
+          Object.assign(host, { ids, watchesPort });
+        },
         receive: () => host.captured.splice(0),
         sendFrame: (frame) => this.#carry(name, Buffer.from(frame)),
         sendMessage: (peer, payload) => this.#send(name, peer, payload),
@@ -358,4 +364,65 @@ test("a peer's requests cause a bounded number of frames, no broadcast and no al
   assert.ok(network.frames.length <= 512);
   network.run(60_000);
   assert.equal(network.alarms, 0);
+});
+
+const WORKLOAD_MAC = 0x99;
+
+const withMacs = (frame: Uint8Array, destination: number, source: number): Buffer => {
+  const copy = Buffer.from(frame);
+  copy.writeUIntBE(destination, 0, 6);
+  copy.writeUIntBE(source, 6, 6);
+  return copy;
+};
+
+test('a workload that intercepts probes and broadcasts them does not change the path', () => {
+  const network = new Network();
+  network.loses = (place, from, frame) => {
+    if (place !== 'sending bridge' || from !== A) return false;
+    network.capture(A, withMacs(frame, 0xffff_ffff_ffff, WORKLOAD_MAC), true);
+    return true;
+  };
+  network.run(25_000, true);
+  assert.equal(network.failures[0]?.stage, 'local-bridge');
+  assert.deepEqual([network.host(A).suspensions, network.host(B).suspensions], [[], []]);
+});
+
+test('a workload that intercepts only some probes does not change the path', () => {
+  const network = new Network();
+  network.loses = (place, from, frame) =>
+    place === 'sending bridge' && from === A && (network.nowMs < 3_000 || !isArp(frame));
+  network.checkNow();
+  network.run(9_000);
+  assert.deepEqual(network.failures[0], { frames: 'tcp', stage: 'local-bridge' });
+  assert.deepEqual(network.host(A).suspensions, []);
+});
+
+test("an ICMP error from a workload's address does not shrink the probes", () => {
+  const network = new Network();
+  network.loses = (place, from, frame) => {
+    if (place !== 'path' || frame.length < MTU) return false;
+    const error = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
+    buildIcmpTooBig(error, parseFrame(new Frame(), frame, 0, frame.length), 68);
+    network.capture(from, withMacs(error, from, WORKLOAD_MAC), false);
+    return true;
+  };
+  network.checkNow();
+  network.run(9_000);
+  assert.equal(network.failures[0]?.frames, 'tcp');
+});
+
+test("a peer's requests neither keep reopening the port's sockets nor crowd out others", () => {
+  const network = new Network({ hosts: 3 });
+  const host = network.host(A);
+  const other = 3 as PeerName;
+  for (let i = 0; i < 1_000; i++) {
+    const request = Buffer.from(`0${2 * (i % 2)}00000001000000020300000000000002`, 'hex');
+    host.checker.handleMessage(B, request, 0);
+  }
+  assert.equal(host.watchChanges, 1);
+  network.host(other).checker.checkNow([A], 0);
+  network.run(100);
+  assert.ok(network.host(other).checker.isChecked(A, 0));
+  network.run(10_000);
+  assert.equal(host.watchesPort, false);
 });

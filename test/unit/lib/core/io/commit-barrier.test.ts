@@ -40,7 +40,7 @@ test('a request waits for its own changes, and not for those of a concurrent one
 test('the error says what is in force, and whether a restart would undo it', async () => {
   for (const [nftError, diskError, message] of [
     ['ENOMEM', null, /still has its previous rules \(ENOMEM\); a restart would not undo it/],
-    [null, 'ENOSPC', /is in effect; .* a restart would undo it \(ENOSPC\)/],
+    [null, 'ENOSPC', /is in effect; .* a restart would undo it \(ENOSPC\).* free some disk/],
     ['ENOMEM', 'ENOSPC', /previous rules \(ENOMEM\); .* a restart would undo it \(ENOSPC\)/],
   ] as const) {
     const targets = [createTarget('firewall', nftError), createTarget('disk', diskError)];

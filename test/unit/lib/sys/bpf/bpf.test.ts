@@ -175,6 +175,8 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
     const code = new BpfAssembler().set(0, TcVerdict.pass).exit().assemble();
     const next = BpfProgram.load(program.name, code);
     attachProgram(index, 'in', next);
+    // Attaching the same program again is not an error.
+    attachProgram(index, 'in', next);
     next.close();
     const [second, ...others] = listAttachedPrograms(index, 'in');
     assert.notEqual(second?.id, first?.id);
