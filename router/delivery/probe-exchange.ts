@@ -67,7 +67,7 @@ export class ProbeExchange {
   /** Whether probes are overdue. Only then is the bridge port watched. */
   isSuspect = false;
   #seenAtPort = 0;
-  /** The set of probes that were sent while the port was watched, and the set that left through it. */
+  /** The sets of probes that were sent while the port was watched, and that left through it. */
   #sent = 0;
   #left = 0;
 

@@ -16,6 +16,7 @@ import { BpfAssembler, type Register } from '../../../lib/sys/bpf/bpf-assembler.
 import { Errno } from '../../../lib/sys/libc.js';
 import { TcVerdict } from '../../../lib/sys/netlink/traffic-control.js';
 import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/gso-segment-rate-limiter.js';
+import { PROBE_ADDRESS } from '../../packet/delivery-probe.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
@@ -208,8 +209,15 @@ function puntSyn(code: BpfAssembler): void {
     .call(Helper.loadBytes)
     .jumpIf(0, '!=', 0, 'size')
     .load(1, 1, 10, Stack.header)
-    .jumpIf(1, 'bits', TCP_SYN, 'router')
-    .label('size');
+    .and(1, TCP_SYN)
+    .jumpIf(1, '==', 0, 'size');
+  // A delivery probe is a SYN too, but must take the path of a workload's data.
+  loadBytes(code, IP_AT + 16, Stack.header, 4, 'router');
+  for (const [i, half] of [PROBE_ADDRESS >>> 16, PROBE_ADDRESS & 0xffff].entries()) {
+    code.load(2, 1, 10, Stack.header + 2 * i).networkOrder(1, 16);
+    code.jumpIf(1, '!=', half, 'router');
+  }
+  code.label('size');
 }
 
 /** Emits code that leaves the transport header's offset in R2 and its protocol in R3. */

@@ -16,9 +16,10 @@ import { waitFor } from '../../support/wait.js';
 
 const DETECTION_MS = 30_000;
 
-async function startHosts(lab: Lab, options: RouterOptions, overlay: string) {
+async function startHosts(lab: Lab, options: RouterOptions, overlay: string, mtu = 1500) {
   const hosts = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
   const [h1, h2] = hosts;
+  for (const { netns } of hosts) lab.ip(netns, [`link set eth0 mtu ${mtu}`]);
   await startMesh(hosts, options);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await h1.waitOverlay(h2, overlay);
@@ -101,7 +102,8 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
 });
 
 e2e("traffic leaves the kernel fast path if VXLAN's inner TCP is lost", [], async (lab) => {
-  const { h1, h2 } = await startHosts(lab, {}, 'fastdp');
+  // On a narrow path, workloads' SYNs leave the kernel to be clamped. The probes must not.
+  const { h1, h2 } = await startHosts(lab, { args: ['--mtu=1376'] }, 'fastdp', 1400);
   await assertDelivers(h1);
   addFilter(h2, 'ip', 'prerouting', 'udp dport 6784 @th,224,16 0x0800 @th,312,8 6 drop');
   assert.match((await h1.weave('status')).stdout, /^FAULT/m);
