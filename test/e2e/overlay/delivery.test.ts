@@ -16,9 +16,10 @@ import { waitFor } from '../../support/wait.js';
 
 const DETECTION_MS = 30_000;
 
-async function startHosts(lab: Lab, options: RouterOptions, overlay: string) {
+async function startHosts(lab: Lab, options: RouterOptions, overlay: string, mtu = 1500) {
   const hosts = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
   const [h1, h2] = hosts;
+  for (const { netns } of hosts) lab.ip(netns, [`link set eth0 mtu ${mtu}`]);
   await startMesh(hosts, options);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await h1.waitOverlay(h2, overlay);
@@ -48,17 +49,30 @@ async function assertDelivers(host: Host): Promise<void> {
 e2e('faults at the bridge are reported at both ends, and others are avoided', [], async (lab) => {
   const { h1, h2, w1, w2 } = await startHosts(lab, { password: PASSWORD }, 'sleeve');
 
-  // Neither a closed firewall, a reverse path filter nor a narrow path is a fault.
+  // Neither a hardened firewall, a reverse path filter nor a narrow path is a fault.
   for (const host of [h1, h2]) {
     addFilter(host, 'inet', 'prerouting', 'fib saddr . iif oif missing drop');
     lab.nft(
       host.netns,
       'add chain inet other f { type filter hook forward priority 0; policy drop; }',
     );
+    lab.nft(
+      host.netns,
+      `add chain inet other p { type filter hook prerouting priority -150; }
+      add rule inet other p tcp flags & (fin | syn | rst | ack) != syn ct state new drop
+      add rule inet other p tcp flags syn tcp option maxseg size 1-536 drop`,
+    );
     lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 1', 'link set eth0 mtu 1300']);
   }
   await assertDelivers(h1);
   for (const host of [h1, h2]) lab.nft(host.netns, 'delete table inet other');
+
+  // The probes are unicast, so the port's own check must find this.
+  lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave bcast_flood off']);
+  await waitFor('the warning', DETECTION_MS, async () =>
+    (await h1.report()).WeaveNet?.problems.some(({ message }) => /flooding is off/.test(message)),
+  );
+  lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave bcast_flood on']);
 
   const argv = ['ping', '-q', '-i', '0.5', w2.address];
   lab.start(w1.netns, argv, { label: 'traffic' });
@@ -72,7 +86,7 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
   }
   assert.equal(await faultOf(h1), "connected, but ARP frames are lost at that host's bridge");
   assert.equal(await faultOf(h2), "connected, but ARP frames are lost at this host's bridge");
-  assert.match((await h1.weave('status')).stdout, /^FAULT/m);
+  assert.match((await h1.weave('status')).stdout, /^FAULT.*; on host2, run 'weave doctor'/ms);
   lab.nft(h2.netns, 'delete table bridge other');
   for (const host of [h1, h2])
     await waitFor('the end of the fault', 5_000, async () => (await faultOf(host)) === undefined);
@@ -88,7 +102,8 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
 });
 
 e2e("traffic leaves the kernel fast path if VXLAN's inner TCP is lost", [], async (lab) => {
-  const { h1, h2 } = await startHosts(lab, {}, 'fastdp');
+  // On a narrow path, workloads' SYNs leave the kernel to be clamped. The probes must not.
+  const { h1, h2 } = await startHosts(lab, { args: ['--mtu=1376'] }, 'fastdp', 1400);
   await assertDelivers(h1);
   addFilter(h2, 'ip', 'prerouting', 'udp dport 6784 @th,224,16 0x0800 @th,312,8 6 drop');
   assert.match((await h1.weave('status')).stdout, /^FAULT/m);
