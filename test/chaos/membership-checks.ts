@@ -1,4 +1,5 @@
 /** Compares an admin's view of the members, their address space and its tokens with the model. */
+
 import { isDeepStrictEqual } from 'node:util';
 import {
   type Host,
@@ -8,6 +9,7 @@ import {
   members,
   runningMembers,
 } from './model.js';
+import { parseJsonOutput } from './problem-codes.js';
 import type { Random } from './random.js';
 import type { Sandbox } from './sandbox.js';
 import { type Check, violation } from './violation.js';
@@ -32,7 +34,7 @@ function checkMembers(sandbox: Sandbox, model: Model, admin: Host): Check {
   return async () => {
     const { code, output } = await sandbox.query(admin.id, 'report');
     if (code !== 0) return [violation('no-report', admin.id, output)];
-    const { members: reported, ipam } = (JSON.parse(output) as Report).WeaveNet;
+    const { members: reported, ipam } = (parseJsonOutput(output) as Report).WeaveNet;
     const listed = reported.hosts.filter(({ hasLeft }) => !hasLeft);
     const names = listed.map(({ nickname }) => nickname).sort();
     const expected = members(model)

@@ -12,7 +12,7 @@ import {
   workloadsOn,
 } from './model.js';
 import { OPERATIONS } from './operations.js';
-import type { ReportedProblem } from './problem-codes.js';
+import { parseJsonOutput, type ReportedProblem } from './problem-codes.js';
 import type { Sandbox } from './sandbox.js';
 
 export interface OfferedFix {
@@ -215,6 +215,6 @@ export class FixCollector {
       if (output.startsWith('OK:')) return [];
     }
     const { output } = await this.#sandbox.query(id, 'doctor --output=json');
-    return (JSON.parse(output) as { problems: ReportedProblem[] }).problems;
+    return (parseJsonOutput(output) as { problems: ReportedProblem[] }).problems;
   }
 }

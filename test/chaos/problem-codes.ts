@@ -33,13 +33,14 @@ export const ABSENCE_CODES = [
   ...['cut-off', 'owner-gone', 'allocation-delayed', 'few-free', 'none-free'],
 ];
 
-/** The note on standard error about hosts that have no session, and so no delivery check. */
-const UNCHECKED_NOTE = /^UNCHECKED: .*$/m;
+/** Parses a command's JSON output, without its note on standard error about unchecked hosts. */
+export const parseJsonOutput = (output: string): unknown =>
+  JSON.parse(output.replace(/^UNCHECKED: .*$/m, ''));
 
 /** Returns the problems in a command's JSON output, or null if the output has no such list. */
 export function parseProblems(output: string): ReportedProblem[] | null {
   try {
-    const { problems, WeaveNet } = JSON.parse(output.replace(UNCHECKED_NOTE, '')) as {
+    const { problems, WeaveNet } = parseJsonOutput(output) as {
       problems?: ReportedProblem[];
       WeaveNet?: { problems?: ReportedProblem[] };
     };

@@ -1,6 +1,8 @@
 /** The checks that have no counterpart with bridges: addresses, the diagnosis and leaks. */
+
 import { readFileSync } from 'node:fs';
 import type { Problem } from '../../../lib/core/problem.js';
+import { parseJsonOutput } from '../problem-codes.js';
 import { type Check, type Violation, violation } from '../violation.js';
 import type { HostName } from './application.js';
 import type { Site } from './site.js';
@@ -46,7 +48,7 @@ export const checkStatus = (testbed: Testbed, host: HostName): Check =>
 export const checkDoctor = (testbed: Testbed, host: HostName): Check =>
   orViolation('doctor-failed', host, async () => {
     const output = await testbed.hosts[host].host.ok('weave doctor --output=json || true');
-    const { problems } = JSON.parse(output) as { problems: Problem[] };
+    const { problems } = parseJsonOutput(output) as { problems: Problem[] };
     return problems.map(({ code, message }) =>
       violation('doctor-false-alarm', host, `${code}: ${message}`),
     );
