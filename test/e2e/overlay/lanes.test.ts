@@ -77,9 +77,7 @@ e2e(
         const blocked = /established .* sleeve .* blocked=lane1,lane2,lane3 /;
         assert.match(await h1.weaveOk('status', 'connections'), blocked);
         const { stdout } = await h2.weave('doctor');
-        const fix = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(
-          stdout,
-        );
+        const fix = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft (.*)/.exec(stdout);
         lab.nft(h2.netns, fix?.[1] ?? assert.fail(stdout));
         await waitLanes([h1, h2], 3);
       },

@@ -173,12 +173,12 @@ e2e(
         new RegExp(
           `blocks ${what.replace('H1', h1.address)}${isUdp ? ', possibly on purpose' : ''}: ${rule} \\(inet t ${hook}\\)`,
         ),
-        /accept'$/,
+        /accept$/,
       );
       if (isUdp) assert.match(await metrics(host), /^weave_connections_over_tcp 1$/m);
       // The suggested command fixes the connection.
       const { stdout } = await host.weave('doctor');
-      await run(host, 'nft', /-> nft '(.*)'/.exec(stdout)?.[1] ?? stdout);
+      await run(host, 'sh', '-c', /-> (nft .*)/.exec(stdout)?.[1] ?? stdout);
       // Reconnect immediately instead of waiting for the backoff.
       await host.weaveOk('connect', h1.address);
       await host.waitEstablished(h1, DEADLINE_MS);
