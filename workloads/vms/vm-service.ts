@@ -324,11 +324,16 @@ export class VmService {
    * they renew their leases.
    */
   #restoreLabels(): void {
-    const { names, hasWaitedForPeers } = this.#context;
+    const { names, hasWaitedForPeers, env } = this.#context;
     // A restored name must not displace its owner on another host.
     if (names === null || !hasWaitedForPeers()) return;
-    for (const { id, label } of this.#registry.list())
-      if (label === null) this.#registry.updateEntry(id, { label: names.vms.pinnedLabelOf(id) });
+    for (const { id, label, lastSeenMs } of this.#registry.list()) {
+      // A stopped VM counts as just seen after the loss, and would take its successor's name.
+      const isInGrace =
+        !this.#registry.isRunning(id) && env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
+      if (label === null && !isInGrace)
+        this.#registry.updateEntry(id, { label: names.vms.pinnedLabelOf(id) });
+    }
   }
 
   #updateName({ id, label, dnsLabel, lastSeenMs }: StoredVm, mayDropSuffix: boolean): void {
