@@ -71,8 +71,11 @@ export class NftTableManager {
   }
 }
 
-/** How long a request waits for tables that are kept until their sources have been loaded. */
-const SYNC_TIMEOUT_MS = 10_000;
+/**
+ * How long a request waits for tables that are kept until their sources have been loaded. This must
+ * exceed the time for which a slow neighbour can delay them (mesh/gossip/catch-up-tracker.ts).
+ */
+const SYNC_TIMEOUT_MS = 25_000;
 
 const stopping = (): WeaveError =>
   new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');

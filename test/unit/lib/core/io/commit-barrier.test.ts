@@ -94,6 +94,6 @@ test('a table that is unsupported or waits for its sources holds up no request',
   t.mock.timers.enable({ apis: ['setTimeout'] });
   const request = runAndCommit('early', () => noteChange(waiting));
   await nextTurn();
-  t.mock.timers.tick(10_000);
+  t.mock.timers.tick(25_000);
   await assert.rejects(request, /waiting for data from its peers/);
 });
