@@ -9,6 +9,8 @@
  *    isolated   Peers take over the ranges of an absent peer after T (`--ipalloc-reclaim-after`),
  *               and this peer has been unable to reach a majority for T/2.
  *    cloned     Another live host may have the same peer name, and therefore the same ranges.
+ *    unverified The ring names this peer as an owner, but its disk was lost or its ranges may have
+ *               been taken over. Lasts until an outside authority has verified them.
  */
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { AllocationPauseReason } from './allocator-types.js';
@@ -49,6 +51,13 @@ export class AllocationPauseTracker {
    * is paused in the meantime.
    */
   #confirmDeadlineMs: number | null = null;
+  /** The time of the last restart or stall. Older evidence says nothing about the ranges. */
+  #doubtSinceMs = 0;
+  /**
+   * Whether the ranges await an outside authority's verdict. A peer that has `owned-nothing` since
+   * then gets all its ranges from confirmed donors, and so need not wait for it.
+   */
+  #verification: 'done' | 'pending' | 'owned-nothing' = 'done';
   #lastMajorityMs = 0;
   #wasCloned = false;
   /** The last result of #isCutOff, which is too expensive to compute for every message. */
@@ -76,6 +85,14 @@ export class AllocationPauseTracker {
     return (isWaiting ? this.#firstCheckMs : null) ?? Number.POSITIVE_INFINITY;
   }
 
+  get isUnverified(): boolean {
+    return this.#verification !== 'done';
+  }
+
+  set isUnverified(value: boolean) {
+    this.#verification = value ? 'pending' : 'done';
+  }
+
   start(nowMs: number): void {
     this.#lastMajorityMs = nowMs;
   }
@@ -87,6 +104,16 @@ export class AllocationPauseTracker {
    */
   requireConfirmation(nowMs: number, forMs: number): void {
     this.#confirmDeadlineMs = Math.max(this.#confirmDeadlineMs ?? nowMs, nowMs + forMs);
+    this.#doubtSinceMs = nowMs;
+  }
+
+  /**
+   * Shortens the wait for a confirmation to `forMs` in total, because the ranges had not been taken
+   * over at `asOfMs`. The rest of the wait lets running peers connect and correct a stale ring.
+   */
+  shortenConfirmation(asOfMs: number, forMs: number): void {
+    if (this.#confirmDeadlineMs !== null && asOfMs > this.#doubtSinceMs)
+      this.#confirmDeadlineMs = this.#doubtSinceMs + forMs;
   }
 
   /** Re-evaluates whether allocation is paused. Returns whether the pause reason changed. */
@@ -111,7 +138,10 @@ export class AllocationPauseTracker {
       this.requireConfirmation(nowMs, 0);
     }
     // A peer that owns no ranges cannot allocate anyway, so there is nothing to pause.
-    if (!rangeOwners.has(this.#localPeer)) return null;
+    if (!rangeOwners.has(this.#localPeer)) {
+      if (this.isUnverified && rangeOwners.size > 0) this.#verification = 'owned-nothing';
+      return null;
+    }
     const majorityMissingMs = nowMs - this.#lastMajorityMs;
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
       // This peer has been cut off from most other peers for so long that they may take over its
@@ -121,7 +151,8 @@ export class AllocationPauseTracker {
       return 'isolated';
     }
     if (unconfirmedPeers.size > 0) return 'checking';
-    if (this.#confirmDeadlineMs === null) return null;
+    const remaining = this.#verification === 'pending' ? 'unverified' : null;
+    if (this.#confirmDeadlineMs === null) return remaining;
     const others = [...rangeOwners].filter((peer) => peer !== this.#localPeer);
     const isConfirmed = others.some((peer) => view.hasConfirmed(peer));
     const isOver = nowMs >= this.#confirmDeadlineMs && reclaimAfterMs === null;
@@ -129,7 +160,7 @@ export class AllocationPauseTracker {
       return 'starting';
     }
     this.#confirmDeadlineMs = null;
-    return null;
+    return remaining;
   }
 
   /**

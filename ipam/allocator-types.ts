@@ -74,6 +74,29 @@ export interface IpamOptions {
    * (`--ipalloc-reclaim-after`, at least 5 minutes). Null disables automatic takeover.
    */
   readonly reclaimAfterMs: number | null;
+  /**
+   * Whether an outside authority, such as the Kubernetes API server, knows all hosts. A peer that
+   * starts without a ring then uses no range from its former life before the `verified` verdict.
+   */
+  readonly hasAuthority?: boolean;
+}
+
+/** What an outside authority has found out about this peer's ranges. */
+export type RangeVerdict =
+  /** This peer is to create the ring, and owns the whole allocation range. */
+  | 'founder'
+  /** No other peer has taken over this peer's ranges. */
+  | 'not-taken-over'
+  /** Another peer may have taken over this peer's ranges, so they are unverified again. */
+  | 'doubtful'
+  /** Every running host is connected, so none can hold a transfer that this peer has missed. */
+  | 'verified';
+
+/** What an outside authority needs to know in order to reach a verdict. */
+export interface RangeState {
+  readonly hasRing: boolean;
+  readonly isUnverified: boolean;
+  readonly pauseReason: AllocationPauseReason | null;
 }
 
 /** A peer in the mesh topology. */
@@ -343,6 +366,8 @@ export interface IpamSnapshot {
    * Omitted if there are none.
    */
   readonly releaseVotes?: readonly (readonly [number, number])[] | undefined;
+  /** Whether the ranges await the `verified` verdict. See `IpamOptions.hasAuthority`. */
+  readonly isUnverified?: true | undefined;
 }
 
 export type StoredAllocation = IpamSnapshot['owned'][number];
@@ -430,7 +455,7 @@ export interface UnmanagedAddressStatus {
 }
 
 /** The reason why allocation is paused. See allocation-pause-tracker.ts. */
-export type AllocationPauseReason = 'starting' | 'checking' | 'isolated' | 'cloned';
+export type AllocationPauseReason = 'starting' | 'checking' | 'isolated' | 'cloned' | 'unverified';
 
 export interface IpamStatus {
   /** The text shown after `Status: ` in `weave status`. */

@@ -37,6 +37,8 @@ import {
   type LocalConflictStatus,
   type OwnedAddresses,
   type PeerRemovalOptions,
+  type RangeState,
+  type RangeVerdict,
   type SnapshotRestoreOutcome,
   type UnmanagedAddressStatus,
 } from './allocator-types.js';
@@ -280,6 +282,8 @@ export class Allocator implements GossipChannel {
       outcome === 'restored' ? (snapshot?.vote ?? null) : null,
     );
     const restored = !this.#allocationState.ring.isEmpty;
+    if (this.#options.hasAuthority)
+      this.#pauseTracker.isUnverified = !restored || snapshot?.isUnverified === true;
     if (restored) this.#ringConsensus.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
     this.#pauseTracker.start(nowMs);
@@ -534,6 +538,29 @@ export class Allocator implements GossipChannel {
     this.#finishInput(nowMs);
   }
 
+  get rangeState(): RangeState {
+    const { isUnverified, reason } = this.#pauseTracker;
+    return { hasRing: !this.#allocationState.ring.isEmpty, isUnverified, pauseReason: reason };
+  }
+
+  /**
+   * Applies the verdict of an outside authority.
+   * @param asOfMs The time before the authority was asked.
+   */
+  handleVerdict(verdict: RangeVerdict, asOfMs: number, nowMs: number): void {
+    // The peers on which the verdict relies must be awaited before the pause ends.
+    this.handlePeersChanged(nowMs);
+    if (verdict === 'founder') {
+      if (this.#allocationState.ring.isEmpty) this.#createRing([this.#options.localPeer]);
+    } else if (verdict === 'not-taken-over') {
+      this.#pauseTracker.shortenConfirmation(asOfMs, this.#tuning.startHoldMs);
+    } else {
+      this.#pauseTracker.isUnverified = verdict === 'doubtful';
+      this.#outbox.requestSave();
+    }
+    this.#finishInput(nowMs);
+  }
+
   onGossip(payload: Uint8Array, sender: PeerName, nowMs: number): GossipData | null {
     this.#nowMs = nowMs;
     this.#ringGossip.handleGossip(payload, sender, nowMs);
@@ -638,7 +665,7 @@ export class Allocator implements GossipChannel {
 
   #takeChange(): IpamStateDelta {
     const parts = this.#snapshotInputs();
-    const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs} ${parts.releaseVotes}`;
+    const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs} ${parts.releaseVotes} ${parts.isUnverified}`;
     const isChanged = key !== this.#storedStateFingerprint;
     this.#storedStateFingerprint = key;
     return {
@@ -656,6 +683,7 @@ export class Allocator implements GossipChannel {
       vote: this.#ringConsensus.encodedVotes,
       releaseVotes: this.#departures.votes.listReleaseVotes(),
       reclaimAfterMs: this.#announcedReclaimMs,
+      isUnverified: this.#pauseTracker.isUnverified,
     };
   }
 
@@ -748,8 +776,9 @@ export class Allocator implements GossipChannel {
     if (reason === null && this.#shouldRetryRequests) this.#transferUsedAddresses();
     if (isChanged && reason === null) this.#requests.retry(nowMs);
     // Log a warning when allocation pauses, unless the reason is 'checking'. That pause occurs
-    // whenever a peer connects, and normally lasts only milliseconds.
-    if (isChanged && reason !== null && reason !== 'checking') {
+    // whenever a peer connects, and normally lasts only milliseconds. Every founder passes through
+    // 'unverified'.
+    if (isChanged && reason !== null && reason !== 'checking' && reason !== 'unverified') {
       this.#outbox.log('warn', 'address allocation paused', { why: reason });
     }
     if (reason === null && this.#shouldRetryRequests) {

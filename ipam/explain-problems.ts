@@ -110,6 +110,10 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Pr
       );
     case 'cloned':
       return paused('because another host may have the same peer name');
+    case 'unverified':
+      return paused(
+        'until this host has reached the API server and every Ready node, because it has lost the record of which of its IP ranges they own',
+      );
     case 'isolated': {
       const missing = [...peers.votingOwners(allocationState.ring.owners())].filter(
         (peer) => peer !== options.localPeer && !peers.isReachable(peer),

@@ -21,6 +21,7 @@ export interface IpamSnapshotInputs {
   readonly vote: string | null;
   readonly reclaimAfterMs: number | null;
   readonly releaseVotes: NonNullable<IpamSnapshot['releaseVotes']>;
+  readonly isUnverified: boolean;
 }
 
 export function takeIpamSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
@@ -46,6 +47,7 @@ export function snapshotWithoutAllocations(
     uid: inputs.uid.toString(),
     reclaimAfterMs: inputs.reclaimAfterMs,
     ...(inputs.releaseVotes.length > 0 && { releaseVotes: inputs.releaseVotes }),
+    ...(inputs.isUnverified && { isUnverified: true }),
   };
 }
 

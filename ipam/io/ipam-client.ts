@@ -29,6 +29,8 @@ import {
   type LocalConflictStatus,
   type OwnedAddresses,
   type PeerRemovalOptions,
+  type RangeState,
+  type RangeVerdict,
 } from '../allocator-types.js';
 import type { IpamAnswer, IpamRunner } from './ipam-runner.js';
 
@@ -396,6 +398,19 @@ export class IpamClient {
    */
   async leave(): Promise<void> {
     this.#runner.run((nowMs) => this.#allocator.leave(nowMs));
+    await this.flush();
+  }
+
+  get rangeState(): RangeState {
+    return this.#allocator.rangeState;
+  }
+
+  /**
+   * Applies the verdict of an outside authority, and resolves once its effect is on disk.
+   * @param asOfMs The monotonic time before the authority was asked, for `not-taken-over`.
+   */
+  async handleVerdict(verdict: RangeVerdict, asOfMs = 0): Promise<void> {
+    this.#runner.run((nowMs) => this.#allocator.handleVerdict(verdict, asOfMs, nowMs));
     await this.flush();
   }
 

@@ -40,13 +40,11 @@ const MAX_HEADLINE_AREAS = 3;
 const MAX_HEADLINE_HOSTS = 2;
 const MAX_HEADLINE_NAME_CHARS = 32;
 
-/** The allocator's problems that are only symptoms if this host reaches no other host. */
-const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set([
-  'allocation-delayed',
-  'cut-off',
-  'no-owners',
-  'owner-gone',
-]);
+/**
+ * The allocator's problems that are only symptoms if this host reaches no other host. A delayed
+ * allocation is not among them, because an isolated host can normally start workloads.
+ */
+const SYMPTOMS_OF_ISOLATION: ReadonlySet<string> = new Set(['cut-off', 'no-owners', 'owner-gone']);
 
 /**
  * Returns all problems of a router, most severe first.

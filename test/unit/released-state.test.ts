@@ -9,6 +9,7 @@ import { basename, dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
 import { dockerStateSection } from '../../features/docker/state.js';
+import { createIdentityFile } from '../../features/kubernetes/node/network-identity.js';
 import { NodeFileManager } from '../../features/kubernetes/node/node-file-manager.js';
 import { PodRange } from '../../features/kubernetes/node/pod-range.js';
 import { issuedTokenSchema } from '../../features/membership/join-token-registry.js';
@@ -74,7 +75,7 @@ const LOADERS: Record<keyof typeof StateFileName, ((dbPrefix: string) => unknown
     new DurableFile(dbPrefix + StateFileName.joinTokens, z.array(issuedTokenSchema), env).load(),
   pendingJoin: readPendingJoin,
   joinHistory: readJoinHistory,
-  cluster: (dbPrefix) => openNodeFiles(dbPrefix).registration.load(),
+  cluster: (dbPrefix) => createIdentityFile(dbPrefix, env).load(),
   bridge: (dbPrefix) => openNodeFiles(dbPrefix).bridgeAddresses.load(),
   podRange: (dbPrefix) =>
     new PodRange(fake({ config: { dbPrefix }, env }), async () => null).find(),

@@ -127,6 +127,7 @@ export class AddressService {
         uid,
         init,
         reclaimAfterMs,
+        hasAuthority: context.config.kubernetes !== null,
         universe: toIpv4Cidr(universe),
         defaultSubnet: toIpv4Cidr(defaultSubnet),
       },

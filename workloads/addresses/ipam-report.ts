@@ -15,7 +15,7 @@ import { formatPeerName, withFormattedPeer } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
-const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
+const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned', 'unverified'];
 
 export interface IpamReportInput {
   readonly status: IpamStatus;

@@ -287,6 +287,7 @@ const ipamSnapshotHeaderSchema = z.object({
   uid: z.string().regex(/^\d{1,20}$/),
   reclaimAfterMs: z.number().nullable(),
   releaseVotes: z.array(z.tuple([peerName, peerName])).optional(),
+  isUnverified: z.literal(true).optional(),
 });
 
 interface StoredSnapshot extends IpamSnapshot {

@@ -6,6 +6,7 @@
  * Source: docs/weave-net-2/kubernetes.md 7.
  */
 import * as z from 'zod';
+import { sh } from '../../../lib/core/shell.js';
 
 const PREFIX = 'kube-peers.weave.works/';
 const PEERS = `${PREFIX}peers`;
@@ -15,6 +16,17 @@ const PEERS = `${PREFIX}peers`;
  */
 const ENCRYPTED = 'weave-net/encrypted';
 const REMOVED_PEERS = 'weave-net/removed-peers';
+/**
+ * The network's identity: the time of its founding in ISO 8601, and a random suffix. A later
+ * network therefore sorts after an earlier one. A network from Weave Net 2 has none.
+ */
+export const NETWORK = 'weave-net/network';
+/**
+ * The permission to found a network. The first node of a new cluster sets it to `NEW_CLUSTER`. An
+ * operator sets it to the identity of the network to abandon, so repeating that has no effect.
+ */
+export const START_OVER = 'weave-net/start-over';
+export const NEW_CLUSTER = 'new';
 /** Maximum number of removed peers to list in the `weave-net/removed-peers` annotation. */
 const MAX_REMOVED_PEERS = 256;
 
@@ -123,6 +135,14 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
   if (record.isEncrypted) encoded[ENCRYPTED] = 'true';
   return encoded;
 }
+
+/** Returns whether a node may choose a password and a pod range, and found a network. */
+export const isFoundingOpen = ({ [NETWORK]: id, [START_OVER]: abandoned }: Annotations): boolean =>
+  abandoned !== undefined && abandoned === (id ?? abandoned);
+
+/** Returns the advice for a node that waits for a network which may no longer exist. */
+export const adviseStartingOver = ({ [NETWORK]: id = 'unknown' }: Annotations): string =>
+  sh`Only if no node has the network's state any more, not even one that is down, start over with 'kubectl -n kube-system annotate --overwrite configmap weave-net ${`${START_OVER}=${id}`}'`;
 
 /** Returns whether the Node object under which a peer registered still exists. */
 export const hasNodeObject = ({ node, nodeUid }: ClusterPeer, nodes: NodeUids): boolean =>

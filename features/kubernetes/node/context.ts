@@ -1,7 +1,6 @@
 /** Declares what the parts of a Kubernetes node share, and how they report their checks. */
 
 import type { RouterClient } from '../../../lib/api/router-client.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { HealthTracker } from '../../../lib/core/health-tracker.js';
@@ -13,6 +12,8 @@ import type { Environment, KubernetesConfig, NodeConfig } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { ClusterApi } from './cluster-api.js';
 import type { ClusterMembershipController, PeerCommands } from './membership-controller.js';
+import type { NetworkFounding } from './network-founding.js';
+import type { NetworkIdentity } from './network-identity.js';
 import type { NodeFileManager } from './node-file-manager.js';
 import type { PasswordCache, ReadinessFile } from './pod-volume.js';
 /** The services that last for the whole process, which may run several routers in turn. */
@@ -24,6 +25,7 @@ export interface NodeContext {
   readonly client: KubernetesClient;
   readonly api: ClusterApi;
   readonly membership: ClusterMembershipController;
+  readonly identity: NetworkIdentity;
   /** Resolves once the container runtime has named its CNI directories. The runtime may hang. */
   readonly nodeFiles: Promise<NodeFileManager>;
   readonly readinessFile: ReadinessFile;
@@ -36,13 +38,14 @@ export interface NodeContext {
 export interface RouterServices {
   readonly cni: PodCniOperations;
   readonly peerCommands: PeerCommands;
+  /** Ends the process with an error. The pod then starts it again. */
+  readonly exit: (fault: string) => void;
   /** The service that rotates the network password, or null if there is no password. */
   readonly rotator: {
     /** Publishes a snapshot for a new password. On a worker, the snapshot has no link. */
     rotateTo(password: string, removedPeers: readonly string[]): void;
   } | null;
   readonly reporter: {
-    report(): Promise<RouterStatusReport>;
     /**
      * The router's health checks. `checkReadiness` returns the same result as `/readyz`.
      * `checkLocalReadiness` reports only problems on this host, not those that other hosts could
@@ -66,6 +69,7 @@ export interface RunContext
   extends Omit<NodeContext, 'env'>,
     Omit<FeatureContext, 'config'>,
     RouterServices {
+  readonly founding: NetworkFounding;
   /** Aborted when the router stops. A task that was scheduled after that would never be stopped. */
   readonly signal: AbortSignal;
 }

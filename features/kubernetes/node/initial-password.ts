@@ -10,30 +10,25 @@
  * - The `weave-net` ConfigMap lists nodes and is not marked as encrypted. This means that the
  *   cluster has been running without a password, which Weave Net 2 allowed. Enabling encryption on
  *   one node at a time would partition the mesh, so the router only logs a warning.
- * - The cluster already has a password. This means that the Secret has been reset to the empty one
+ * - The cluster already has a network. This means that the Secret has been reset to the empty one
  *   in the manifest, for example by `kubectl replace`, `helm upgrade --force` or Argo CD's
  *   `Replace=true`. A new password would cut this node off, so the node waits for another node to
  *   restore the Secret.
  */
 
 import { existsSync } from 'node:fs';
-import { connect } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
 import { errorFields, WeaveError } from '../../../lib/core/errors.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import { sh } from '../../../lib/core/shell.js';
 import { systemRandom } from '../../../lib/sys/random.js';
 import type { PasswordSecret } from '../options.js';
-import { decodeClusterRecord } from './cluster-record.js';
+import { adviseStartingOver, decodeClusterRecord, isFoundingOpen } from './cluster-record.js';
 import type { NodeContext } from './context.js';
 
 const RETRY_MS = 2_000;
-const CONNECT_TIMEOUT_MS = 1_000;
-/** Maximum number of nodes to probe when checking whether any router is running. */
-const MAX_PROBED_NODES = 20;
 
 /**
  * Returns the network password from the cache, the environment or the Kubernetes Secret, in that
@@ -103,10 +98,9 @@ export async function loadOrGeneratePassword(
   hasRunUnencrypted: boolean,
   generate = generateNetworkPassword,
 ): Promise<{ readonly password: string; readonly source: 'stored' | 'generated' | 'none' }> {
-  const { api } = context;
-  const readRecord = async () => decodeClusterRecord(await api.peekRecord());
+  const { api, identity } = context;
   const isClusterUnencrypted = async (): Promise<boolean> => {
-    const { peers, isEncrypted } = await readRecord();
+    const { peers, isEncrypted } = decodeClusterRecord(await api.peekRecord());
     return peers.length > 0 && !isEncrypted;
   };
   for (;;) {
@@ -130,10 +124,11 @@ export async function loadOrGeneratePassword(
       );
     }
     if (await isClusterUnencrypted()) return { password: '', source: 'none' };
-    if ((await readRecord()).isEncrypted || (await anyRouterRuns(context))) {
+    const annotations = await identity.createRecord();
+    if (!isFoundingOpen(annotations)) {
       throw new WeaveError(
         'password-secret-emptied',
-        "the network password Secret is empty, but the cluster has a password; waiting for another node to restore it. If none does, run 'weave doctor' on another node. If no other node is left, run 'kubectl -n kube-system delete configmap weave-net' to start a new network",
+        `the network password Secret is empty, but Weave Net has run in this cluster; waiting for another node to restore it. ${adviseStartingOver(annotations)}`,
       );
     }
     const password = generate(systemRandom);
@@ -152,30 +147,4 @@ function checkText(password: string): void {
     'password-secret-invalid',
     'the network password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
   );
-}
-
-async function anyRouterRuns({ membership, runningRouter }: NodeContext): Promise<boolean> {
-  if (await runningRouter.isRunning()) return true;
-  const addresses = await membership.peers();
-  if (addresses === null) throw new Error('the API server has not listed the nodes');
-  const probes = addresses.slice(0, MAX_PROBED_NODES).map((node) => acceptsConnections(node));
-  return (await Promise.all(probes)).includes(true);
-}
-
-/**
- * Returns whether a node accepts TCP connections on the router's port.
- * @param address An IPv4 address, or an IPv6 address in brackets, as in a list of peers.
- */
-export function acceptsConnections(address: string, port = DEFAULT_MESH_PORT): Promise<boolean> {
-  const host = address.replace(/^\[(.*)\]$/, '$1');
-  return new Promise((resolve) => {
-    const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });
-    const end = (isUp: boolean): void => {
-      socket.destroy();
-      resolve(isUp);
-    };
-    socket.once('connect', () => end(true));
-    socket.once('timeout', () => end(false));
-    socket.once('error', () => end(false));
-  });
 }

@@ -15,6 +15,8 @@ import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { type NodeContext, type RouterServices, type RunContext, watchCheck } from './context.js';
+import type { ClusterRouter } from './membership-controller.js';
+import { NetworkFounding } from './network-founding.js';
 import { maintainHostsFile, watchNodeAddresses } from './node-addresses.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { PodRange } from './pod-range.js';
@@ -27,6 +29,7 @@ import {
 import { NodeSetup } from './set-up-node.js';
 
 const MEMBERS_INTERVAL_MS = 10_000;
+const FOUNDING_INTERVAL_MS = 1_000;
 const PASSWORD_INTERVAL_MS = 1_000;
 /** How long a status report waits for the Secret to be read. */
 const REPORT_WAIT_MS = 500;
@@ -43,7 +46,7 @@ interface NodeParts {
   readonly secondNetwork: SecondNetworkController | null;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
-   * cluster: the network password, the pod range, the peers and the initial IPAM peer count. Don't
+   * cluster: the network password, the pod range, the peers and the initial IPAM mode. Don't
    * log this object, because it contains the password.
    */
   readonly environmentVariables: Environment;
@@ -72,12 +75,19 @@ export class KubernetesNode {
     const { env, scope, members } = router;
     const { podRange, watchdog, secondNetwork } = this.#parts;
     const aborter = new AbortController();
+    const founding = new NetworkFounding(this.#context.identity, {
+      allocator: router.ipam?.client ?? null,
+      canReach: (peer) => router.mesh.canGossipWith(parsePeerName(peer)),
+      isAlone: () => router.mesh.topology.peers.size === 1,
+      exit: services.exit,
+    });
     // The node's own configuration applies, with the health tracker and scheduler of this run.
     const context: RunContext = {
       ...router,
       ...this.#context,
       ...services,
       env,
+      founding,
       signal: aborter.signal,
     };
     const secret = context.kubernetes.passwordSecret;
@@ -102,11 +112,21 @@ export class KubernetesNode {
   }
 
   /** Lists this node in the ConfigMap, removes deleted nodes, and follows the password Secret. */
-  #followCluster({ membership, members, localPeer, peerCommands, env, scope }: RunContext): void {
+  #followCluster(context: RunContext): void {
+    const { membership, members, localPeer, peerCommands, founding, env, scope } = context;
     const { health, scheduler } = env;
     const isMember =
       members && ((peer: string) => members.store.holderOf(parsePeerName(peer)) !== null);
-    membership.join(formatPeerName(localPeer), peerCommands, isMember);
+    const router: ClusterRouter = {
+      connect: (peers, replace) => peerCommands.connect(peers, replace),
+      removePeer: async (peer, options) => {
+        await founding.assertRingIsComplete();
+        return await peerCommands.removePeer(peer, options);
+      },
+      handleRecord: (stored) => founding.handleRecord(stored),
+    };
+    membership.join(formatPeerName(localPeer), router, isMember);
+    scheduler.every(FOUNDING_INTERVAL_MS, 'network founding', () => founding.poll());
     scope.add('cluster membership', () => membership.leave());
     scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
     health.watch(() => membership.findReplacementProblem());

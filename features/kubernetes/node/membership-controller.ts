@@ -24,7 +24,11 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { joinLabels } from '../../../lib/core/untrusted-text.js';
 import type { KubernetesConfig } from '../options.js';
 import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
-import { AddressRangeReclaimer, type AddressReclaimAction } from './address-range-reclaimer.js';
+import {
+  AddressRangeReclaimer,
+  type AddressReclaimAction,
+  type StoredClusterRecord,
+} from './address-range-reclaimer.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { type ClusterRecord, decodeClusterRecord } from './cluster-record.js';
 import {
@@ -39,6 +43,11 @@ export interface PeerCommands {
   connect(peers: readonly string[], replace: boolean): Promise<unknown>;
   /** Takes over the address ranges of a peer that has been permanently removed. */
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
+}
+
+export interface ClusterRouter extends PeerCommands {
+  /** Called with each version of the ConfigMap that is read, before this node acts on it. */
+  handleRecord(stored: StoredClusterRecord | null): Promise<void>;
 }
 
 /** Reports whether a peer is a member of the mesh. */
@@ -86,7 +95,7 @@ export class ClusterMembershipController {
    */
   readonly watchedResources = [{ path: NODES_PATH, sink: this.nodes }];
   /** The running router, or null if it is stopped. */
-  #router: PeerCommands | null = null;
+  #router: ClusterRouter | null = null;
   #reclaimer: AddressRangeReclaimer | null = null;
   #deletedNodeTracker: DeletedNodeTracker | null = null;
   #timer: NodeJS.Timeout | undefined;
@@ -127,14 +136,6 @@ export class ClusterMembershipController {
   /** Returns the Node that has this node's name, even if it belongs to another machine. */
   nodeWithOwnName(): NodeState | undefined {
     return this.nodes.stateOf(this.#deps.kubernetes.nodeName);
-  }
-
-  /** Returns whether Weave Net has set up any other node. */
-  hasOtherWeaveNodes(): boolean {
-    const { nodeName } = this.#deps.kubernetes;
-    return [...(this.nodes.states ?? [])].some(
-      ([name, { isSetUp }]) => isSetUp && name !== nodeName,
-    );
   }
 
   /**
@@ -240,7 +241,7 @@ export class ClusterMembershipController {
    * @param isMember Null if the network has no password. If it has one,
    *   the ConfigMap marks the network as encrypted.
    */
-  join(peer: string, router: PeerCommands, isMember: IsMember | null): void {
+  join(peer: string, router: ClusterRouter, isMember: IsMember | null): void {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#deps.kubernetes.nodeName };
@@ -410,14 +411,17 @@ export class ClusterMembershipController {
   async #perform(
     reclaim: AddressRangeReclaimer,
     action: AddressReclaimAction,
-    router: PeerCommands,
+    router: ClusterRouter,
   ): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
     switch (action.kind) {
-      case 'read':
-        reclaim.handleRecord(await api.readRecord(), clock.nowMs());
+      case 'read': {
+        const stored = await api.readRecord();
+        await router.handleRecord(stored);
+        reclaim.handleRecord(stored, clock.nowMs());
         return;
+      }
       case 'write': {
         const stored = await api.writeRecord(action.annotations);
         if (stored === null) reclaim.handleConflict(clock.nowMs());

@@ -52,17 +52,6 @@ const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 const SPOOL_DIRECTORY = 'cni';
 
 const bridgeSchema = z.array(z.string());
-/**
- * The schema of the file in which this node saves its cluster registration. `configMapUid` is the
- * UID of the `weave-net` ConfigMap. `clusterId` identifies the Kubernetes cluster, and is null if
- * that ID is not known yet.
- */
-const registrationSchema = z.object({
-  peerName: z.string(),
-  configMapUid: z.string(),
-  clusterId: z.string().nullable(),
-});
-export type SavedNodeRegistration = z.infer<typeof registrationSchema>;
 
 export interface NodeFileManagerOptions {
   /** The directory under which the host's directories are mounted in this container. */
@@ -123,8 +112,6 @@ export class NodeFileManager {
   readonly #hostRunner: HostCommandRunner;
   readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
-  /** The peer name and cluster identity with which this node joined the cluster. */
-  readonly registration: DurableFile<SavedNodeRegistration>;
   /** The CIDRs that this router and its predecessors have assigned to the bridge. */
   readonly bridgeAddresses: DurableFile<readonly string[]>;
 
@@ -136,8 +123,6 @@ export class NodeFileManager {
     const usual = mountedDirectories(hostRoot).pluginDirectory;
     this.#plugins = new CniPluginDirectory(cniDirectories, usual, pluginPath, this.#hostRunner);
     this.#configDirectory = cniDirectories.configDirectory;
-    const path = `${dbPrefix}${StateFileName.cluster}`;
-    this.registration = new DurableFile(path, registrationSchema, options);
     const bridge = `${dbPrefix}${StateFileName.bridge}`;
     this.bridgeAddresses = new DurableFile(bridge, bridgeSchema, options);
   }
@@ -301,14 +286,11 @@ export class NodeFileManager {
     return lines.some((line) => line.trimStart().startsWith(POD_PREFIX));
   }
 
-  /**
-   * Reports whether this node has a leftover Weave Net 2 database. A database counts as leftover if
-   * it has not been imported and no pod is attached to the bridge.
-   */
-  hasUnusedLegacyDatabase(): boolean {
+  /** Returns the version whose router has last stored its state on this node, or null for none. */
+  storedStateVersion(): 2 | 3 | null {
     const { dbPrefix } = this.#options;
-    const hasLegacyDatabase = LEGACY_DATABASE_FILES.some((suffix) => existsSync(dbPrefix + suffix));
-    return hasLegacyDatabase && !existsSync(dbPrefix + StateFileName.router) && !this.hasPods();
+    if (existsSync(dbPrefix + StateFileName.router)) return 3;
+    return LEGACY_DATABASE_FILES.some((suffix) => existsSync(dbPrefix + suffix)) ? 2 : null;
   }
 
   /**
@@ -323,7 +305,7 @@ export class NodeFileManager {
     const kept = [StateFileName.lock, StateFileName.cluster];
     const prefix = basename(this.#options.dbPrefix);
     await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
-    await rm(this.registration.path, { force: true });
+    await rm(this.#options.dbPrefix + StateFileName.cluster, { force: true });
   }
 
   /** Removes all addresses from the bridge, except its IPv6 link-local address. */

@@ -169,25 +169,6 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Returns the `--ipalloc-init` mode for a router that has no IPAM ring yet.
-   *
-   * A new node in a working cluster only observes. Otherwise, new nodes in one home that cannot
-   * reach the others would form a majority, and divide the range a second time. The majority
-   * counts unreachable nodes too, or each of them would assume that it is the only node.
-   * Without the node list, this node cannot know that it founds the network, so it observes too.
-   */
-  ipamInitMode(localNodeName: string): string {
-    if (!this.#isComplete) return 'observer';
-    const wasSetUp = (state?: NodeState) => state?.isSetUp || state?.bridgeAddress != null;
-    // A node that has stopped reporting may still run pods. After an uninstallation, its kubelet
-    // reports that there is no network.
-    const mayHaveRing = ({ state }: KnownNode) => wasSetUp(state) && state.runtimeError === null;
-    const isNew = !wasSetUp(this.stateOf(localNodeName));
-    if (isNew && [...this.#nodes.values()].some(mayHaveRing)) return 'observer';
-    return `consensus=${this.otherNodes(localNodeName).length + 1}`;
-  }
-
-  /**
    * Returns the other nodes that run a router, with the addresses that `selectEndpoints` allows.
    * Nodes of one cloud provider do not dial each other's ExternalIP, because traffic on that path
    * may be billed.

@@ -17,10 +17,9 @@
  */
 
 import { join } from 'node:path';
-import type { IpamStatusReport } from '../../../lib/api/status-report.js';
 import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.js';
 import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { errorText } from '../../../lib/core/errors.js';
 import { formatCidr, networkOf, parseCidr, stripPrefixLength } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
@@ -196,30 +195,11 @@ export const listExposedCidrs = async ({ attachments }: RunContext): Promise<str
  * idempotent.
  */
 export async function exposeBridge(
-  { attachments, reporter, signal }: RunContext,
+  { attachments, signal }: RunContext,
   cidr: string | null,
 ): Promise<readonly string[]> {
   const limit = AbortSignal.any([signal, AbortSignal.timeout(API_WRITE_REQUEST_TIMEOUT_MS)]);
   const options = { masquerade: true, signal: limit };
-  const { addresses } = await attachments
-    .expose(cidr === null ? [] : [cidr], options)
-    .catch(async (error) => {
-      const reason = explainMissingQuorum((await reporter.report()).IPAM ?? null);
-      throw reason === null ? error : new WeaveError('too-few-nodes', reason);
-    });
+  const { addresses } = await attachments.expose(cidr === null ? [] : [cidr], options);
   return addresses;
-}
-
-/**
- * Returns an error message if IP allocation is blocked because too few nodes run Weave Net, or null
- * otherwise. Before the first allocation, a majority of all nodes must agree on how to divide the
- * address range. That majority may never be reached if the cluster still has Node objects for
- * machines that no longer exist.
- */
-export function explainMissingQuorum(ipam: IpamStatusReport | null): string | null {
-  const election = ipam?.Paxos ?? null;
-  if (election?.Elector === false)
-    return 'cannot allocate addresses until this node has reached a node that already runs Weave Net; open TCP port 6783 between them. If those nodes no longer exist, delete them with "kubectl delete node", and then delete this pod';
-  if (election === null || election.KnownNodes >= election.Quorum) return null;
-  return `cannot allocate addresses until Weave Net is running on a majority of nodes (${election.KnownNodes} running, ${election.Quorum} required). If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
 }

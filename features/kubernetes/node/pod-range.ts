@@ -23,7 +23,7 @@ import type { IpamConfig } from '../../../workloads/addresses/options.js';
 import { parseCidrs } from '../client/object-fields.js';
 import { POD_RANGE_DIFFERS } from '../problems.js';
 import { ClusterApi } from './cluster-api.js';
-import { type Annotations, decodeClusterRecord } from './cluster-record.js';
+import { type Annotations, adviseStartingOver, isFoundingOpen } from './cluster-record.js';
 import type { NodeCheck, NodeContext } from './context.js';
 
 const ANNOTATION = 'weave-net/pod-range';
@@ -63,19 +63,18 @@ export class PodRange {
    * @throws {Error} If the range is not known yet. The caller should retry.
    */
   async find(): Promise<string> {
-    return this.#file.peek() ?? (await this.#record((all) => all[ANNOTATION] || this.#decide(all)));
+    return this.#file.peek() ?? (await this.#record((all) => all[ANNOTATION] || this.#decide()));
   }
 
-  async #decide(annotations: Annotations): Promise<string> {
-    const { api, membership, processEnv } = this.#context;
+  async #decide(): Promise<string> {
+    const { api, membership, identity, processEnv } = this.#context;
     const stored = await this.#readStoredRange();
     if (stored !== null) return stored;
-    if (!(await membership.waitForNodes()))
-      throw new Error('the API server has not listed the nodes');
-    if (membership.hasOtherWeaveNodes() || decodeClusterRecord(annotations).peers.length > 0) {
+    const annotations = await identity.createRecord();
+    if (!isFoundingOpen(annotations)) {
       if (processEnv['IPALLOC_RANGE']) return '';
       throw new Error(
-        'Weave Net has run in this cluster before, but no node has recorded its pod range yet; if no other node runs this version, set IPALLOC_RANGE',
+        `Weave Net has run in this cluster before, but no node has recorded its pod range yet; if the other nodes run Weave Net 2, set IPALLOC_RANGE. ${adviseStartingOver(annotations)}`,
       );
     }
     const { nodes, pods } = membership.nodes.addressRanges();

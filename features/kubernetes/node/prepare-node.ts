@@ -2,7 +2,7 @@
  * Runs the steps that precede the router's start on a Kubernetes node:
  *
  *   wait if on standby ─▶ wait for the API server ─▶ validate the saved state
- *   ─▶ get the password and the pod range ─▶ find peers
+ *   ─▶ create the ConfigMap ─▶ get the password and the pod range ─▶ find peers
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -22,11 +22,11 @@ import { raisePodCpuWeight } from './cpu-weight.js';
 import { waitForNetworkPassword } from './initial-password.js';
 import { KubernetesNode } from './kubernetes-node.js';
 import { ClusterMembershipController } from './membership-controller.js';
+import { createIdentityFile, NetworkIdentity } from './network-identity.js';
 import { createNodeFileManager } from './node-file-manager.js';
 import { PodRange, type ReadStoredRange } from './pod-range.js';
 import { PasswordCache, ReadinessFile, ROUTER_STARTING, WatchdogResponder } from './pod-volume.js';
 import { waitForCondition } from './set-up-node.js';
-import { StaleStateCheck } from './stale-state-check.js';
 import { type ReplacementRouterState, StandbyFailoverMonitor } from './standby-failover-monitor.js';
 import { assertNoClusterOverlap, findStartupProblem } from './startup-checks.js';
 
@@ -50,11 +50,13 @@ export async function prepareNode(
 ): Promise<KubernetesNode> {
   const watchdog = new WatchdogResponder();
   const { log } = env;
-  const { nodeName, connectsToNodes, isSecondNetwork } = kubernetes;
+  const { connectsToNodes, isSecondNetwork } = kubernetes;
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
   const runningRouter = new RouterClient(createHttpTransport([socket]));
   const readinessFile = new ReadinessFile();
-  const { wasReady } = readinessFile;
+  const identityFile = createIdentityFile(config.dbPrefix, env);
+  // A router whose network has been abandoned starts like that of a new pod.
+  const wasReady = readinessFile.wasReady && !identityFile.peek()?.isAbandoned;
   // Detect whether the router is restarting after a crash, in which case the slow startup checks
   // are skipped. The readiness file survives container restarts, so it shows whether this pod was
   // ready and active before.
@@ -89,19 +91,20 @@ export async function prepareNode(
     passwordCache,
     runningRouter,
   };
-  const staleStateCheck = new StaleStateCheck(base);
   const membership = new ClusterMembershipController({
     ...base,
     otherPeers: config.peers,
     isInService,
     localAddresses: listLocalAddresses,
     onListed: (peer, configMapUid) => {
-      staleStateCheck.saveRegistration(peer, configMapUid).catch((error: unknown) => {
+      identity.saveRegistration(peer, configMapUid).catch((error: unknown) => {
         log.warn("failed to store this node's peer name", { error: errorText(error) });
       });
     },
   });
-  let context: NodeContext = { ...base, membership };
+  const identityDeps = { ...base, api: new ClusterApi(client), membership };
+  const identity = new NetworkIdentity(identityDeps, identityFile);
+  let context: NodeContext = { ...base, membership, identity };
   // Watch the cluster's nodes only during this preparation phase. The router starts a separate
   // watch once it is running.
   const nodeWatcher = new ResourceWatcher(client, membership.watchedResources, env);
@@ -114,7 +117,12 @@ export async function prepareNode(
     });
   }
   // Check the saved state first, because the node may have to start with the password in it.
-  if (!isRestart && !(await isServed())) await staleStateCheck.check();
+  if (!isRestart && !(await isServed())) await identity.discardStaleState();
+  if (!isInService && (await nodeFiles).storedStateVersion() === null) {
+    await waitUntil(context, 'the weave-net ConfigMap exists', () =>
+      identity.createRecord().then(() => null),
+    );
+  }
   const password = await waitForNetworkPassword(context, wasReady);
   const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
   const podRange = new PodRange(context, readStoredRange);
@@ -150,10 +158,9 @@ export async function prepareNode(
   const secondNetwork = isSecondNetwork ? new SecondNetworkController(context) : null;
   secondNetwork?.listen();
   if (peers !== null) environmentVariables['KUBE_PEERS'] = peers.join(' ');
-  if (connectsToNodes) {
-    environmentVariables['IPALLOC_INIT'] =
-      processEnv['IPALLOC_INIT'] || membership.nodes.ipamInitMode(nodeName);
-  }
+  // No node votes on the first ring, because the API server picks the founder.
+  if (connectsToNodes)
+    environmentVariables['IPALLOC_INIT'] = processEnv['IPALLOC_INIT'] || 'observer';
   return new KubernetesNode(context, { podRange, watchdog, secondNetwork, environmentVariables });
 }
 

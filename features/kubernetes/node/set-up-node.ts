@@ -212,7 +212,7 @@ export async function setUpNode(
 
 /** Waits until it is safe for the router to allocate addresses to pods. */
 async function waitUntilSafeToAllocate(context: RunContext, waiter: Waiter): Promise<void> {
-  const { membership } = context;
+  const { membership, founding } = context;
   const { log, sleep } = waiter;
   // A router that is not ready reports that problem itself.
   await waitForCondition('the router is ready', { log, sleep }, () => findNotReadyReason(context));
@@ -228,6 +228,7 @@ async function waitUntilSafeToAllocate(context: RunContext, waiter: Waiter): Pro
   await waitForCondition('this node has a unique peer name', waiter, async () =>
     membership.nameConflict(),
   );
+  await waitForCondition('this node has joined the network', waiter, async () => founding.join());
 }
 
 /**

@@ -253,7 +253,7 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   );
   api.up();
   await waitFor('a new node condition', LIMIT_MS, () => api.patches[shown]);
-  assert.match(logOf(moved), /previously belonged to another cluster/);
+  assert.match(logOf(moved), /previously belonged to another network/);
   // The old address may belong to another node in the new cluster.
   assert.notEqual(await node.bridgeAddress(), '10.44.7.7/16');
   await waitFor('the new cluster in the state file', LIMIT_MS, () => stored().includes('second'));
@@ -316,11 +316,12 @@ for (const hasPods of [false, true]) {
     // Running pods need their router, so it starts without the list.
     if (hasPods) await waitFor('the router', LIMIT_MS, () => ipamSummary(h1));
     else await holdFor(4_000);
+    const isFounded = () => logOf(pod).includes('founded the network');
+    assert.ok(!isFounded(), SAFETY_VIOLATION);
     api.forbidden = null;
-    const state = await waitFor('the request for the bridge address', LIMIT_MS, async () => {
-      const summary = await ipamSummary(h1);
-      return summary !== 'idle' && summary;
-    });
-    assert.match(state, hasPods ? /^priming/ : /^awaiting consensus \(quorum: 2/, SAFETY_VIOLATION);
+    // Pods show that Weave Net has run here. Without them, nothing does.
+    if (!hasPods) await waitFor('the founding', LIMIT_MS, isFounded);
+    else await waitFor('the advice', LIMIT_MS, () => logOf(pod).includes('start over with'));
+    assert.equal(isFounded(), !hasPods, SAFETY_VIOLATION);
   });
 }

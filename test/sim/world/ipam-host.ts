@@ -29,6 +29,7 @@ export interface IpamHostOptions {
   readonly universe: NumericIpv4Cidr;
   readonly init: IpamInitMode;
   readonly reclaimAfterMs: number | null;
+  readonly hasAuthority: boolean;
   readonly tuning: IpamTuning;
 }
 
@@ -100,7 +101,7 @@ export class IpamHost {
 
   start(): void {
     this.starts += 1;
-    const { name, universe, init, reclaimAfterMs, tuning } = this.#options;
+    const { name, universe, init, reclaimAfterMs, hasAuthority, tuning } = this.#options;
     const { random, mesh, membership, nowMs, keys, verifySignature } = this.#deps;
     this.allocator = new Allocator(
       {
@@ -111,6 +112,7 @@ export class IpamHost {
         defaultSubnet: universe,
         init,
         reclaimAfterMs,
+        hasAuthority,
       },
       { random, mesh, membership, keys, verifySignature },
       tuning,

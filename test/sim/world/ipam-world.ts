@@ -45,6 +45,8 @@ export interface IpamWorldOptions {
   /** Whether the hosts begin stopped and isolated. Use `link` or `heal` to connect them. */
   readonly apart?: boolean;
   readonly reclaimAfterMs: number | null;
+  /** Whether the hosts are Kubernetes nodes, whose allocators wait for verdicts. */
+  readonly hasAuthority?: boolean;
   /** Fraction of messages lost. */
   readonly loss: number;
   readonly maxDelayMs: number;
@@ -280,6 +282,15 @@ export class IpamWorld {
     }
   }
 
+  /** Advances time without `check`. Each allocation is still checked. */
+  advance(durationMs: number): void {
+    this.#queue.runTo(this.nowMs + durationMs);
+  }
+
+  canReach(from: PeerName, to: PeerName): boolean {
+    return this.#host(to)?.isUp === true && this.#connected(from, to);
+  }
+
   /**
    * Asserts that each host is internally consistent and that connected hosts have no address
    * conflicts.
@@ -298,12 +309,12 @@ export class IpamWorld {
     const isClone = this.hosts.some((host) => host.name === name);
     if (!isClone) this.#parts.set(name, this.options.apart === true ? name : 0);
     const init = this.options.init(this.#names, name);
-    const { reclaimAfterMs } = this.options;
+    const { reclaimAfterMs, hasAuthority = false } = this.options;
     const universe = this.options.universeOf?.(name) ?? this.options.universe;
     const tuning = this.#tuningOf(name);
     const keyring = (!this.#isLegacy(name) && this.options.keys?.of(name)) || null;
     const host: IpamHost = new IpamHost(
-      { name, universe, init, reclaimAfterMs, tuning },
+      { name, universe, init, reclaimAfterMs, hasAuthority, tuning },
       {
         keys: keyring && {
           hostKey: keyring.hostKey,
@@ -325,7 +336,7 @@ export class IpamWorld {
               .concat(this.options.invented ?? [])
               .map((other) => ({ name: other, nickname: `host${other}` })),
           uidOf: (peer) => BigInt((peer === name ? host : this.#host(peer))?.starts ?? 0),
-          isReachable: (peer) => this.#host(peer)?.isUp === true && this.#connected(name, peer),
+          isReachable: (peer) => this.canReach(name, peer),
           targetCount: () => this.options.targets?.(name) ?? this.options.hosts - 1,
           isCloned: () => this.#isCloned(name),
           isAbsenceExpected: () => false,

@@ -52,18 +52,21 @@ export class SeededRandom implements Random {
   }
 }
 
+/** Returns the seeds of a simulation, or only the one in `SIM_SEED`. */
+export function listSeeds(first: number, count: number): number[] {
+  const wanted = process.env['SIM_SEED'];
+  return wanted === undefined
+    ? Array.from({ length: count }, (_, i) => first + SEED_OFFSET + i)
+    : [Number(wanted)];
+}
+
 /**
  * Runs a simulation once per seed, and includes the seed in any error. Set `SIM_SEED` to run a
  * single seed.
  * @param first The first seed. Use a different value in each test to vary the random sequences.
  */
 export function forSeeds(first: number, count: number, run: (random: SeededRandom) => void): void {
-  const wanted = process.env['SIM_SEED'];
-  const seeds =
-    wanted === undefined
-      ? Array.from({ length: count }, (_, i) => first + SEED_OFFSET + i)
-      : [Number(wanted)];
-  for (const seed of seeds) {
+  for (const seed of listSeeds(first, count)) {
     try {
       run(new SeededRandom(seed));
     } catch (error) {

@@ -40,6 +40,7 @@ export class ScriptedAllocator implements IpamStateMachine {
   readonly name = 'IPallocation';
   readonly isCheckingConflicts = false;
   readonly counters = {};
+  readonly rangeState = { hasRing: true, isUnverified: false, pauseReason: null };
   /** Whether allocation requests are left pending. */
   holdBack = false;
   outcome: SnapshotRestoreOutcome = 'empty';
@@ -53,6 +54,8 @@ export class ScriptedAllocator implements IpamStateMachine {
   start(): SnapshotRestoreOutcome {
     return this.outcome;
   }
+
+  handleVerdict(): void {}
 
   handleStall(): void {
     this.events.push('stall');

@@ -8,6 +8,7 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { createIdentityFile } from '../../../../features/kubernetes/node/network-identity.js';
 import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.js';
 import { PodRange } from '../../../../features/kubernetes/node/pod-range.js';
 import { JoinService } from '../../../../features/membership/join-service.js';
@@ -98,7 +99,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
       configDirectory: '/none',
     },
   });
-  await host.registration.replace({ peerName: '', configMapUid: '', clusterId: null });
+  await createIdentityFile(dbPrefix, testEnv()).replace({});
   await host.bridgeAddresses.replace([]);
   const podRange = new PodRange(fake({ config: { dbPrefix }, env: testEnv() }), async () => null);
   const ipam = { universe: parseCidr('10.32.0.0/12'), ipv6Range: null };

@@ -19,7 +19,7 @@ class FakeSecret {
 
   exists = true;
   keys: string[] = [];
-  isRouterRunning = false;
+  annotations: Record<string, string> = { 'weave-net/start-over': 'new' };
 
   load(isClusterUnencrypted = false, hasRunUnencrypted = false) {
     let readVersion = -1;
@@ -40,8 +40,7 @@ class FakeSecret {
     });
     const context = fake<NodeContext>({
       api,
-      membership: { peers: async () => [] },
-      runningRouter: { isRunning: async () => this.isRouterRunning },
+      identity: { createRecord: async () => this.annotations },
     });
     const secret = { namespace: 'kube-system', name: 'weave-password', key: 'password' };
     return loadOrGeneratePassword(context, secret, hasRunUnencrypted, () => 'generated');
@@ -97,11 +96,14 @@ test('a node rejects a password Secret that contains NUL bytes or invalid UTF-8'
   }
 });
 
-test('a node does not generate a new password if the Secret is emptied while encrypted routers are running', async () => {
+test('a node does not generate a new password for an emptied Secret until the cluster starts over', async () => {
   const secret = new FakeSecret();
-  secret.isRouterRunning = true;
-  await assert.rejects(secret.load(), { code: 'password-secret-emptied' });
+  secret.annotations = { 'weave-net/network': 'first' };
+  const message = /annotate --overwrite configmap weave-net weave-net\/start-over=first'/;
+  await assert.rejects(secret.load(), { code: 'password-secret-emptied', message });
   assert.equal(secret.password, null, 'a new password would isolate this node');
+  secret.annotations['weave-net/start-over'] = 'first';
+  assert.equal((await secret.load()).source, 'generated');
 });
 
 test('only a node of an unencrypted cluster restarts unencrypted without the Secret', async () => {

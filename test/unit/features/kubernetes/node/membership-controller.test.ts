@@ -39,7 +39,11 @@ test('a restarted router is given the nodes that were added since the pod starte
       dialled.push(...peers);
       return [];
     };
-    controller.join(peer, { connect, removePeer: async () => ({ addresses: 0 }) }, null);
+    controller.join(
+      peer,
+      { connect, handleRecord: async () => {}, removePeer: async () => ({ addresses: 0 }) },
+      null,
+    );
     t.mock.timers.tick(5_000);
     await new Promise(setImmediate);
     controller.leave();
@@ -68,7 +72,11 @@ test("the API server's address is dialled once it can be read, and is then not r
   assert.deepEqual(await controller.peers(1_000), ['10.0.0.4']);
   const dialled: (readonly string[])[] = [];
   const connect = async (peers: readonly string[]) => dialled.push(peers);
-  controller.join(A, { connect, removePeer: async () => ({ addresses: 0 }) }, null);
+  controller.join(
+    A,
+    { connect, handleRecord: async () => {}, removePeer: async () => ({ addresses: 0 }) },
+    null,
+  );
   for (let round = 0; round < 4; round++) {
     t.mock.timers.tick(10_000);
     await new Promise(setImmediate);
@@ -158,7 +166,11 @@ async function startController(t: TestContext) {
   rig.register(B, 'b', 'b1');
   controller.join(
     A,
-    { connect: async () => {}, removePeer: async () => ({ addresses: 0 }) },
+    {
+      connect: async () => {},
+      handleRecord: async () => {},
+      removePeer: async () => ({ addresses: 0 }),
+    },
     isMember,
   );
   t.after(() => controller.leave());

@@ -332,11 +332,7 @@ test('node setup updates an outdated CNI configuration, but keeps and checks an 
 test('all state except the lock file is deleted when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  await files.registration.replace({
-    peerName: '7a:00:00:00:00:01',
-    configMapUid: 'uid-1',
-    clusterId: 'uid-0',
-  });
+  writeFileSync(join(state, 'weave-netcluster.json'), '');
   for (const name of ['lock', 'ipam.json', 'state.json', '-netdata.db']) {
     writeFileSync(join(state, `weave-net${name}`), '');
   }
@@ -355,11 +351,11 @@ test('all state except the lock file is deleted when a node moves to another clu
 test('a Weave Net 2 database is reported as awaiting import until a v3 state file exists', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  assert.equal(files.hasUnusedLegacyDatabase(), false);
+  assert.equal(files.storedStateVersion(), null);
   writeFileSync(join(state, 'weave-net-netdata.db'), '');
-  assert.equal(files.hasUnusedLegacyDatabase(), true);
+  assert.equal(files.storedStateVersion(), 2);
   writeFileSync(join(state, 'weave-netstate.json'), '');
-  assert.equal(files.hasUnusedLegacyDatabase(), false);
+  assert.equal(files.storedStateVersion(), 3);
 });
 
 test("uninstalling fails on every attempt until the pods' rules have been removed", async (t) => {

@@ -47,7 +47,7 @@ test('other nodes are dialled at one internal and one external address, preferri
   assert.deepEqual(families, ['4,6', '4', '4', '6', '']);
 });
 
-test('a node that shares no IP family with this node is counted in the cluster size but is not dialled', () => {
+test('a node that shares no IP family with this node is not dialled', () => {
   const { list } = nodeList();
   list.replaceAll([
     node('a', address('InternalIP', '198.51.100.11')),
@@ -59,17 +59,9 @@ test('a node that shares no IP family with this node is counted in the cluster s
   assert.deepEqual(undialled(list, 'a'), ['ipv6', 'none']);
   assert.deepEqual(list.peers('ipv6'), ['[fd00::2]']);
   assert.deepEqual(list.peers('none'), ['198.51.100.11', '198.51.100.12', '[fd00::1]']);
-  for (const name of ['a', 'ipv6', 'unknown']) {
-    const others = name === 'unknown' ? 4 : 3;
-    assert.equal(
-      list.ipamInitMode(name),
-      `consensus=${others + 1}`,
-      'otherwise each node could start its own network',
-    );
-  }
 });
 
-test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not count towards the cluster size', () => {
+test('Windows, virtual-kubelet and Fargate nodes are not dialled', () => {
   const { list } = nodeList();
   const labelled = (name: string, labels: object): object => ({
     metadata: { name, labels },
@@ -82,22 +74,16 @@ test('Windows, virtual-kubelet and Fargate nodes are not dialled and do not coun
     labelled('aws', { 'eks.amazonaws.com/compute-type': 'fargate' }),
   ]);
   assert.deepEqual(list.peers('a'), []);
-  assert.equal(list.ipamInitMode('a'), 'consensus=1');
   // These nodes are still listed, so they are not mistaken for deleted nodes.
   assert.equal(list.uids.size, 4);
 });
 
-test('a node with the same address as the local node counts towards the cluster size but is not dialled', () => {
+test('a node with the same address as the local node is not dialled', () => {
   const { list } = nodeList();
   const nat = address('InternalIP', '10.0.2.15');
   list.replaceAll([node('a', nat), node('b', nat), node('c', address('InternalIP', '10.0.3.1'))]);
   assert.deepEqual(list.peers('a'), ['10.0.3.1']);
   assert.deepEqual(undialled(list, 'a'), ['b']);
-  assert.equal(
-    list.ipamInitMode('a'),
-    'consensus=3',
-    'otherwise both would claim the whole pod range',
-  );
   assert.deepEqual(list.peers('c'), ['10.0.2.15']);
   const own = list.otherNodes('c').map(({ hasOwnAddress }) => hasOwnAddress);
   assert.deepEqual(own, [false, false]);
@@ -134,23 +120,6 @@ test("a control-plane node is also dialled at the API server's address, unless a
   assert.deepEqual(list.peers('cloud'), ['10.0.0.5']);
   list.apiServerAddresses = [parseIp('10.0.0.5')];
   assert.deepEqual(undialled(list, 'home'), ['cloud']);
-});
-
-test('new nodes cannot divide the address range again while an older node is working', () => {
-  const { list } = nodeList();
-  const older = (name: string, status: string, message = ''): object => ({
-    metadata: { name, annotations: { 'weave-net/bridge-address': '10.32.0.1' } },
-    status: { conditions: [{ type: 'Ready', status, message }] },
-  });
-  assert.equal(list.ipamInitMode('home-1'), 'observer', 'the nodes are unknown');
-  list.replaceAll([older('cloud', 'True'), node('home-1'), node('home-2')]);
-  assert.equal(list.ipamInitMode('home-1'), 'observer');
-  assert.equal(list.ipamInitMode('cloud'), 'consensus=3');
-  list.set(older('cloud', 'Unknown', 'Kubelet stopped posting node status.'));
-  assert.equal(list.ipamInitMode('home-1'), 'observer');
-  // An uninstallation leaves the annotation behind, and a new installation needs the votes.
-  list.set(older('cloud', 'False', 'NetworkPluginNotReady'));
-  assert.equal(list.ipamInitMode('home-1'), 'consensus=3');
 });
 
 test('a node with several addresses is dialled at the first one', () => {

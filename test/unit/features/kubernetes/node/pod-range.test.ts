@@ -13,8 +13,10 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
 import { parseCidrs } from '../../../../../features/kubernetes/client/object-fields.js';
+import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
 import type { NodeContext } from '../../../../../features/kubernetes/node/context.js';
 import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
+import { NetworkIdentity } from '../../../../../features/kubernetes/node/network-identity.js';
 import {
   choosePodRange,
   findRangeMismatch,
@@ -85,7 +87,12 @@ class FakeCluster {
     );
     this.#members.push(membership);
     membership.watchedResources[0]?.sink.replaceAll(this.#nodes);
+    const nodeFiles = Promise.resolve({ storedStateVersion: () => null });
     const context = fake<NodeContext>({
+      identity: new NetworkIdentity(
+        fake({ api: new ClusterApi(client), membership, nodeFiles }),
+        fake({}),
+      ),
       config: { dbPrefix: join(this.#folder, nodeName) },
       client,
       membership,

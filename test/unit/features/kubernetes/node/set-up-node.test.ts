@@ -4,11 +4,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
 import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
-import { explainMissingQuorum } from '../../../../../features/kubernetes/node/node-maintenance.js';
 import { setUpNode } from '../../../../../features/kubernetes/node/set-up-node.js';
 import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/startup-checks.js';
 import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
-import type { IpamStatusReport } from '../../../../../lib/api/status-report.js';
 import { WeaveError } from '../../../../../lib/core/errors.js';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import { fake } from '../../../../support/context.js';
@@ -41,6 +39,7 @@ class FakeNode {
           return { addresses: ['10.32.0.1/12'] };
         },
       },
+      founding: { join: () => (this.#fails('join') ? 'no node has the network' : null) },
       membership: {
         notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),
         nameConflict: () =>
@@ -84,7 +83,7 @@ test("node setup runs its steps in order and updates the node's network conditio
   const node = new FakeNode();
   await node.setUp();
   const order =
-    'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
+    'ready,listed,nameConflict,join,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
 });
@@ -93,8 +92,8 @@ test('node setup installs nothing before the router is ready', async () => {
   const node = new FakeNode({ ready: 3 });
   await node.setUp();
   const failed = ['ready failed', 'ready failed', 'ready failed'];
-  const ready = [...failed, 'ready', 'listed', 'nameConflict', 'expose'];
-  assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
+  const ready = [...failed, 'ready', 'listed', 'nameConflict', 'join', 'expose'];
+  assert.deepEqual(node.calls.slice(0, 9), [...ready, 'plugin']);
   // Each reason is logged once, not on every poll.
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
 });
@@ -124,7 +123,7 @@ test('node setup names each step that it waits for, except for the router', asyn
 test('node setup pauses while another node has the same peer name', async () => {
   const node = new FakeNode({ nameConflict: 1000 });
   await node.setUp();
-  assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1003);
+  assert.equal(node.calls.slice(0, node.calls.indexOf('expose')).length, 1004);
   assert.match(node.logged.join('\n'), /another node has this peer name/);
 });
 
@@ -153,16 +152,4 @@ test('node setup detects a Service IP that falls inside the pod address range', 
     assert.equal(fault(other, '10.32.0.0/12'), null);
   }
   assert.equal(findServiceRangeOverlap('10.43.0.1', null, []), null, 'IPAM is disabled');
-});
-
-test('node setup reports when too few nodes are running a router to reach the IPAM quorum', () => {
-  const report = (Paxos: IpamStatusReport['Paxos']): IpamStatusReport =>
-    ({ Paxos }) as IpamStatusReport;
-  const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
-  assert.match(
-    explainMissingQuorum(two) ?? '',
-    /\(1 running, 3 required\)\. .*kubectl delete node/,
-  );
-  assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
-  assert.equal(explainMissingQuorum(report(null)), null, 'consensus has been reached');
 });

@@ -1,0 +1,25 @@
+/**
+ * Tests what a node saves in order to notice later that it has moved to another cluster.
+ * sim/cluster-founding.test.ts tests the rest of the identity.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  NetworkIdentity,
+  type SavedIdentity,
+} from '../../../../../features/kubernetes/node/network-identity.js';
+import { fake } from '../../../../support/context.js';
+
+test('the saved cluster ID survives a failure to read it from the API server', async () => {
+  let saved: SavedIdentity = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };
+  const file = {
+    load: () => saved,
+    replaceSync: (identity: SavedIdentity) => {
+      saved = identity;
+    },
+  };
+  const api = { clusterId: () => Promise.reject(new Error('timed out')) };
+  await new NetworkIdentity(fake({ api }), file).saveRegistration('a', 'new');
+  assert.deepEqual(saved, { peerName: 'a', configMapUid: 'new', clusterId: 'cluster' });
+});
