@@ -1,6 +1,8 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../lib/api/transport.js';
+import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
+import { setPodState } from '../lib/core/node-advice.js';
 import { createHostActions } from './io/create-host-actions.js';
 import { runCli } from './run.js';
 
@@ -14,6 +16,8 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
   process.stderr.write(`weave: cannot write to standard output: ${error.message}\n`);
   process.exit(1);
 });
+// Only the Weave Net pod has this file. See features/kubernetes/node/pod-volume.ts.
+setPodState(readTextOrNull('/run/ready/weave')?.split('\n')[1]);
 
 process.exitCode = await runCli(process.argv.slice(2), {
   connect: (endpoint, httpAddress) =>

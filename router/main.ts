@@ -15,6 +15,7 @@ import { readPackageVersion } from '../lib/core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
 import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/log.js';
+import { adaptAdvice, setPodState } from '../lib/core/node-advice.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { Scope } from '../lib/core/scope.js';
 import { LogFile } from '../lib/sys/files.js';
@@ -104,6 +105,7 @@ class Daemon {
   /** @param first The configuration without the settings that come from a Kubernetes cluster. */
   constructor(first: LoadedConfig) {
     this.#first = first;
+    if (first.config.kubernetes) setPodState('running');
     this.#logTarget = createLog(first.config);
     this.#exitReason = new ExitReasonRecorder(first.config.dbPrefix);
     this.#scope = new Scope(this.#log);
@@ -252,7 +254,10 @@ class Daemon {
   async #failToStart(error: unknown): Promise<never> {
     // A start that a shutdown has interrupted is not a failure. That shutdown exits first.
     if (this.#scope.isStopping) await this.#scope.stop();
-    const text = describeStartFailure(error, this.#first.config);
+    const text = describeStartFailure(error, this.#first.config).replace(
+      /run 'weave .*/,
+      adaptAdvice,
+    );
     this.#log.error('failed to start the router', { code: errorCode(error), error: text });
     this.#exit(text);
   }

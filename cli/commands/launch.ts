@@ -463,6 +463,7 @@ export function parseLaunchRequest(
 // Decides what `weave launch` has to change about a router that is already running.
 
 const STOP_FIRST = "run 'weave stop' first";
+const LEAVE_FIRST = "run 'weave reset' first, which removes this host from its network";
 const RESET_FIRST =
   "run 'weave reset' on all hosts first, which disconnects their workloads, because all hosts must use the same addresses";
 
@@ -471,11 +472,11 @@ const FIXED_OPTIONS: Readonly<Record<string, string>> = {
   'ipalloc-range': RESET_FIRST,
   'ipalloc-range6': RESET_FIRST,
   'ipalloc-default-subnet': RESET_FIRST,
-  name: "run 'weave reset' first, which removes this host from its network",
+  name: LEAVE_FIRST,
   port: `${STOP_FIRST}, and make sure that the other hosts dial the new port`,
   'db-prefix': STOP_FIRST,
   socket: STOP_FIRST,
-  'weave-bridge': "run 'weave reset' first, which removes this host from its network",
+  'weave-bridge': LEAVE_FIRST,
 };
 
 const refuse = (reason: string): CliCommandError =>

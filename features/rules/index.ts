@@ -26,7 +26,7 @@ export function assertNoSavedRules(state: AllowRulesState, resetCommand: string)
   if (listSavedRules(state).size === 0) return;
   throw new WeaveError(
     'rules-need-password',
-    `this host has saved access rules, which need a network password, but it has none; start it with the password, or discard the rules and the rest of its state with '${resetCommand}'`,
+    `this host has saved access rules, which need a network password, but it has none; start it with the password, or run '${resetCommand}' to discard the rules and its other state`,
   );
 }
 

@@ -3,6 +3,7 @@
  */
 import { RequestError, WeaveError } from '../core/errors.js';
 import { joinHostPort, parseIpOrNull } from '../core/ip.js';
+import { adaptAdvice } from '../core/node-advice.js';
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './host-resource-names.js';
 
 export type KeyValuePairs = readonly (readonly [string, string])[];
@@ -47,13 +48,13 @@ export interface RouterApiTransport {
  */
 export type RequestFailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
 
+const describeMissingRouter = (listener: string) => (where: string) =>
+  `Weave Net is not running: ${listener} is listening on ${where}. ` +
+  adaptAdvice("Have you launched it with 'weave launch'?");
+
 const FAILURE_MESSAGES: Readonly<Record<RequestFailureReason, (where: string) => string>> = {
-  refused: (where) =>
-    `Weave Net is not running: nothing is listening on ${where}. ` +
-    "Have you launched it with 'weave launch'?",
-  foreign: (where) =>
-    `Weave Net is not running: another program is listening on ${where}. ` +
-    "Have you launched it with 'weave launch'?",
+  refused: describeMissingRouter('nothing'),
+  foreign: describeMissingRouter('another program'),
   timeout: (where) => `timed out waiting for Weave Net on ${where}`,
   denied: (where) => `permission denied on the router's socket ${where}: run this command as root`,
 };

@@ -3,6 +3,8 @@
  * dashboard and the metrics all show these records.
  */
 
+import { adaptAdvice } from './node-advice.js';
+
 /**
  * The severities, from best to worst. `ok` marks a check of `weave doctor` that passed, and
  * `unknown` marks a check that could not be run. Neither says that anything is broken.
@@ -34,7 +36,11 @@ export interface Fix {
   readonly command: string | null;
 }
 
-export const fixByCommand = (command: string, text = command): Fix => ({ text, command });
+/** The command is dropped if it does not apply where this process runs. */
+export const fixByCommand = (command: string, text = command): Fix => ({
+  text: adaptAdvice(text),
+  command: adaptAdvice(text) === text ? command : null,
+});
 
 /** Returns a fix whose advice is a clause that quotes the command. */
 export const fixByRunning = (command: string): Fix => fixByCommand(command, `run '${command}'`);
@@ -81,7 +87,7 @@ const withSeverity =
     severity,
     subject,
     message,
-    fix: typeof fix === 'string' ? { text: fix, command: null } : fix,
+    fix: typeof fix === 'string' ? { text: adaptAdvice(fix), command: null } : fix,
   });
 
 export const createPassedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>

@@ -67,25 +67,27 @@ const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): strin
     connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
   })[membership];
 
-const rejoinWith = (command: string): string =>
-  `run '${command}' on an admin; then run 'weave stop' and the printed command on this host`;
-
-const rejoinThisHost = (): string => rejoinWith('weave join-token');
-
-/** Without `--ephemeral`, an ephemeral host would return as a permanent worker. */
-const formatTokenCommand = (isEphemeral: boolean): string =>
-  isEphemeral ? 'weave join-token --ephemeral' : 'weave join-token';
-
 /** The peer name and role under which this host may be a member with a key that it has lost. */
 type FormerMember = Pick<MembershipReport['hosts'][number], 'peer' | 'role'>;
 
 /**
- * Builds the advice for a host that has lost the key under which it is a member. Without
- * `--replace`, it would join as another host, and lose its name, addresses and approvals. That
- * option does not suit a removed host, because only a current member can be replaced.
+ * Builds the advice for a host that is not a member.
+ * @param former The member whose key this host has lost. Without `--replace`, it would join as
+ *   another host, and lose its name, addresses and approvals. That option does not suit a removed
+ *   host, because only a current member can be replaced.
  */
-const replaceMember = ({ peer, role }: FormerMember, isEphemeral: boolean): string =>
-  `${rejoinWith(`${formatTokenCommand(isEphemeral)}${role === 'admin' ? ' --admin' : ''} --replace ${peer}`)}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
+function adviseRejoining(isEphemeral: boolean, former?: FormerMember): string {
+  const words = ['join-token'];
+  // Without `--ephemeral`, an ephemeral host would return as a permanent worker.
+  if (isEphemeral) words.push('--ephemeral');
+  if (former?.role === 'admin') words.push('--admin');
+  if (former) words.push('--replace', former.peer);
+  const advice = sh`run 'weave ${words}' on an admin; then run 'weave stop' and the printed command on this host`;
+  if (!former) return advice;
+  return `${advice}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
+}
+
+const rejoinThisHost = (): string => adviseRejoining(false);
 
 /** Only the remote host knows whether it has lost its key, and therefore needs `--replace`. */
 const diagnoseRemoteHost = ({ host }: FixParameters): string =>
@@ -240,13 +242,13 @@ export const CONNECTION_ERRORS = {
   'no-common-cipher': {
     kind: PEER_INCOMPATIBLE,
     message: 'the two hosts have no cipher in common',
-    fix: () => 'launch both hosts with the same --cipher, or omit the option',
+    fix: () => 'run both hosts with the same --cipher, or omit the option',
   },
   'version-mismatch': {
     kind: PEER_INCOMPATIBLE,
     message: 'the two hosts have no protocol version in common',
     fix: () =>
-      'launch both hosts with the same --min-protocol-version; to accept Weave Net 2 peers, set it to 2',
+      'run both hosts with the same --min-protocol-version; to accept Weave Net 2 peers, set it to 2',
   },
   'connected-to-self': {
     kind: CONNECTION_FAILED,
@@ -323,14 +325,14 @@ export function explainLocalMemberStatus(
   const message = LOCAL_MEMBER_FAULTS[status];
   if (status === 'unsupported') return notAMember(message, 'upgrade Weave Net on this host');
   if (status === 'expired') {
-    const fix = `it rejoins automatically once it reaches the admin that issued its token. If that admin is gone, or the router's log shows that it refuses the token, ${rejoinWith(formatTokenCommand(true))}`;
-    return notAMember(message, fix);
+    return notAMember(
+      message,
+      `it rejoins automatically once it reaches the admin that issued its token. If that admin is gone, or the router's log shows that it refuses the token, ${adviseRejoining(true)}`,
+    );
   }
   return notAMember(
     message,
-    former && !isRevokedStatus(status)
-      ? replaceMember(former, isEphemeral)
-      : rejoinWith(formatTokenCommand(isEphemeral)),
+    adviseRejoining(isEphemeral, isRevokedStatus(status) ? undefined : former),
   );
 }
 
@@ -349,11 +351,10 @@ export function explainNetworkRejection(
     NETWORK_REJECTION_CODES.includes(connection.code ?? ''),
   )?.code as ConnectionError;
   if (code === undefined) return null;
-  const fix =
-    former && code === 'name-held'
-      ? replaceMember(former, isEphemeral)
-      : rejoinWith(formatTokenCommand(isEphemeral));
-  return notAMember(CONNECTION_ERRORS[code].message, fix);
+  return notAMember(
+    CONNECTION_ERRORS[code].message,
+    adviseRejoining(isEphemeral, code === 'name-held' ? former : undefined),
+  );
 }
 
 /**

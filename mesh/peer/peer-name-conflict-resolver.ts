@@ -411,21 +411,20 @@ export class PeerNameConflictResolver implements PartialGossipChannel {
   /** Returns a warning if another host uses this router's peer name and neither gives it up. */
   warnings(nowMs: number): Problem[] {
     const name = formatPeerName(this.#options.name);
-    const rejoin =
-      "run 'weave join-token' on an admin, then run 'weave stop' and the printed command";
-    const onNode = '(on a Kubernetes node, delete /var/lib/weave and reboot instead)';
+    const rejoin = (host: string) =>
+      `run 'weave join-token' on an admin, then run 'weave stop' and the printed command on ${host} (on a Kubernetes node, delete /var/lib/weave and reboot instead)`;
     if (this.#hasConflict(nowMs)) {
       return [
         this.#conflict?.sharesKey
           ? PEER_NAME_CONFLICT.create(
               'membership',
               "another host has this host's peer name and host key, so this host allocates no addresses",
-              `${rejoin} on the copy ${onNode}. If you did not copy this host's disk, run '${sh`weave remove ${name}`}' on an admin`,
+              `${rejoin('the copy')}. If you did not copy this host's disk, run '${sh`weave remove ${name}`}' on an admin`,
             )
           : PEER_NAME_CONFLICT.create(
               'membership',
               `another member has this host's peer name (${name}), so this host allocates no addresses`,
-              `${rejoin} on this host ${onNode}`,
+              rejoin('this host'),
             ),
       ];
     }

@@ -215,6 +215,11 @@ e2e(
     await waitFor('the advice', LIMIT_MS, () =>
       /create secret generic/.test(added.readiness('pod')),
     );
+    for (const command of ['status', 'doctor']) {
+      const output = await added.weaveInPod('pod', command);
+      assert.match(output, /create secret generic/);
+      assert.doesNotMatch(output, /weave launch/);
+    }
     putSecret(api, '');
     await waitFor('the new node', LIMIT_MS, () => added.readiness('pod') === 'ok');
     await h3.waitEstablished(h1);

@@ -259,6 +259,14 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   await waitFor('the new cluster in the state file', LIMIT_MS, () => stored().includes('second'));
 });
 
+e2e('a pod that cannot start gives advice that works on a node', [], async (lab) => {
+  const [h1] = switchedHosts(lab, 1).hosts as [Host];
+  writeFileSync(join(h1.folder, 'dbstate.json'), '{"schema":1000}');
+  const pod = new KubeNode(h1, 'node-a', 'http://127.0.0.1:1').start({});
+  await pod.ended;
+  assert.match(logOf(pod), /install that version again, or .* delete its \/var\/lib\/weave/);
+});
+
 e2e(
   'the CNI configuration is not installed until network policies are enforced',
   [],

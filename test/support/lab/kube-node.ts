@@ -82,6 +82,25 @@ export class KubeNode {
     });
   }
 
+  /** Runs the `weave` CLI with the volumes of the pod with this label. Returns all its output. */
+  async weaveInPod(label: string, ...args: string[]): Promise<string> {
+    const { host } = this;
+    const folders = [
+      'unshare',
+      '-m',
+      'sh',
+      '-c',
+      OWN_FOLDERS,
+      'sh',
+      this.state,
+      this.#runOf(label),
+    ];
+    const argv = [...folders, process.execPath, join(projectRoot, 'dist/cli/weave.js'), ...args];
+    const env = { WEAVE_SOCKET: host.socketPath };
+    const { stdout, stderr } = await host.lab.exec(host.netns, argv, { env });
+    return stdout + stderr;
+  }
+
   async bridgeAddress(): Promise<string> {
     const argv = ['ip', '-4', '-o', 'addr', 'show', 'dev', 'weave'];
     const { stdout } = await this.host.lab.exec(this.host.netns, argv);

@@ -1,0 +1,114 @@
+/** Tests that the advice in the DaemonSet's pod suits Kubernetes. */
+import assert from 'node:assert/strict';
+import { afterEach, test } from 'node:test';
+import { adaptAdvice, setPodState } from '../../../../lib/core/node-advice.js';
+import { fixByRunning } from '../../../../lib/core/problem.js';
+import {
+  CONNECTION_ERRORS,
+  type ConnectionError,
+  explainConnectionError,
+} from '../../../../lib/health/connection-problems.js';
+import { formatSetMtuCommand } from '../../../../lib/health/problem-list.js';
+import { listProblemKinds } from '../../../../scripts/reference/problems.js';
+import { projectRoot } from '../../../support/vectors.js';
+import { fixture } from '../../cli/fixture.js';
+
+afterEach(() => setPodState());
+
+/** Matches what exists or works only on a standalone host. */
+const STANDALONE =
+  /\b(re)?launch\b|take-over|weave (reset|rmpeer|stop|join|attach|detach|setup)|systemctl [^']*weave|journalctl|weave\.(yaml|service)|\/etc\/weave|check-config|\b(de|re)?attach\b[^;]*\bworkloads?\b/;
+
+/** The problems whose general advice a node does not print, with the reason. */
+const NOT_ON_NODES = {
+  'not-at-boot': 'a node does not check its installation',
+  'outside-service': 'a node does not check its installation',
+  'upgrade-failed': 'a node does not check its installation',
+  'no-owners': 'the API server decides which node founds the network',
+  'workload-settings-lost': "it concerns only a workload that 'weave attach' has attached",
+};
+
+const SEE_LOG = /^Kubernetes manages this router/;
+const DELETE_POD = /^delete the affected node's Weave Net pod; outside the cluster, /;
+const REINSTALL = /uninstall and reinstall/;
+
+/**
+ * The general advice that differs in the pod. The replacement is chosen by the wording, so check
+ * that it really solves a problem before you add the problem here.
+ */
+const IN_POD: Readonly<Record<string, RegExp>> = {
+  'address-conflict': /^recreate the pod/,
+  'config-invalid': SEE_LOG,
+  'few-free': /^delete unused pods$/,
+  'no-router': SEE_LOG,
+  'none-free': /^delete unused pods$/,
+  'not-a-member': DELETE_POD,
+  'owner-gone': /'kubectl delete node NAME'; outside the cluster, .*'weave rmpeer HOST'/,
+  'password-forked': DELETE_POD,
+  'peer-name-conflict': DELETE_POD,
+  'range-ignored': REINSTALL,
+  'ranges-differ': /^if this persists, drain the node .* \/var\/lib\/weave/,
+  'ring-full': REINSTALL,
+  'router-stopped': DELETE_POD,
+  'setting-not-applied': SEE_LOG,
+};
+
+function assertSuitsNode(advice: string, label: string): void {
+  assert.doesNotMatch(advice.replace(/; outside the cluster, .*/, ''), STANDALONE, label);
+}
+
+test('the general advice of every problem suits a node, and changes only in the pod', async () => {
+  for (const { code, advice, create } of await listProblemKinds(projectRoot)) {
+    setPodState();
+    assert.equal(create('subject', 'message').fix?.text, advice);
+    if (code in NOT_ON_NODES) continue;
+    setPodState('running');
+    const text = create('subject', 'message').fix?.text ?? '';
+    assertSuitsNode(text, `${code}: ${text}`);
+    const expected = IN_POD[code];
+    if (expected === undefined) assert.equal(text, advice, code);
+    else assert.match(text, expected, code);
+  }
+});
+
+test('the advice for every connection error suits a node', () => {
+  setPodState('running');
+  for (const error of Object.keys(CONNECTION_ERRORS) as ConnectionError[]) {
+    for (const membership of ['new', 'cut off', 'connected'] as const) {
+      for (const node of ['node-b', undefined]) {
+        const parameters = { host: '192.0.2.7', port: 6783, membership, node };
+        const text = explainConnectionError(error, 'host/b', parameters).fix?.text ?? '';
+        assertSuitsNode(text, `${error}: ${text}`);
+        assert.doesNotMatch(text, SEE_LOG, `${error} concerns another host`);
+      }
+    }
+  }
+});
+
+test('a fix keeps its command in the pod only if the command works there', () => {
+  setPodState('running');
+  assert.equal(fixByRunning('modprobe tun').command, 'modprobe tun');
+  const { text, command } = fixByRunning(formatSetMtuCommand(1280));
+  assert.match(text, /WEAVE_MTU/);
+  assert.equal(command, null);
+});
+
+test('advice that mentions Kubernetes is left alone', () => {
+  setPodState('running');
+  const advice = "run 'kubectl exec POD -- weave reset --force'";
+  assert.equal(adaptAdvice(advice), advice);
+});
+
+test('without a router, weave status and weave doctor say why the pod waits', async (t) => {
+  const { weave } = await fixture(t, false);
+  const reason = "the Secret is missing; run 'echo $& | kubectl create -f -'";
+  setPodState(reason);
+  const status = await weave(['status']);
+  assert.equal(status.code, 1);
+  assert.ok(status.stderr.endsWith(`${reason}\n`), status.stderr);
+  const { problems } = JSON.parse((await weave(['doctor', '--output', 'json'])).stdout);
+  assert.equal(problems[0].code, 'no-router');
+  assert.ok(problems[0].fix.text.endsWith(reason), problems[0].fix.text);
+  assert.equal(problems[0].fix.command, null);
+  assert.doesNotMatch(status.stderr + problems[0].fix.text, STANDALONE);
+});
