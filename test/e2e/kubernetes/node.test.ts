@@ -13,7 +13,12 @@ import { fasterClock } from '../../support/fakes/fast-clock.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
 import type { Host } from '../../support/lab/host.js';
 import { ipamSummary } from '../../support/lab/ipam.js';
-import { KUBE_PASSWORD, KubeNode, logOf } from '../../support/lab/kube-node.js';
+import {
+  followAdviceToStartOver,
+  KUBE_PASSWORD,
+  KubeNode,
+  logOf,
+} from '../../support/lab/kube-node.js';
 import type { BackgroundProcess } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
@@ -33,7 +38,6 @@ e2e(
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
     const api = KubernetesApi.start({ netns: h1.netns });
     t.after(() => api.down());
-    // With only one node, the router initialises the IPAM ring alone.
     api.put('nodes', { metadata: { name: 'node-a' } });
     api.patchRefusals = 2;
     const node = new KubeNode(h1, 'node-a', api.url);
@@ -110,6 +114,7 @@ e2e(
     const last = node.start({ LABEL: 'last', IPALLOC_RANGE: '10.45.0.0/16' });
     assert.equal(await next.ended, 0);
     assert.match(logOf(last), /taking over from the running router/);
+    await followAdviceToStartOver(last, api);
     // The route to the old range is removed, because no pod uses its gateway any more.
     await waitFor('removal of the previous range', LIMIT_MS, async () => {
       const { stdout } = await lab.exec(h1.netns, ['ip', 'route', 'show', 'dev', 'weave']);
@@ -252,6 +257,8 @@ e2e('a node that moves to another cluster discards its old network state', [], a
     /waiting for the API server|ready/.test(logOf(moved)),
   );
   api.up();
+  // The hasty router has served the new cluster with the ring that this one discards.
+  await followAdviceToStartOver(moved, api);
   await waitFor('a new node condition', LIMIT_MS, () => api.patches[shown]);
   assert.match(logOf(moved), /previously belonged to another network/);
   // The old address may belong to another node in the new cluster.
@@ -327,7 +334,7 @@ for (const hasPods of [false, true]) {
     const isFounded = () => logOf(pod).includes('founded the network');
     assert.ok(!isFounded(), SAFETY_VIOLATION);
     api.forbidden = null;
-    // Pods show that Weave Net has run here. Without them, nothing does.
+    // A node with pods does not take its cluster for a new one.
     if (!hasPods) await waitFor('the founding', LIMIT_MS, isFounded);
     else await waitFor('the advice', LIMIT_MS, () => logOf(pod).includes('start over with'));
     assert.equal(isFounded(), !hasPods, SAFETY_VIOLATION);

@@ -185,6 +185,9 @@ export class Cluster {
       return stdout.split('\n').filter(Boolean).length === cluster.nodes.length;
     });
     await Promise.all(cluster.nodes.map((node) => node.waitProxyRules()));
+    // No pod can be created before the controller manager has created this account.
+    const hasAccount = async () => (await cluster.kubectl('get', 'sa', 'default')).code === 0;
+    await waitFor('the default service account', START_LIMIT_MS, hasAccount);
     return cluster;
   }
 

@@ -16,6 +16,9 @@ const PROGRAMS = join(projectRoot, 'node_modules/.bin');
 const OWN_FOLDERS = `mount --bind "$1" /var/lib && mount --rbind /run/netns "$2/netns" &&
   mount --rbind "$2" /run && shift 2 && exec "$@"`;
 
+import type { KubernetesApi } from '../fakes/kubernetes-api.js';
+import { waitFor } from '../wait.js';
+
 export const KUBE_PASSWORD = 'secret-of-the-node-test';
 
 export class KubeNode {
@@ -114,3 +117,20 @@ export class KubeNode {
 
 /** Returns a background process's output so far. */
 export const logOf = ({ logPath }: BackgroundProcess): string => readFileSync(logPath, 'utf8');
+
+/** Waits for a pod's advice to start over, and makes the change that the printed command would. */
+export async function followAdviceToStartOver(
+  pod: BackgroundProcess,
+  api: KubernetesApi,
+): Promise<void> {
+  const advice = /start over with 'kubectl .* configmap weave-net ([^=]+)=([^']+)'/;
+  const [, key = '', value = ''] = await waitFor('the advice', 60_000, () =>
+    advice.exec(logOf(pod)),
+  );
+  const [record] = api.list('configmaps') as [{ metadata: { name: string; annotations: object } }];
+  const metadata = {
+    ...record.metadata,
+    annotations: { ...record.metadata.annotations, [key]: value },
+  };
+  api.put('configmaps', { ...record, metadata });
+}

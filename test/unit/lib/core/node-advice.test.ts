@@ -24,7 +24,8 @@ const NOT_ON_NODES = {
   'not-at-boot': 'a node does not check its installation',
   'outside-service': 'a node does not check its installation',
   'upgrade-failed': 'a node does not check its installation',
-  'no-owners': 'the API server decides which node founds the network',
+  'no-owners':
+    'a node asks for no address before it has a ring, unless the user has set IPALLOC_INIT',
   'workload-settings-lost': "it concerns only a workload that 'weave attach' has attached",
 };
 

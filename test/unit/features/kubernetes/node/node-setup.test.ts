@@ -49,6 +49,7 @@ async function startSetup(
       resolveHost = resolve;
     }),
     kubernetes: { nodeName: 'node1', exposeCidr: null },
+    founding: { join: () => null },
     membership: {
       notListedReason: () => null,
       nameConflict: () => null,
