@@ -46,7 +46,7 @@ export function adaptAdvice(text: string): string {
     if (pattern.test(text)) return text.replace(/.+/, advice);
   }
   // The state comes last, because it may end with a command.
-  return /weave launch|check-config/.test(text)
+  return /weave launch|check-config|consensus/.test(text)
     ? `Kubernetes manages this router; see the pod log. Pod state: ${podState}`
     : text;
 }

@@ -64,8 +64,9 @@ export class NetworkFounding {
   join(): string | null {
     this.#joiningSinceMs = Math.min(this.#joiningSinceMs, this.#deps.env.clock.nowMs());
     const state = this.#router.allocator?.rangeState;
-    const mustWait = state?.hasRing ? state.pauseReason === 'unverified' : this.#isAutomatic;
-    return state !== undefined && mustWait ? this.#waitReason : null;
+    if (state === undefined) return null;
+    const isHeld = state.isUnverified && state.pauseReason !== null;
+    return (state.hasRing ? isHeld : this.#isAutomatic) ? this.#waitReason : null;
   }
 
   /** Notices a takeover of this node's ranges, before it registers again and erases the evidence. */
@@ -134,8 +135,8 @@ export class NetworkFounding {
     else {
       const { pauseReason } = allocator.rangeState;
       const reason = pauseReason === null ? null : this.#explainUnreachedNodes(annotations);
-      if (reason !== null) this.#waitReason = reason;
-      else if (pauseReason === null || pauseReason === 'unverified')
+      this.#waitReason = reason ?? "the other nodes have not confirmed this node's IP ranges yet";
+      if (reason === null && (pauseReason === null || pauseReason === 'unverified'))
         await allocator.handleVerdict('verified');
     }
     return true;

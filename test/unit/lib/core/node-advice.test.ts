@@ -24,8 +24,6 @@ const NOT_ON_NODES = {
   'not-at-boot': 'a node does not check its installation',
   'outside-service': 'a node does not check its installation',
   'upgrade-failed': 'a node does not check its installation',
-  'no-owners':
-    'a node asks for no address before it has a ring, unless the user has set IPALLOC_INIT',
   'workload-settings-lost': "it concerns only a workload that 'weave attach' has attached",
 };
 
@@ -44,6 +42,7 @@ const IN_POD: Readonly<Record<string, RegExp>> = {
   'no-router': SEE_LOG,
   'none-free': /^delete unused pods$/,
   'not-a-member': DELETE_POD,
+  'no-owners': SEE_LOG,
   'owner-gone': /'kubectl delete node NAME'; outside the cluster, .*'weave rmpeer HOST'/,
   'password-forked': DELETE_POD,
   'peer-name-conflict': DELETE_POD,
