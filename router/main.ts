@@ -123,7 +123,7 @@ class Daemon {
     process.on('SIGHUP', () => logFile.reopen(log));
     // Reloads that are requested during startup wait until the router is ready.
     const hangUps = on(process, 'SIGHUP');
-    log.info('starting', { version, options: this.#first.optionsForLog });
+    log.info('starting', { version });
     // Check the host before writing any files, so that a failed start leaves nothing behind.
     const unmet = findUnmetRouterRequirement();
     if (unmet !== null) {
@@ -165,6 +165,8 @@ class Daemon {
     this.#node = kubernetes;
     const read = kubernetes === null ? this.#first : readWith(kubernetes.environmentVariables);
     const loaded = ensureNetworkPassword(read, systemRandom);
+    // Log the options only now, because a Kubernetes cluster supplies some, such as the pod range.
+    log.info('configuration loaded', { options: loaded.optionsForLog });
     for (const warning of loaded.warnings) log.warn(warning);
 
     const reloader = new ConfigReloader(loaded, {

@@ -39,10 +39,12 @@ e2e(
       await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
       assert.match(await node.bridgeAddress(), /^10\.42\.\d+\.\d+\/16$/);
     }
+    assert.ok(pod !== undefined);
+    assert.match(logOf(pod), /ipalloc-range=10\.42\.0\.0\/16/);
+    assert.doesNotMatch(logOf(pod), /10\.32\.0\.0/, 'the log names only the range in use');
     api.down();
     // Match only this network namespace, because the test machine may run its own router.
     await lab.exec(h1.netns, ['sh', '-c', 'pkill -KILL -x weaver --ns $$ --nslist net']);
-    assert.ok(pod !== undefined);
     await waitFor('the restart', LIMIT_MS, () => logOf(pod).split(' starting ').length > 2);
     const status = await waitFor('the router', LIMIT_MS, () => h1.weaveOk('status'));
     assert.match(status, /Range: 10\.42\.0\.0\/16[\s\S]*IPv6Range: fd00:42:/);

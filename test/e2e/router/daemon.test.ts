@@ -52,8 +52,10 @@ e2e(
     await host.startRouter({
       args: ['--log-level=debug', '--password=a-secret-4711'],
     });
-    const [first = ''] = logOf(host).split('\n');
-    assert.match(first, /options=".*log-level=debug password=<redacted>/);
+    assert.match(
+      logOf(host),
+      /configuration loaded options=".*log-level=debug password=<redacted>/,
+    );
     assert.doesNotMatch(logOf(host), /a-secret-4711/);
     const limits = await lab.exec(host.netns, ['cat', `/proc/${host.router?.pid}/limits`]);
     assert.match(limits.stdout, /^Max core file size +0 +0 /m);
