@@ -53,6 +53,7 @@ import {
   type Ruleset,
 } from './compiler/ruleset.js';
 import { DropLog } from './drop-log.js';
+import { DuplicateAddressFinder } from './duplicate-addresses.js';
 import { explainRequest } from './explain-request.js';
 import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
 import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
@@ -76,7 +77,7 @@ const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
  */
 const MAX_CODES = 64;
 
-/** How often to look for policy kinds that Weave Net does not enforce. */
+/** How often to look for duplicate addresses, and for policy kinds that are not enforced. */
 const SCAN_INTERVAL_MS = 15_000;
 /** Timeout for each request of a scan. It is short because `weave npc explain` waits for a scan. */
 const SCAN_TIMEOUT_MS = 2000;
@@ -257,6 +258,9 @@ export class PolicyService {
     this.#handleChange();
     scheduler.every(1000, 'network policies', () => this.check());
     scheduler.every(1000, 'network policy warnings', () => this.reportWarnings());
+    const duplicates = new DuplicateAddressFinder();
+    health.watch(() => duplicates.problems);
+    scheduler.every(SCAN_INTERVAL_MS, 'pod addresses', () => duplicates.scan(this.#cluster));
     scheduler.every(
       SCAN_INTERVAL_MS,
       'unenforced policy kinds',

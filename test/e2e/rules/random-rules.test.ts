@@ -92,6 +92,7 @@ function modelOf(members: readonly Named[], rules: readonly Rule[]) {
       addresses: [],
       hostNetwork: false,
       isFinished: false,
+      isReady: true,
       ports: [],
       interfaces: [],
       labels: new Map([...names, ...networks].map((name) => [name, ''])),

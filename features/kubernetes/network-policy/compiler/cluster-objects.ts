@@ -49,6 +49,8 @@ export interface Pod {
   readonly hostNetwork: boolean;
   /** Whether the pod has succeeded or failed, in which case its address may have been reused. */
   readonly isFinished: boolean;
+  /** Whether the pod is Ready and is not terminating. */
+  readonly isReady: boolean;
   /** The name of the pod's node. Empty until the pod is scheduled. */
   readonly nodeName: string;
   /** The pod's named container ports. */

@@ -111,6 +111,11 @@ export class ClusterState {
     return this.#objects.pods;
   }
 
+  /** The pods with the addresses in their status. In `pods`, the nodes' ports override those. */
+  get apiPods(): ReadonlyMap<string, Pod> {
+    return this.#apiPods;
+  }
+
   /** The cluster's namespaces. Each key is a slash followed by the namespace's name. */
   get namespaces(): ReadonlyMap<string, Namespace> {
     return this.#objects.namespaces;

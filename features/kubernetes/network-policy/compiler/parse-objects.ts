@@ -65,6 +65,7 @@ const conditionSchema = z.object({
 
 const podSchema = z.object({
   metadata: metadataSchema.extend({
+    deletionTimestamp: shortStringSchema.nullish(),
     annotations: z.object({ [STATIC_POD_UID_ANNOTATION]: z.unknown().optional() }).nullish(),
   }),
   spec: z
@@ -80,11 +81,11 @@ const podSchema = z.object({
       phase: shortStringSchema.nullish(),
       podIP: shortStringSchema.nullish(),
       podIPs: boundedListSchema(z.object({ ip: shortStringSchema.nullish() })),
-      // Keep only the `weave.works/network` condition, which lists the pod's addresses when Weave
-      // Net is a secondary network. The other conditions are unused and would double the memory
-      // needed for each pod.
+      // Keep only `Ready` and the `weave.works/network` condition, which lists the pod's addresses
+      // when Weave Net is a secondary network. The other conditions are unused and would double the
+      // memory needed for each pod.
       conditions: boundedListSchema(conditionSchema).transform((all) =>
-        all?.filter(({ type }) => type === POD_NETWORK_ANNOTATION),
+        all?.filter(({ type }) => type === POD_NETWORK_ANNOTATION || type === 'Ready'),
       ),
     })
     .nullish(),
@@ -223,6 +224,11 @@ function parsePodWith(
       interfaces: [],
       hostNetwork: spec?.hostNetwork ?? false,
       isFinished: status?.phase === 'Succeeded' || status?.phase === 'Failed',
+      isReady:
+        !meta.deletionTimestamp &&
+        (status?.conditions ?? []).some(
+          ({ type, status }) => type === 'Ready' && status === 'True',
+        ),
       nodeName: spec?.nodeName ?? '',
       ports,
     };
