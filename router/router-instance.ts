@@ -165,7 +165,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
   await peers.initialDialsStarted;
   lifecycle.throwIfAborted();
-  kubernetes?.start(context, { cni, reporter, peerCommands, rotator: membership });
+  kubernetes?.start(context, { cni, cluster, reporter, peerCommands, rotator: membership });
   return { context, dataPlane, systemd };
 }
 

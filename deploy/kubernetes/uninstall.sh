@@ -35,6 +35,7 @@ remove_condition() {
 # Clean the API first, so that a node that is down cannot keep it in a false state.
 remove_condition pods weave.works/network
 remove_condition nodes NetworkUnavailable WeaveIsUp
+remove_condition nodes WeaveNetIsolated
 kubectl annotate nodes --all weave-net/bridge-address-
 kubectl delete endpointslices --all-namespaces --selector endpointslice.kubernetes.io/managed-by=weave-net
 

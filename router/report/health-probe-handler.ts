@@ -87,8 +87,13 @@ export class HealthProbeHandler {
     return { ok: true, text: 'ok' };
   }
 
-  checkReadiness(): Promise<HealthProbeResult> {
-    return this.#check(true);
+  /**
+   * Success does not prove that other hosts reach this one, because a host whose dials have all
+   * failed may be the last survivor.
+   * @param awaitsPeers Whether to fail during the first dials, and while no session has heartbeats.
+   */
+  checkReadiness(awaitsPeers = true): Promise<HealthProbeResult> {
+    return this.#check(true, awaitsPeers);
   }
 
   /** Sends a test frame only if the last one was lost, because reports are frequent. */
@@ -96,7 +101,7 @@ export class HealthProbeHandler {
     return this.#check(this.#wasProbeLost);
   }
 
-  async #check(shouldProbe: boolean): Promise<HealthProbeResult> {
+  async #check(shouldProbe: boolean, awaitsPeers = true): Promise<HealthProbeResult> {
     const local = this.checkLocalReadiness();
     if (!local.ok) return local;
     const conflict = this.#context.ipam?.client.localConflicts().conflict ?? null;
@@ -113,7 +118,7 @@ export class HealthProbeHandler {
       return { ok: true, text: 'ok: only direct paths through NAT are left' };
     const others = peers.filter((peer) => peer.name !== name).length;
     const pendingCount = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
-    if (others + pendingCount > 0) {
+    if (awaitsPeers && others + pendingCount > 0) {
       return {
         ok: false,
         text: 'no heartbeat has been received over the data path from any peer',

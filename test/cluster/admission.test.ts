@@ -17,7 +17,7 @@ import {
   KubernetesClient,
 } from '../../features/kubernetes/client/client.js';
 import { createEvent } from '../../features/kubernetes/client/events.js';
-import { podsPath } from '../../features/kubernetes/client/object-fields.js';
+import { ISOLATED_CONDITION, podsPath } from '../../features/kubernetes/client/object-fields.js';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
@@ -387,6 +387,7 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       refused: [
         ...nodeAttacks(own),
         () => api.markNetworkAvailable('node-2', BRIDGE),
+        () => api.setCondition('node-2', { type: ISOLATED_CONDITION, status: 'False' }),
         () => new ClusterApi(earlier.client).markNetworkAvailable('node-1', BRIDGE),
         ...(await commonAttacks(own, unbound)),
         ...podAttacks(own, `${SYSTEM}/pods/unrelated`),
@@ -396,6 +397,8 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       writes: [
         ...rollout.writes,
         () => api.markNetworkAvailable('node-1', BRIDGE),
+        () => api.setCondition('node-1', { type: ISOLATED_CONDITION, status: 'True' }),
+        () => api.setCondition('node-1', { type: ISOLATED_CONDITION, status: 'False' }),
         () =>
           createEvent(own.client, {
             object: { apiVersion: 'v1', kind: 'Pod', namespace: 'default', name: 'a', uid: 'u' },

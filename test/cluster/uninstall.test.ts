@@ -37,6 +37,7 @@ async function removePrimaryNetwork(cluster: Cluster, node: ClusterNode): Promis
   await cluster.helmOk('install', CHART);
   await cluster.waitRollout();
   assert.ok(await isReported());
+  await cluster.kubectlOk('wait', 'node', node.name, '--for=condition=WeaveNetIsolated=False');
   await cluster.kubectlOk(
     ...['exec', '-n', 'kube-system', await cluster.podOn(node)],
     ...['--', 'weave', 'password', 'rotate', '--yes'],

@@ -17,8 +17,8 @@ metadata:
   labels: { name: weave-net }
 type: Opaque
 ---
-# The router watches nodes to discover peers and detect removed nodes, and clears its own node's
-# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network
+# The router watches nodes to discover peers and detect removed nodes, and sets its own node's
+# two network conditions. It watches pods, namespaces and policies to enforce network
 # policies. As a second network, it instead reports the addresses of its node's pods in their
 # status.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -323,7 +323,8 @@ spec:
     - name: writable
       expression: >-
         {
-          'nodes': ['annotation weave-net/bridge-address', 'condition NetworkUnavailable=False'],
+          'nodes': ['annotation weave-net/bridge-address', 'condition NetworkUnavailable=False',
+            'condition WeaveNetIsolated=True', 'condition WeaveNetIsolated=False'],
           'router pods': ['label weave-net/exclusive', 'status nominatedNodeName',
             'condition Ready=False'],
           'configmaps': ['annotation kube-peers.weave.works/*', 'annotation weave-net/*'],

@@ -14,6 +14,12 @@ import { createValidatorFromParser } from '../../../lib/core/untrusted-text.js';
 export const BRIDGE_ADDRESS_ANNOTATION = 'weave-net/bridge-address';
 
 /**
+ * The Node condition that is true while the node's router reaches no other node. Its message
+ * contains the node's boot ID, because a condition survives a reboot.
+ */
+export const ISOLATED_CONDITION = 'WeaveNetIsolated';
+
+/**
  * The annotation that contains the UID which the kubelet assigned to a static pod. It is set on the
  * mirror pod, which is the object that represents the static pod in the API server.
  */

@@ -94,26 +94,30 @@ export class ClusterApi {
    * Clears the node's NetworkUnavailable condition and publishes its bridge address.
    * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
    */
-  async markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+  markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+    return this.setCondition(
+      nodeName,
+      {
+        type: 'NetworkUnavailable',
+        status: 'False',
+        reason: 'WeaveIsUp',
+        message: 'Weave pod has set this',
+      },
+      { annotations: { [BRIDGE_ADDRESS_ANNOTATION]: bridgeAddress } },
+    );
+  }
+
+  /** Sets one condition of a Node, and merges `metadata`. It throws like `markNetworkAvailable`. */
+  async setCondition(nodeName: string, fields: object, metadata = {}): Promise<void> {
     const now = formatNow();
-    const condition = {
-      type: 'NetworkUnavailable',
-      status: 'False',
-      reason: 'WeaveIsUp',
-      message: 'Weave pod has set this',
-      lastTransitionTime: now,
-      lastHeartbeatTime: now,
-    };
+    const condition = { ...fields, lastTransitionTime: now, lastHeartbeatTime: now };
     await this.#client.requestJson({
       method: 'PATCH',
       path: `${NODES_PATH}/${encodeURIComponent(nodeName)}/status`,
       permission: 'patch nodes/status',
       body: {
         type: 'application/strategic-merge-patch+json',
-        value: {
-          metadata: { annotations: { [BRIDGE_ADDRESS_ANNOTATION]: bridgeAddress } },
-          status: { conditions: [condition] },
-        },
+        value: { metadata, status: { conditions: [condition] } },
       },
     });
   }

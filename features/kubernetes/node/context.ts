@@ -9,6 +9,7 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesClient } from '../client/client.js';
+import type { ResourceWatcher } from '../client/resource-watcher.js';
 import type { Environment, KubernetesConfig, NodeConfig } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
 import type { ClusterApi } from './cluster-api.js';
@@ -35,6 +36,8 @@ export interface NodeContext {
 /** The parts of the router that a node uses besides the router's context. */
 export interface RouterServices {
   readonly cni: PodCniOperations;
+  /** The router's watch on the API server. */
+  readonly cluster: ResourceWatcher | null;
   readonly peerCommands: PeerCommands;
   /** The service that rotates the network password, or null if there is no password. */
   readonly rotator: {
@@ -44,12 +47,13 @@ export interface RouterServices {
   readonly reporter: {
     report(): Promise<RouterStatusReport>;
     /**
-     * The router's health checks. `checkReadiness` returns the same result as `/readyz`.
+     * The router's health checks. `checkReadiness` returns the same result as `/readyz`,
+     * unless `awaitsPeers` is false, in which case peers that have not responded are ignored.
      * `checkLocalReadiness` reports only problems on this host, not those that other hosts could
      * cause. `checkLiveness` returns the same result as `/livez`.
      */
     readonly health: {
-      checkReadiness(): Promise<ProbeResult>;
+      checkReadiness(awaitsPeers?: boolean): Promise<ProbeResult>;
       checkLocalReadiness(): ProbeResult;
       checkLiveness(): ProbeResult;
     };

@@ -17,7 +17,11 @@ import {
 } from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import { selectEndpoints } from '../../../mesh/pair/host-endpoints.js';
-import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema } from '../client/object-fields.js';
+import {
+  BRIDGE_ADDRESS_ANNOTATION,
+  conditionsSchema,
+  ISOLATED_CONDITION,
+} from '../client/object-fields.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import type { NodeUids } from './cluster-record.js';
 
@@ -35,6 +39,7 @@ const nodeSchema = z.object({
     .object({
       addresses: z.array(z.object({ type: z.string(), address: z.string() })).nullish(),
       conditions: conditionsSchema,
+      nodeInfo: z.object({ bootID: z.string().optional() }).nullish(),
     })
     .nullish(),
 });
@@ -89,6 +94,13 @@ export interface NodeState {
   readonly internalIps: readonly Ip[];
   /** Whether the node's Ready condition is true. */
   readonly isReady: boolean;
+  /** The boot ID that the kubelet has reported. Empty if unknown. */
+  readonly bootId: string;
+  /**
+   * Whether the node's router reaches no other node. Null if it has not said so since the node
+   * booted, which includes every node that runs Weave Net 2.
+   */
+  readonly isIsolated: boolean | null;
   /**
    * The reason and message of the NetworkUnavailable condition, or null if that condition is not
    * true.
@@ -303,8 +315,14 @@ function parseNodeState({
     conditions.find(({ type, status }) => type === wanted && status === 'True');
   const networkUnavailable = findTrueCondition('NetworkUnavailable');
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
+  const bootId = status?.nodeInfo?.bootID ?? '';
+  const isolation = conditions.find(
+    ({ type, message }) => type === ISOLATED_CONDITION && message?.includes(bootId),
+  );
   return {
     uid: metadata.uid ?? undefined,
+    bootId,
+    isIsolated: isolation ? isolation.status !== 'False' : null,
     isReady: findTrueCondition('Ready') !== undefined,
     networkUnavailableReason: networkUnavailable
       ? [networkUnavailable.reason, networkUnavailable.message].filter(Boolean).join(': ')

@@ -183,8 +183,11 @@ export async function recreateDetachedPods({
 const networkText = (cidr: string): string => formatCidr(networkOf(parseCidr(cidr)));
 
 /** Returns why the router is not ready or does not enforce policies yet, or null otherwise. */
-export async function findNotReadyReason({ reporter }: RunContext): Promise<string | null> {
-  const { ok, text } = await reporter.health.checkReadiness();
+export async function findNotReadyReason(
+  { reporter }: RunContext,
+  awaitsPeers = false,
+): Promise<string | null> {
+  const { ok, text } = await reporter.health.checkReadiness(awaitsPeers);
   return ok ? null : text;
 }
 

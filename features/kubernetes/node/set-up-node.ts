@@ -1,7 +1,8 @@
 /**
  * Sets up a node for pods. The steps run in order: wait until the router is ready and enforcing
- * network policies, register in the cluster record, give the bridge an address, install the CNI
- * plugin and its configuration, and clear the node's NetworkUnavailable condition.
+ * network policies, register in the cluster record, give the bridge an address, wait while this
+ * node alone is cut off after a boot, install the CNI plugin and its configuration, and clear the
+ * node's NetworkUnavailable condition.
  *
  * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
  * pods wait.
@@ -17,6 +18,7 @@ import { sh } from '../../../lib/core/shell.js';
 import { PODS_BLOCKED } from '../problems.js';
 import type { SecondNetworkController } from '../second-network/second-network-controller.js';
 import { type RunContext, watchCheck } from './context.js';
+import { monitorIsolation } from './isolation-monitor.js';
 import type { NodeFileManager } from './node-file-manager.js';
 import {
   exposeBridge,
@@ -40,6 +42,11 @@ const CONDITION_WAIT_MS = 500;
  * After that, setup continues without the entry, but still waits for the check of the peer name.
  */
 const REGISTRATION_ATTEMPTS = 60;
+/**
+ * Maximum number of times that a node which has just booted checks for an answer from its peers. It
+ * covers the first dials, which show whether the peers reject this node.
+ */
+const FIRST_DIAL_ATTEMPTS = 30;
 
 /** Describes how a step waits. */
 export interface Waiter {
@@ -129,10 +136,11 @@ export class NodeSetup {
     const { config, cni, signal } = context;
     const { health, scheduler } = context.env;
     health.watch(() => findForwardingProblem(context));
+    const findIsolation = monitorIsolation(context);
     this.#wait = 'waiting for the container runtime to name its CNI directories';
     const files = await context.nodeFiles;
     this.#wait = null;
-    const exposedCidrs = await setUpNode(context, files, this.#waiter);
+    const exposedCidrs = await setUpNode(context, files, findIsolation, this.#waiter);
     this.#wait = null;
     const checks = {
       ...(config.ipam && podRange.checks(config.ipam)),
@@ -185,16 +193,22 @@ function findForwardingProblem({ host, hostDeps: { sysctl, netns }, membership }
 export async function setUpNode(
   context: RunContext,
   files: NodeFileManager,
+  findIsolation: () => string | null,
   waiter: Waiter,
 ): Promise<readonly string[]> {
   const { kubernetes, membership } = context;
   const { log } = waiter;
-  await waitUntilSafeToAllocate(context, waiter);
+  const hasBooted = files.isAwaitingSetup();
+  await waitUntilSafeToAllocate(context, waiter, hasBooted ? FIRST_DIAL_ATTEMPTS : Infinity);
   const exposed = await retryStep('assign an address to the bridge', waiter, () =>
     exposeBridge(context, kubernetes.exposeCidr),
   );
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
+  // Pods that nothing reaches would become endpoints of Services. A node that has already been set
+  // up keeps starting pods, so that a network fault does not become an outage.
+  if (hasBooted)
+    await waitForCondition('pods here would be reachable', waiter, async () => findIsolation());
   await retryStep('install the CNI plugin', waiter, () => files.installPlugin());
   const isWritten = await retryStep('write the CNI configuration', waiter, () =>
     files.writeConflist(),
@@ -210,12 +224,23 @@ export async function setUpNode(
   return exposed;
 }
 
-/** Waits until it is safe for the router to allocate addresses to pods. */
-async function waitUntilSafeToAllocate(context: RunContext, waiter: Waiter): Promise<void> {
+/**
+ * Waits until it is safe for the router to allocate addresses to pods.
+ * @param dialAttempts How many checks wait for silent peers too. A replacement router has no limit,
+ *   so that the old pod remains as a fallback if the new one cannot carry traffic.
+ */
+async function waitUntilSafeToAllocate(
+  context: RunContext,
+  waiter: Waiter,
+  dialAttempts = Infinity,
+): Promise<void> {
   const { membership } = context;
   const { log, sleep } = waiter;
+  let attempt = 0;
   // A router that is not ready reports that problem itself.
-  await waitForCondition('the router is ready', { log, sleep }, () => findNotReadyReason(context));
+  await waitForCondition('the router is ready', { log, sleep }, () =>
+    findNotReadyReason(context, attempt++ < dialAttempts),
+  );
   // Wait until this node is listed in the `weave-net` ConfigMap. Other nodes need that entry in
   // order to reclaim this node's addresses if it is deleted.
   await waitForCondition(

@@ -319,6 +319,11 @@ export class KubernetesApi {
   }
 
   #patch(request: IncomingMessage, body: string, response: ServerResponse): void {
+    // Routers write this condition at any time, so it is kept apart from the steps of node setup.
+    if (body.includes('WeaveNetIsolated')) {
+      reply(response, {});
+      return;
+    }
     this.requests.push('patch');
     this.patchRefusals -= 1;
     if (this.patchRefusals >= 0) {

@@ -27,8 +27,8 @@ metadata:
 type: Opaque
 ---
 {{- end }}
-# The router watches nodes to discover peers and detect removed nodes, and clears its own node's
-# NetworkUnavailable condition. It watches pods, namespaces and policies to enforce network
+# The router watches nodes to discover peers and detect removed nodes, and sets its own node's
+# two network conditions. It watches pods, namespaces and policies to enforce network
 # policies. As a second network, it instead reports the addresses of its node's pods in their
 # status.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -392,7 +392,8 @@ spec:
           'endpointslices': ['label kubernetes.io/service-name', 'label weave.works/network-node',
             'label endpointslice.kubernetes.io/managed-by', 'field ownerReferences'],
           {{- else }}
-          'nodes': ['annotation weave-net/bridge-address', 'condition NetworkUnavailable=False'],
+          'nodes': ['annotation weave-net/bridge-address', 'condition NetworkUnavailable=False',
+            'condition WeaveNetIsolated=True', 'condition WeaveNetIsolated=False'],
           {{- end }}
           'router pods': ['label weave-net/exclusive', 'status nominatedNodeName',
             'condition Ready=False'],

@@ -77,6 +77,14 @@ test('a router with configured peers is ready only once it has an established co
   }
 });
 
+test('a check that does not await peers ignores their silence, but not their refusal', async () => {
+  const check = async (scenario: Scenario) =>
+    (await readiness(scenario).subject.checkReadiness(false)).ok;
+  assert.equal(await check({ peers: [SELF, OTHER], states: ['pending', 'connecting'] }), true);
+  assert.equal(await check({ states: ['connecting', 'failed'], error: 'wrong-password' }), false);
+  assert.equal(await check({ states: ['connecting'], comesThrough: false }), false);
+});
+
 test('a router is ready while only a direct link through NAT carries its traffic', async () => {
   const peers = [SELF, OTHER];
   for (const state of ['failed', 'connecting'] as const)

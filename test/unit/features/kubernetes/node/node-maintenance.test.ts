@@ -26,6 +26,8 @@ const HEALTHY: NodeState = {
   uid: 'uid-1',
   families: [4],
   isReady: true,
+  bootId: '',
+  isIsolated: null,
   networkUnavailableReason: null,
   runtimeError: null,
   internalIps: [],

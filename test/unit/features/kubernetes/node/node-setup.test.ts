@@ -17,6 +17,7 @@ const succeed = async () => null;
 const HOST = {
   conflistProblems: succeed,
   hostPorts: { run: succeed },
+  isAwaitingSetup: () => false,
   installForMultus: succeed,
   installPlugin: succeed,
   writeConflist: succeed,

@@ -21,6 +21,8 @@ class FakeNode {
   readonly waits: number[] = [];
   readonly logged: string[] = [];
   readonly failures: Map<string, number>;
+  hasBooted = true;
+  hasSilentPeer = (): boolean => false;
 
   constructor(failures: Record<string, number> = {}) {
     this.failures = new Map(Object.entries(failures));
@@ -30,7 +32,10 @@ class FakeNode {
     const note = (text: string, fields = {}) => {
       this.logged.push(`${text} ${JSON.stringify(fields)}`);
     };
-    const checkReadiness = async () => ({ ok: !this.#fails('ready'), text: 'parts are starting' });
+    const checkReadiness = async (awaitsPeers = true) => ({
+      ok: !this.#fails('ready') && !(awaitsPeers && this.hasSilentPeer()),
+      text: 'parts are starting',
+    });
     const context = fake<RunContext>({
       kubernetes: OPTIONS,
       signal: new AbortController().signal,
@@ -49,6 +54,7 @@ class FakeNode {
       },
     });
     const files = fake<NodeFileManager>({
+      isAwaitingSetup: () => this.hasBooted,
       installPlugin: async () => this.#step('plugin'),
       writeConflist: async () => {
         this.#step('conflist');
@@ -59,7 +65,8 @@ class FakeNode {
           ? CNI_NOT_IN_USE.create('pods', 'another plugin comes first')
           : null,
     });
-    return setUpNode(context, files, {
+    const findIsolation = () => (this.#fails('reachable') ? 'it is cut off' : null);
+    return setUpNode(context, files, findIsolation, {
       onWait,
       log: { error: note, warn: note, info: note, debug: note },
       sleep: async (ms) => {
@@ -84,7 +91,7 @@ test("node setup runs its steps in order and updates the node's network conditio
   const node = new FakeNode();
   await node.setUp();
   const order =
-    'ready,listed,nameConflict,expose,plugin,conflist,precedenceProblem,condition 10.32.0.1';
+    'ready,listed,nameConflict,expose,reachable,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
 });
@@ -94,7 +101,7 @@ test('node setup installs nothing before the router is ready', async () => {
   await node.setUp();
   const failed = ['ready failed', 'ready failed', 'ready failed'];
   const ready = [...failed, 'ready', 'listed', 'nameConflict', 'expose'];
-  assert.deepEqual(node.calls.slice(0, 8), [...ready, 'plugin']);
+  assert.deepEqual(node.calls.slice(0, 8), [...ready, 'reachable']);
   // Each reason is logged once, not on every poll.
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
 });
@@ -119,6 +126,34 @@ test('node setup names each step that it waits for, except for the router', asyn
     'trying to install the CNI plugin',
     'failed to install the CNI plugin: plugin does not work',
   ]);
+});
+
+test('a cut-off node installs nothing after a boot, but a restarted router does not wait', async () => {
+  const booted = new FakeNode({ reachable: 1000 });
+  const waits: string[] = [];
+  await booted.setUp((text) => void waits.push(text));
+  assert.equal(booted.calls.indexOf('plugin'), 1005);
+  assert.ok(waits.includes('waiting until pods here would be reachable: it is cut off'));
+  const restarted = new FakeNode({ reachable: 1000 });
+  restarted.hasBooted = false;
+  await restarted.setUp();
+  assert.deepEqual(restarted.waits, []);
+});
+
+test('a silent peer delays a boot by 15 s at most, but keeps a replacement router unready', async () => {
+  for (const [hasBooted, expectedMs] of [
+    [true, 15_000],
+    [false, 500_000],
+  ] as const) {
+    const node = new FakeNode();
+    node.hasBooted = hasBooted;
+    node.hasSilentPeer = () => node.waits.length < 1000;
+    await node.setUp();
+    assert.equal(
+      node.waits.reduce((sum, ms) => sum + ms, 0),
+      expectedMs,
+    );
+  }
 });
 
 test('node setup pauses while another node has the same peer name', async () => {
