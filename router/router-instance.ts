@@ -165,7 +165,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
   await peers.initialDialsStarted;
   lifecycle.throwIfAborted();
-  kubernetes?.start(context, { cni, reporter, peerCommands, exit: base.exit, rotator: membership });
+  const { exit } = base;
+  kubernetes?.start(context, { cni, cluster, reporter, peerCommands, exit, rotator: membership });
   return { context, dataPlane, systemd };
 }
 
