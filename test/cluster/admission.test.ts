@@ -421,10 +421,6 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       metadata: metadata(name),
       spec: { nodeName, containers: [{ name: 'a', image: 'none' }] },
     });
-    // The controller manager creates this account, and may still be starting.
-    await waitFor('the default service account', LIMIT_MS, () =>
-      cluster.kubectlOk('get', 'serviceaccount', 'default'),
-    );
     await cluster.apply([
       { apiVersion: 'v1', kind: 'Service', metadata: metadata('db'), spec: { clusterIP: 'None' } },
       {
