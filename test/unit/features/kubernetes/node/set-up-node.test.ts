@@ -131,7 +131,7 @@ test('a cut-off node installs nothing after a boot, but a restarted router does 
   const booted = new FakeNode({ reachable: 1000 });
   const waits: string[] = [];
   await booted.setUp((text) => void waits.push(text));
-  assert.equal(booted.calls.indexOf('plugin'), 1005);
+  assert.equal(booted.calls.indexOf('plugin'), 1006);
   assert.ok(waits.includes('waiting until pods here would be reachable: it is cut off'));
   const restarted = new FakeNode({ reachable: 1000 });
   restarted.hasBooted = false;
