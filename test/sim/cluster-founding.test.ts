@@ -167,7 +167,7 @@ for (const isRecordDeleted of [false, true]) {
   });
 }
 
-test('starting over while a cut-off node has the network gives out no address twice', async () => {
+test('starting over by mistake, while a cut-off node has the network, loses nothing', async () => {
   const world = await startCluster(3);
   const [first, second, third] = world.nodes as Trio;
   world.split((node) => node === third);
@@ -178,11 +178,61 @@ test('starting over while a cut-off node has the network gives out no address tw
   await run(world, MINUTE);
   world.followAdvice(first.waitReason ?? '');
   await run(world, MINUTE);
-  assert.deepEqual((await addPods(world, 20)).slice(0, 2), [0, 0]);
+  assert.deepEqual(await addPods(world), [0, 0, 3]);
   world.ipam.heal();
   await run(world, RESYNC_MS + MINUTE);
+  assert.equal(world.networks.size, 1);
+  assert.equal(third.host.workloads.size, 6);
   assert.deepEqual(await addPods(world), [3, 3, 3]);
   for (const { saved } of world.nodes) assert.equal(saved?.networkId, world.annotations[NETWORK]);
+});
+
+const OLD_NETWORKS: Record<string, (world: FoundingWorld) => Promise<void>> = {
+  'was founded by a clock that was ahead': async (world) => {
+    world.clockErrorMs = -120 * MINUTE;
+  },
+  'predates identities': async (world) => {
+    const { [NETWORK]: _, ...annotations } = world.annotations;
+    world.writeConfigMap(annotations);
+    for (const node of world.nodes) {
+      node.stop();
+      node.saved = { ...node.saved, networkId: undefined };
+      node.start();
+    }
+    await run(world, 30 * SECOND);
+  },
+};
+
+for (const [age, prepare] of Object.entries(OLD_NETWORKS)) {
+  test(`a node that was down while the cluster started over discards a network that ${age}`, async () => {
+    const world = await startCluster(3);
+    await prepare(world);
+    const [old, ...others] = world.nodes as Trio;
+    old.powerOff();
+    for (const node of others) node.reinstall(true);
+    for (const node of others) node.start();
+    await run(world, 30 * SECOND);
+    world.followAdvice(others[0].waitReason ?? '');
+    await run(world, 30 * SECOND);
+    assert.deepEqual(await addPods(world), [0, 3, 3]);
+    world.split((node) => node === old);
+    old.start();
+    await run(world, RESYNC_MS + MINUTE);
+    assert.deepEqual(await addPods(world), [0, 3, 3]);
+    assert.equal(others[0].host.workloads.size, 6);
+  });
+}
+
+test('a blank node of a second network founds nothing when the ConfigMap is deleted', async () => {
+  const world = await startCluster(3);
+  const [first] = world.nodes as Trio;
+  world.isSecondNetwork = true;
+  world.change({ configMap: null, setUpNodes: [] });
+  world.split((node) => node === first);
+  first.reinstall(true);
+  first.start();
+  await run(world, MINUTE);
+  assert.equal(world.networks.size, 1);
 });
 
 test('nodes that have the ring restore a deleted record, and a blank node founds nothing', async () => {
@@ -223,6 +273,8 @@ test('a restore to before the founding lets a blank, cut-off node found again, w
   world.split((node) => node === founder);
   founder.reinstall(true);
   founder.start();
+  // The blank node looks before the others have restored their Nodes' conditions.
+  await world.run(5 * SECOND, () => world.change({ setUpNodes: [] }));
   await world.run(30 * SECOND);
   for (let i = 0; i < 500; i++) founder.addPod();
   await world.run(10 * SECOND);

@@ -8,7 +8,7 @@ import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
 import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../client/client.js';
-import { BRIDGE_ADDRESS_ANNOTATION, formatNow } from '../client/object-fields.js';
+import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, peerNameSchema } from './cluster-record.js';
@@ -29,7 +29,10 @@ export const POD_LABEL = 'name=weave-net';
  */
 const PODS_TIMEOUT_MS = 1_000;
 
-const podSchema = z.object({ metadata: z.object({ deletionTimestamp: z.string().nullish() }) });
+const podSchema = z.object({
+  metadata: z.object({ deletionTimestamp: z.string().nullish() }),
+  status: z.object({ conditions: conditionsSchema }).nullish(),
+});
 const configMapSchema = z.looseObject({
   metadata: z.looseObject({
     resourceVersion: z.string(),
@@ -172,6 +175,14 @@ export class ClusterApi {
     const items = await listItems(this.#client, podSchema, '/api/v1/pods', query, PODS_TIMEOUT_MS);
     const terminating = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
     return terminating.length > 0 && terminating.length < items.length;
+  }
+
+  /** Reports whether a Weave Net pod is ready on any node. */
+  async hasReadyRouter(): Promise<boolean> {
+    const query = { labelSelector: POD_LABEL };
+    const pods = await listItems(this.#client, podSchema, '/api/v1/pods', query);
+    const conditions = pods.flatMap(({ status }) => status?.conditions ?? []);
+    return conditions.some(({ type, status }) => type === 'Ready' && status === 'True');
   }
 
   /**

@@ -18,7 +18,7 @@ const ENCRYPTED = 'weave-net/encrypted';
 const REMOVED_PEERS = 'weave-net/removed-peers';
 /**
  * The network's identity: the time of its founding in ISO 8601, and a random suffix. A later
- * network therefore sorts after an earlier one. A network from Weave Net 2 has none.
+ * network therefore sorts after an earlier one. A network from Weave Net 2 is `0`.
  */
 export const NETWORK = 'weave-net/network';
 /**

@@ -22,6 +22,10 @@ import type { IdentityDeps, NetworkIdentity } from './network-identity.js';
 
 /** How long a node that reaches no other node leaves the founding to one that does. */
 const ISOLATED_FOUNDER_DELAY_MS = 10_000;
+/** How long a reachable node may take to send its ring, if it has one. */
+const RING_WAIT_MS = 3_000;
+/** The identity of a network that predates identities. It sorts before every other. */
+const UNNAMED_NETWORK = '0';
 /** Maximum number of node names in one message. */
 const MAX_NAMED_NODES = 5;
 
@@ -47,6 +51,8 @@ export class NetworkFounding {
   #isDue = false;
   /** The time since which node setup has been waiting for a ring. Infinity before that step. */
   #joiningSinceMs = Infinity;
+  /** The last time at which a Ready node was unreachable while this node wanted to start over. */
+  #unreachedAtMs = -Infinity;
   #waitReason = 'the weave-net ConfigMap has not been read yet';
 
   constructor(identity: NetworkIdentity, router: FoundingRouter) {
@@ -116,7 +122,9 @@ export class NetworkFounding {
       this.#router.exit("the cluster has started a new network; discarding this node's state");
       return true;
     }
-    if (isUnverified || identity.saved.networkId === undefined) this.#adopt(id, hasRing);
+    if (isUnverified) this.#adopt(id, hasRing);
+    else if (identity.saved.networkId === undefined)
+      identity.save({ networkId: id ?? UNNAMED_NETWORK });
     if (!hasRing) return await this.#foundOrWait(allocator, annotations);
     const { networkId, isFounder } = identity.saved;
     // Wait until the ring is on disk. After that, this node must never create it again.
@@ -130,7 +138,8 @@ export class NetworkFounding {
       return false;
     }
     if (await this.#doubtIfTakenOver(stored))
-      this.#waitReason = "another node has taken over this node's IP ranges";
+      this.#waitReason =
+        "another node is taking over this node's IP ranges; if it is down, start it or delete its Node";
     else if (!isUnverified) await allocator.handleVerdict('not-taken-over', asOfMs);
     else {
       const { pauseReason } = allocator.rangeState;
@@ -163,11 +172,21 @@ export class NetworkFounding {
       this.#waitReason = `no node that has the network's state is reachable; open TCP and UDP port 6783 between the nodes, and start those that are down. ${adviseStartingOver(annotations)}`;
       return true;
     }
-    this.#waitReason = 'no node has founded the network yet';
+    // An unreachable node may have the network, and would discard it in favour of a new one.
+    const unreached = abandoned === NEW_CLUSTER ? null : this.#explainUnreachedNodes(annotations);
+    const nowMs = env.clock.nowMs();
+    if (unreached !== null) this.#unreachedAtMs = nowMs;
+    this.#waitReason = unreached ?? 'no node has founded the network yet';
     const isIsolated = this.#router.isAlone() && membership.nodes.count > 1;
-    const dueMs = this.#joiningSinceMs + (isIsolated ? ISOLATED_FOUNDER_DELAY_MS : 0);
-    if (!this.#isAutomatic || env.clock.nowMs() < dueMs) return true;
-    const id = `${new Date(env.clock.wallMs()).toISOString()}-${env.random.uint64()}`;
+    const dueMs = Math.max(
+      this.#joiningSinceMs + (isIsolated ? ISOLATED_FOUNDER_DELAY_MS : 0),
+      this.#unreachedAtMs + RING_WAIT_MS,
+    );
+    if (!this.#isAutomatic || nowMs < dueMs || allocator.rangeState.hasRing) return true;
+    // The new identity must sort after the old one, even if that founder's clock was ahead.
+    const previousMs = Date.parse(annotations[NETWORK]?.split('/')[0] ?? '') || 0;
+    const time = new Date(Math.max(env.clock.wallMs(), previousMs + 1));
+    const id = `${time.toISOString()}/${env.random.uint64()}`;
     identity.save({ networkId: id, isFounder: true });
     if ((await api.writeRecord({ ...others, [NETWORK]: id })) === null) return false;
     env.log.info('founded the network', { id });

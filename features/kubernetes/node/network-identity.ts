@@ -97,7 +97,9 @@ export class NetworkIdentity {
         isBlank &&
         !(NETWORK in annotations || START_OVER in annotations) &&
         decodeClusterRecord(annotations).peers.length === 0 &&
-        ![...(membership.nodes.states ?? [])].some(([, { isSetUp }]) => isSetUp);
+        ![...(membership.nodes.states ?? [])].some(([, { isSetUp }]) => isSetUp) &&
+        // A second network leaves no trace on the Nodes.
+        !(await api.hasReadyRouter());
       if (stored !== null && !isNew) return annotations;
       await api.writeRecord(isNew ? { ...annotations, [START_OVER]: NEW_CLUSTER } : {});
     }

@@ -59,6 +59,10 @@ export class FoundingWorld {
   /** The fraction of writes whose answer is lost. */
   lostAnswers = 0;
   isApiDown = false;
+  /** Whether Weave Net is a second network, which sets no condition on the Nodes. */
+  isSecondNetwork = false;
+  /** How far the nodes' wall clocks are ahead. */
+  clockErrorMs = 0;
   requestCount = 0;
   #version = 0;
 
@@ -242,6 +246,10 @@ export class SimulatedNode {
       return answer;
     };
     return fake<ClusterApi>({
+      hasReadyRouter: () =>
+        request(
+          () => world.isSecondNetwork && world.nodes.some((node) => node.waitReason === null),
+        ),
       clusterId: async () => 'cluster',
       peekRecord: () => request(() => world.annotations),
       readRecord: async () => {
@@ -267,7 +275,10 @@ export class SimulatedNode {
     const world = this.#world;
     const { ipam, random } = world;
     const { host } = this;
-    const clock = { nowMs: () => ipam.nowMs, wallMs: () => FIRST_DAY_MS + ipam.nowMs };
+    const clock = {
+      nowMs: () => ipam.nowMs,
+      wallMs: () => FIRST_DAY_MS + ipam.nowMs + world.clockErrorMs,
+    };
     const identity = new NetworkIdentity(
       fake<IdentityDeps>({
         kubernetes: { nodeName: this.name, connectsToNodes: true },
@@ -336,7 +347,8 @@ export class SimulatedNode {
       if (this.waitReason !== null || ipam.nowMs < markedMs + MAINTENANCE_MS) continue;
       markedMs = ipam.nowMs;
       const { setUpNodes } = world.etcd;
-      if (!setUpNodes.includes(this.name)) world.change({ setUpNodes: [...setUpNodes, this.name] });
+      if (!world.isSecondNetwork && !setUpNodes.includes(this.name))
+        world.change({ setUpNodes: [...setUpNodes, this.name] });
     }
   }
 

@@ -321,5 +321,5 @@ function applied(
     if (holder === null) owned.delete(ident);
     else owned.set(ident, holder);
   }
-  return { ...disk, ...stateWithoutAllocations, owned: [...owned.values()] };
+  return { ...(stateWithoutAllocations ?? disk), owned: [...owned.values()] };
 }
