@@ -1,13 +1,13 @@
 /**
  * Deletes entries from the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
  */
-import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
 import { Errno } from '../libc.js';
 import { hasErrno, Netlink } from './netlink.js';
 import { NETLINK_NETFILTER } from './netlink-event-socket.js';
 import {
   EMPTY,
-  type NetlinkMessage,
   NetlinkWriter,
   NLM_F_ACK,
   NLM_F_DUMP,
@@ -17,9 +17,11 @@ import {
 import { NFGENMSG_BYTES } from './nftables-attributes.js';
 import { ADDRESS_FAMILIES } from './route-messages.js';
 
+const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count';
 const SUBSYSTEM = 1;
 const MESSAGE_GET = (SUBSYSTEM << 8) | 1;
 const MESSAGE_DELETE = (SUBSYSTEM << 8) | 2;
+const ALL_FAMILIES = 0;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
 /** Attribute types of a tuple's source address, by address family. */
@@ -32,6 +34,13 @@ const FILTER_BY_SOURCE = 1;
  */
 const DIRECTIONS = [ATTRIBUTE.original, ATTRIBUTE.reply] as const;
 
+/**
+ * The number of entries that can be parsed here in the time that the two filtered dumps for one
+ * address take. Every dump locks each bucket of the kernel's hash table, which takes about 10 ms even
+ * if the table is empty. One unfiltered dump for all addresses is therefore usually much cheaper.
+ */
+const ENTRIES_PER_FILTERED_ADDRESS = 1000;
+
 type Entry = ReadonlyMap<number, Buffer>;
 
 export class Conntrack {
@@ -40,47 +49,43 @@ export class Conntrack {
   /**
    * Deletes all conntrack entries that involve the given addresses, including connections that
    * reach them through DNAT. Returns the number deleted.
+   * @param entryCount The size of the table. It only decides how the entries are searched.
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
-  deleteEntries(addresses: ReadonlySet<Ip>): number {
+  deleteEntries(
+    addresses: ReadonlySet<Ip>,
+    entryCount = Number(readTextOrNull(COUNT_FILE)),
+  ): number {
     let count = 0;
-    /** Address families whose entire table has already been scanned. */
-    const done = new Set<Family>();
-    for (const address of addresses) {
-      const family = ipFamily(address);
-      for (const direction of DIRECTIONS) {
-        if (done.has(family)) break;
-        // Parse entries one at a time, because there may be hundreds of thousands.
-        for (const { body } of this.#list(address, direction)) {
-          const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
-          // If an entry involves none of the requested addresses, the kernel must have ignored the
-          // filter, as kernels before Linux 5.8 do. This dump then covers the whole address family,
-          // so skip the remaining dumps for that family.
-          if (!DIRECTIONS.some((tuple) => isIn(addresses, entry, tuple))) done.add(family);
-          else if (this.#delete(body.readUInt8(0), entry)) count += 1;
-        }
+    /** Deletes the matching entries of a dump, and returns whether it contained any others. */
+    const sweep = (request: NetlinkWriter): boolean => {
+      let hasOthers = false;
+      // Parse entries one at a time, because there may be hundreds of thousands.
+      for (const { body } of this.#netlink.request(request, 'list conntrack entries')) {
+        const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+        if (!DIRECTIONS.some((tuple) => isIn(addresses, entry, tuple))) hasOthers = true;
+        else if (this.#delete(body.readUInt8(0), entry)) count += 1;
       }
+      return hasOthers;
+    };
+    const ipv4 = [...addresses].filter((address) => ipFamily(address) === 4);
+    if (entryCount < ipv4.length * ENTRIES_PER_FILTERED_ADDRESS) {
+      sweep(buildDump(ALL_FAMILIES));
+      return count;
+    }
+    // Ask the kernel to filter the dump only for IPv4. Kernels before late 2026 have a bug in the
+    // IPv6 filter, which makes them return the connections that do not match.
+    if (ipv4.length < addresses.size) sweep(buildDump(ADDRESS_FAMILIES[6]));
+    for (const address of ipv4) {
+      // If a dump has other entries, the kernel has ignored the filter, as it does before Linux 5.8.
+      // That dump has then covered all addresses.
+      if (DIRECTIONS.some((direction) => sweep(buildFilteredDump(address, direction)))) break;
     }
     return count;
   }
 
   close(): void {
     this.#netlink.close();
-  }
-
-  #list(address: Ip, direction: (typeof DIRECTIONS)[number]): NetlinkMessage[] {
-    const family = ipFamily(address);
-    const request = new NetlinkWriter(MESSAGE_GET, NLM_F_REQUEST | NLM_F_DUMP)
-      .u8(ADDRESS_FAMILIES[family], 0, 0, 0)
-      .nest(direction, (tuple) => {
-        tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[family], ipBytes(address)));
-      });
-    // Ask the kernel to filter the dump only for IPv4. Kernels before late 2026 have a bug in the
-    // IPv6 filter, which makes them return the connections that do not match.
-    if (family === 4) {
-      request.nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
-    }
-    return this.#netlink.request(request, 'list conntrack entries');
   }
 
   /** Deletes one conntrack entry. Returns false if it no longer exists. */
@@ -101,6 +106,17 @@ export class Conntrack {
     }
   }
 }
+
+const buildDump = (family: number): NetlinkWriter =>
+  new NetlinkWriter(MESSAGE_GET, NLM_F_REQUEST | NLM_F_DUMP).u8(family, 0, 0, 0);
+
+/** Builds a request for the entries whose source in one direction is the given IPv4 address. */
+const buildFilteredDump = (address: Ip, direction: number): NetlinkWriter =>
+  buildDump(ADDRESS_FAMILIES[4])
+    .nest(direction, (tuple) => {
+      tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[4], ipBytes(address)));
+    })
+    .nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
 
 function isIn(
   addresses: ReadonlySet<Ip>,

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../../lib/core/ip.js';
 import { Conntrack } from '../../../../../lib/sys/netlink/conntrack.js';
+import { Netlink } from '../../../../../lib/sys/netlink/netlink.js';
 import { withNetns } from '../../../../../lib/sys/netns.js';
 import { Lab } from '../../../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../../../support/requirements.js';
@@ -21,11 +22,19 @@ const RULES = `
   }
 `;
 
-for (const { family, prefix, bits } of [
-  { family: 4, prefix: '10.0.0.', bits: 32 },
-  { family: 6, prefix: 'fd00::', bits: 128 },
-]) {
-  test(`IPv${family} conntrack entries are deleted only for the given addresses, including DNAT targets`, async (t) => {
+const IPV4 = { family: 4, prefix: '10.0.0.', bits: 32, unused: 'fd00::77' };
+const IPV6 = { family: 6, prefix: 'fd00::', bits: 128, unused: '10.0.0.77' };
+/** The sizes of a table that is read whole, and of one that the kernel is asked to filter. */
+const SMALL = 10;
+const LARGE = 1_000_000;
+
+for (const [{ family, prefix, bits, unused }, entryCount] of [
+  [IPV4, SMALL],
+  [IPV4, LARGE],
+  [IPV6, SMALL],
+  [IPV6, LARGE],
+] as const) {
+  test(`IPv${family} conntrack entries are deleted only for the given addresses, including DNAT targets, among ${entryCount} entries`, async (t) => {
     if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'ping')) return;
     const lab = Lab.forTest(t);
     const netns = lab.addNetns('tracked');
@@ -41,7 +50,10 @@ for (const { family, prefix, bits } of [
       assert.equal((await lab.exec(netns, argv)).code, 0);
     };
     const forget = (...numbers: number[]): number =>
-      conntrack.deleteEntries(new Set(numbers.map((n) => parseIp(`${prefix}${n}`))));
+      conntrack.deleteEntries(
+        new Set([unused, ...numbers.map((n) => `${prefix}${n}`)].map((ip) => parseIp(ip))),
+        entryCount,
+      );
     await open(1, 2);
     await open(2, 4);
     await open(1, 9);
@@ -52,3 +64,12 @@ for (const { family, prefix, bits } of [
     assert.equal(forget(1), 1, 'the last one was left alone');
   });
 }
+
+test('the addresses of 20 pods share one scan of a small conntrack table', (t) => {
+  const request = t.mock.method(Netlink.prototype, 'request', () => []);
+  const conntrack = new Conntrack();
+  t.after(() => conntrack.close());
+  const addresses = Array.from({ length: 20 }, (_, n) => [`10.0.0.${n}`, `fd00::${n}`]).flat();
+  conntrack.deleteEntries(new Set(addresses.map((ip) => parseIp(ip))), SMALL);
+  assert.equal(request.mock.callCount(), 1);
+});
