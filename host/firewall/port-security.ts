@@ -124,9 +124,13 @@ export class PortSecurity {
   /**
    * Allows a pod to send from its addresses on its bridge port. Call this before bringing the pod's
    * interface up.
+   * @param waitForOthers Delays the transaction, so that other pods' ports can become part of it.
    * @throws {WeaveError} If the kernel rejects the update.
    */
-  async add(port: Omit<PodBridgePort, 'isClosed'>): Promise<void> {
+  async add(
+    port: Omit<PodBridgePort, 'isClosed'>,
+    waitForOthers?: () => Promise<void>,
+  ): Promise<void> {
     if (!this.#context.config.portSecurity) return;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
@@ -136,6 +140,7 @@ export class PortSecurity {
     // If the kernel has never accepted the table, let the pod start without port security. `weave
     // status` shows a fault in that case.
     if (!this.#isInstalled) return;
+    await waitForOthers?.();
     // Wait for the rules, because the pod must not start without them.
     await this.#managedTables.settle();
     this.onPortsChanged();

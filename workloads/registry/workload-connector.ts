@@ -125,7 +125,7 @@ export class WorkloadConnector {
   readonly #bridge: string;
   readonly #deps: WorkloadConnectorDeps;
   /**
-   * A queue that starts at most one attach per event loop iteration, so that a burst of attaches
+   * A queue that resumes at most one attach per event loop iteration, so that a burst of attaches
    * does not block the router. The queue's length is bounded by the number of `attach` calls in
    * progress.
    */
@@ -150,9 +150,7 @@ export class WorkloadConnector {
   ): Promise<
     WorkloadVeth & { readonly routedElsewhere: readonly Cidr[]; readonly changed: boolean }
   > {
-    // Yield to the event loop between attaches. Dozens of requests arrive together after a boot,
-    // and each blocks the loop for several milliseconds.
-    await this.#attachQueue.run('', () => new Promise(setImmediate));
+    await this.#waitForTurn();
     const { log } = this.#deps.env;
     const { netns, interfaceName, alias, routes } = plan;
     const before = this.find(netns, interfaceName, alias);
@@ -179,6 +177,14 @@ export class WorkloadConnector {
       });
       throw error;
     }
+  }
+
+  /**
+   * Yields to the event loop, and to the attaches that are already waiting. Dozens of requests arrive
+   * together after a boot, and each blocks the loop for several milliseconds.
+   */
+  #waitForTurn(): Promise<void> {
+    return this.#attachQueue.run('', () => new Promise(setImmediate));
   }
 
   /**
@@ -398,9 +404,11 @@ export class WorkloadConnector {
     const { name } = port;
     if (pod !== null) {
       // Install the anti-spoofing rules before the bridge port comes up, so that the pod can never
-      // send unfiltered traffic.
+      // send unfiltered traffic. Let the pods in the queue add their ports first, so that they all
+      // share this transaction, and the one that applies their network policies.
       const addresses = plan.addresses.map(({ address }) => address);
-      await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
+      const podPort = { name, mac: parseMac(link.mac), addresses, pod };
+      await portSecurity.add(podPort, () => this.#waitForTurn());
     } else await this.#deps.beforePortOpens();
     offloadGuard.attach(port);
     sysctl.writeAll(netns.host, buildBridgePortSysctls(name));

@@ -309,7 +309,11 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'a job in the serial queue': {
-    covers: ['lib/core/promises.ts before', 'workloads/cni/index.ts #drain #drainNow'],
+    covers: [
+      'lib/core/promises.ts before',
+      'workloads/cni/index.ts #drain #drainNow',
+      'workloads/registry/workload-connector.ts #waitForTurn',
+    ],
     create(world) {
       const queue = new SerialQueue();
       return queueing(world, (job) => queue.run('', job));

@@ -1,8 +1,11 @@
 /**
- * Tests identifying a workload's veth pair, and that attaching workloads yields to the event loop.
+ * Tests identifying a workload's veth pair, and that concurrent attaches yield to the event loop and
+ * share their nftables transaction.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
+import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
@@ -15,6 +18,8 @@ import {
 } from '../../../../workloads/registry/workload-connector.js';
 import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
+import { hostNetworkContext } from '../../../support/fakes/host-store.js';
+import { withFakeNftables } from '../../../support/fakes/nftables.js';
 import { link } from '../../host/linux/links.js';
 
 const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
@@ -141,4 +146,41 @@ test("a failed attach removes the LAN routes of a workload, but not the host's",
     await assert.rejects(connector.attach({ ...plan, ...settings }), /no memory/);
     assert.deepEqual(emptied, netns === HOST ? [] : [WORKLOAD]);
   }
+});
+
+test('20 concurrent pods share one nftables transaction, before which no port comes up', async (t) => {
+  const events: string[] = [];
+  const host = withFakeNftables(testEnv(), {
+    changeElements: (_, { added }) => {
+      events.push(`block ${added.filter(({ set }) => set === 'closed').length} ports`);
+    },
+  });
+  const tables = new NftTableManager(host);
+  t.after(() => tables.stop());
+  const context = hostNetworkContext(host, { portSecurity: true, expectNpc: true });
+  const portSecurity = new PortSecurity(context, tables, () => {});
+  await portSecurity.setUp(new Set(), async () => []);
+  const links = new Map<NetnsHandle, LinkState>();
+  const ip = {
+    link: (netns: NetnsHandle) => links.get(netns) ?? null,
+    addVethPair: ({ netns }: { netns: NetnsHandle }) => {
+      const created = veth({ index: netns.inode, mac: `02:00:00:00:00:${netns.inode}` });
+      links.set(netns, created);
+      return created;
+    },
+    change: () => void events.push('port up'),
+  };
+  const connector = new WorkloadConnector(
+    'weave',
+    fake<WorkloadConnectorDeps>({ ...host, ip, portSecurity, offloadGuard: { attach: () => {} } }),
+  );
+  const plan = { interfaceName: 'eth0', addresses: [], routes: [], guardsMulticast: false };
+  const settings = { mac: null, mtu: null, hairpin: false };
+  const pods = Array.from({ length: 20 }, (_, n) => ({
+    netns: handle(10 + n),
+    alias: `cni:weave:c${n}:eth0`,
+    pod: `uid-${n}`,
+  }));
+  await Promise.all(pods.map((pod) => connector.attach({ ...plan, ...settings, ...pod })));
+  assert.deepEqual(events, ['block 20 ports', ...pods.map(() => 'port up')]);
 });
