@@ -1,36 +1,45 @@
 #!/usr/bin/env node
 /**
  * Compares the ADD and DEL latency of the Weave Net CNI plugin with the reference `bridge` and
- * `host-local` plugins, both sequentially and with many pods concurrently.
+ * `host-local` plugins, both sequentially and with many pods concurrently. The router enforces a
+ * network policy on every pod. It then compares the time until pods are Ready on a kubeadm node
+ * (ready.ts), and exits with status 1 if that time or the plugin's CPU time misses its goal.
  *
- *    node dist/bench/cni/attach.js [--rounds 3] [--pods 50] [--only reference,weave-net]
- *      [--json FILE]
+ *    node dist/bench/cni/attach.js [--rounds 3] [--pods 20] [--only reference,weave-net]
+ *      [--no-cluster] [--json FILE]
  */
-import { existsSync, statSync, writeFileSync } from 'node:fs';
+import { existsSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { WEAVE_NET } from '../../test/support/lab/cni.js';
 import type { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { switchedHosts } from '../../test/support/lab/topologies.js';
-import { run } from '../../test/support/shell.js';
+import { PolicyRouters } from '../../test/support/policies/kernel/routers.js';
 import { describeMachine, formatMachineSummary } from '../machine.js';
 import { median, percentile } from '../report/statistics.js';
-import type { CniCallTiming, CniDriverInput, CniPluginUnderTest } from './driver.js';
+import type {
+  CniCallTiming,
+  CniDriverInput,
+  CniDriverOutput,
+  CniPluginUnderTest,
+} from './driver.js';
+import { measureTimeToReady } from './ready.js';
 
 const here = dirname(fileURLToPath(import.meta.url));
 const REFERENCE = '/usr/lib/cni';
 const DRIVER_TIMEOUT_MS = 600_000;
-const STARTS = 15;
-const RANGE = '10.36.0.0/16';
-const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];
+/** The highest acceptable ratio of the plugin's CPU time in an ADD to that of `node -e 0`. */
+const CPU_GOAL = 1.4;
+/** The highest acceptable ratio of the time until all pods are Ready to the reference's. */
+const READY_GOAL = 1.5;
 
 const { values: options } = parseProgramOptions({
   options: {
     rounds: { type: 'string', default: '3' },
-    pods: { type: 'string', default: '50' },
+    pods: { type: 'string', default: '20' },
     only: { type: 'string', default: 'reference,weave-net' },
+    'no-cluster': { type: 'boolean', default: false },
     json: { type: 'string', default: '' },
   },
 });
@@ -57,19 +66,6 @@ function listPlugins({ socketPath, folder }: Host): CniPluginUnderTest[] {
     { label: 'reference', argv: [join(REFERENCE, 'bridge')], env: {}, config: reference },
     { label: 'weave-net', argv: [process.execPath, WEAVE_NET], env, config },
   ];
-}
-
-/** Returns the median run time of the plugin's VERSION command, in milliseconds. */
-async function startTime({ argv }: CniPluginUnderTest): Promise<number> {
-  const times: number[] = [];
-  for (let count = 0; count < STARTS; count += 1) {
-    const startedMs = performance.now();
-    const input = '{"cniVersion":"1.0.0","name":"weave","type":"weave-net"}';
-    const { code } = await run(argv, { input, env: { CNI_COMMAND: 'VERSION' } });
-    if (code !== 0) throw new Error(`${argv.join(' ')} exited with status ${code}`);
-    times.push(performance.now() - startedMs);
-  }
-  return median(times) as number;
 }
 
 /** Prints latency percentiles for each plugin, with ratios to the first plugin in `labels`. */
@@ -100,33 +96,73 @@ function printTable(samples: readonly CniCallTiming[], labels: readonly string[]
   }
 }
 
+/** Formats a ratio beside its goal, and makes the program fail if it is higher. */
+function judge(ratio: number, goal: number): string {
+  const isMet = ratio <= goal;
+  if (!isMet) process.exitCode = 1;
+  return `${ratio.toFixed(2)} times, goal ${goal}: ${isMet ? 'met' : 'MISSED'}`;
+}
+
+function printCpuTimes({ samples, nodeCpuMs }: CniDriverOutput, labels: readonly string[]): void {
+  const nodeMs = median(nodeCpuMs) as number;
+  console.log(
+    `\nmedian CPU time of the plugin in an ADD\n${'node -e 0'.padEnd(24)}${nodeMs.toFixed(1)} ms`,
+  );
+  for (const label of labels) {
+    const adds = samples.filter(
+      ({ contender, command }) => contender === label && command === 'ADD',
+    );
+    const ms = median(adds.flatMap(({ cpuMs }) => cpuMs ?? [])) as number;
+    const verdict = label === 'reference' ? '' : `  ${judge(ms / nodeMs, CPU_GOAL)}`;
+    console.log(`${label.padEnd(24)}${ms.toFixed(1)} ms${verdict}`);
+  }
+}
+
+async function compareCalls(lab: Lab): Promise<void> {
+  const routers = new PolicyRouters(lab, 1);
+  const host = routers.host(0);
+  const pods = Array.from({ length: Number(options.pods) }, (_, n) => lab.addNetns(`p${n}`));
+  for (const pod of pods) routers.put('pods', routers.podObject(pod, 0, ''));
+  routers.isolate('all', { podSelector: {}, ingress: [{ from: [{ podSelector: {} }] }] });
+  await routers.startRouter(0);
+  await routers.settled();
+  const chosen = options.only.split(',');
+  const contenders = listPlugins(host).filter(({ label }) => chosen.includes(label));
+  const labels = contenders.map(({ label }) => label);
+  const input: CniDriverInput = { contenders, pods, rounds: Number(options.rounds) };
+  const driver = [process.execPath, join(here, 'driver.js')];
+  const { code, stdout, stderr } = await lab.exec(host.netns, driver, {
+    input: JSON.stringify(input),
+    timeoutMs: DRIVER_TIMEOUT_MS,
+  });
+  if (code !== 0) throw new Error(stderr);
+  const output = JSON.parse(stdout) as CniDriverOutput;
+  printTable(output.samples, labels);
+  printCpuTimes(output, labels);
+  if (options.json !== '') writeFileSync(options.json, `${JSON.stringify(output.samples)}\n`);
+}
+
+async function compareTimeToReady(lab: Lab): Promise<void> {
+  const times = await measureTimeToReady(lab, Number(options.pods), Number(options.rounds));
+  const seconds = (ms: number): string => (ms / 1000).toFixed(1);
+  const referenceMs = median(times.get('reference') ?? []) as number;
+  console.log(`\nmedian time until ${options.pods} pods are Ready on a kubeadm node (each round)`);
+  for (const [label, rounds] of times) {
+    const ms = median(rounds) as number;
+    const verdict = label === 'reference' ? '' : `  ${judge(ms / referenceMs, READY_GOAL)}`;
+    console.log(`${label.padEnd(24)}${seconds(ms)} s (${rounds.map(seconds).join(' ')})${verdict}`);
+  }
+}
+
 async function main(): Promise<void> {
   console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
-  const lab = new Lab();
-  try {
-    const [host] = switchedHosts(lab, 1).hosts as [Host];
-    await host.startRouter({ args: ARGS });
-    const chosen = options.only.split(',');
-    const contenders = listPlugins(host).filter(({ label }) => chosen.includes(label));
-    const labels = contenders.map(({ label }) => label);
-    for (const contender of contenders) {
-      const size = statSync(contender.argv[0] as string).size / 1e6;
-      const start = (await startTime(contender)).toFixed(0);
-      console.log(`${contender.label.padEnd(10)} starts in ${start} ms, ${size.toFixed(1)} MB`);
+  for (const compare of [compareCalls, ...(options['no-cluster'] ? [] : [compareTimeToReady])]) {
+    const lab = new Lab();
+    try {
+      await compare(lab);
+    } finally {
+      lab.close();
     }
-    const pods = Array.from({ length: Number(options.pods) }, (_, n) => lab.addNetns(`p${n}`));
-    const input: CniDriverInput = { contenders, pods, rounds: Number(options.rounds) };
-    const driver = [process.execPath, join(here, 'driver.js')];
-    const { code, stdout, stderr } = await lab.exec(host.netns, driver, {
-      input: JSON.stringify(input),
-      timeoutMs: DRIVER_TIMEOUT_MS,
-    });
-    if (code !== 0) throw new Error(stderr);
-    const samples = JSON.parse(stdout) as CniCallTiming[];
-    printTable(samples, labels);
-    if (options.json !== '') writeFileSync(options.json, `${JSON.stringify(samples)}\n`);
-  } finally {
-    lab.close();
   }
 }
 

@@ -13,9 +13,11 @@ const CONFIGURATION = '20-other.conflist';
 const PORTMAP = { type: 'portmap', capabilities: { portMappings: true } };
 const rangeOf = (index: number): string => `10.244.${index + 1}.0/24`;
 
+/** @param ipMasq Whether the plugin masquerades, for which it runs `iptables` for every pod. */
 export async function installOtherNetwork(
   nodes: readonly ClusterNode[],
   programs: Programs,
+  ipMasq = true,
 ): Promise<void> {
   for (const [index, node] of nodes.entries()) {
     for (const name of ['bridge', 'host-local'] as const) {
@@ -28,7 +30,7 @@ export async function installOtherNetwork(
       routes: [{ dst: '0.0.0.0/0' }],
     };
     const bridge = { type: 'bridge', bridge: 'cni0', isGateway: true, hairpinMode: true };
-    const plugins = [{ ...bridge, ipMasq: true, ipam }, PORTMAP];
+    const plugins = [{ ...bridge, ipMasq, ipam }, PORTMAP];
     writeConfiguration(node, { cniVersion: '0.4.0', name: 'other', plugins });
   }
 }
