@@ -6,6 +6,7 @@
  * Source: CNI specification 1.1.0 section 2; docs/weave-net-2/kubernetes.md 1.
  */
 
+import { setImmediate } from 'node:timers/promises';
 import { derivePodVethName } from '../../host/linux/interface-names.js';
 import {
   CNI_ATTACHMENT_ID_PREFIX,
@@ -134,6 +135,7 @@ export class CniCommandHandler {
     switch (command) {
       case 'ADD':
         this.counters.adds += 1;
+        await this.#waitForBacklog();
         return plugin === 'weave-ipam'
           ? await this.#allocate(attachment, signal)
           : await this.#addAndAdmit(attachment, signal);
@@ -145,6 +147,21 @@ export class CniCommandHandler {
         this.counters.checks += 1;
         this.#check(attachment);
         return null;
+    }
+  }
+
+  /**
+   * Waits for the ADDs that are queued on the API socket, so that they all share their journal writes
+   * and nftables transactions. Node accepts only one connection per event loop iteration, and reads
+   * it in the next. The wait is short, because at most MAX_WAITING_API_REQUESTS can join it.
+   */
+  async #waitForBacklog(): Promise<void> {
+    // Finish the iteration in which this request was read.
+    await setImmediate();
+    let seen = 0;
+    while (seen < this.counters.adds) {
+      seen = this.counters.adds;
+      await setImmediate();
     }
   }
 

@@ -10,6 +10,8 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../features/kubernetes/client/object-fields.js';
+import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.js';
+import { sendToRouter } from '../../../workloads/cni/plugin/send-to-router.js';
 import { e2e } from '../../support/e2e.js';
 import { PolicyRouters } from '../../support/policies/kernel/routers.js';
 import { holdFor, waitFor } from '../../support/wait.js';
@@ -145,6 +147,47 @@ e2e(
     });
   },
 );
+
+e2e('20 concurrent ADDs share their journal writes and nft runs', [], async (lab, t) => {
+  const cluster = new PolicyRouters(lab, 1);
+  const host = cluster.host(0);
+  const names = Array.from({ length: 20 }, (_, n) => `p${n}`);
+  for (const name of ['first', ...names]) cluster.put('pods', cluster.podObject(name, 0, ''));
+  cluster.isolate('all', { podSelector: {} });
+  await cluster.startRouter(0);
+  await cluster.attachOnly('first', 0);
+  await cluster.settled();
+  const count = async () => {
+    const { WeaveNet } = JSON.parse(await host.weaveOk('report'));
+    const { rules } = JSON.parse((await host.api('GET', PolicyEndpoints.report.path)).body);
+    return { writes: WeaveNet.ipam.saves, runs: rules.changeApplies + rules.fullApplies };
+  };
+  const before = await count();
+  const add = { plugin: 'weave-net', command: 'ADD', ifName: 'eth0' } as const;
+  const requests = names.map((name) => ({
+    ...add,
+    containerId: name,
+    netns: `/run/netns/${lab.addNetns(name)}`,
+    pod: `uid-${name}`,
+    config: { cniVersion: '1.1.0', name: 'weave', type: 'weave-net' },
+  }));
+  // Stop the router until all requests are queued on its socket.
+  host.router?.kill('SIGSTOP');
+  const added = requests.map((request) => sendToRouter(host.socketPath, request, LIMIT_MS));
+  await holdFor(50);
+  host.router?.kill('SIGCONT');
+  for (const reply of await Promise.all(added)) {
+    assert.ok(reply !== null && 'result' in reply, JSON.stringify(reply));
+  }
+  const after = await count();
+  const writes = after.writes - before.writes;
+  const runs = after.runs - before.runs;
+  t.diagnostic(`${writes} journal writes and ${runs} nft runs`);
+  // The first address is written immediately, and the others together.
+  assert.ok(writes >= 1 && writes <= 2, `${writes} journal writes`);
+  // A run that ends while veth pairs are being created starts another, so 3 or 4 are usual.
+  assert.ok(runs >= 1 && runs <= 7, `${runs} nft runs`);
+});
 
 e2e('network policies stay enforced while a new router takes over', ['setpriv'], async (lab, t) => {
   const cluster = new PolicyRouters(lab, 1);

@@ -468,6 +468,9 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'lib/sys/netlink/nftables-events.ts wait',
     'workloads/names/split-dns.ts settled',
   ],
+  'only a request that joins the wait prolongs it, and the API limits their number': [
+    'workloads/cni/command-handler.ts #waitForBacklog',
+  ],
   'it waits once for each table and store, whose waits are tested above': [
     'lib/core/io/commit-barrier.ts commitChanges',
     'features/rules/rule-commands.ts #commit',

@@ -158,12 +158,10 @@ function makeRequest(
   const request = { plugin, command: command as CniCommand, ...attachment, config };
   if (command !== 'ADD') return request;
   const args = env['CNI_ARGS'] ?? '';
-  const pod = parsePodIdFromCniArgs(args);
-  const requested = parseAddressesFromCniArgs(args);
   return {
     ...request,
-    ...(pod === undefined ? {} : { pod }),
-    ...(requested === undefined ? {} : { arguments: requested }),
+    pod: parsePodIdFromCniArgs(args),
+    arguments: parseAddressesFromCniArgs(args),
   };
 }
 
