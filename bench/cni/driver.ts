@@ -83,12 +83,12 @@ async function callAlone(contender: CniPluginUnderTest, command: string, pod: st
     'bash',
     '--norc',
     '-c',
-    'TIMEFORMAT="%3R %3U %3S"; time "$@"',
+    'TIMEFORMAT="took %3R %3U %3S"; time "$@"',
     '',
     ...contender.argv,
   ];
   const { output } = await call({ ...contender, argv }, command, pod);
-  const times = /^([\d.]+) ([\d.]+) ([\d.]+)$/m.exec(output) ?? [];
+  const times = /took ([\d.]+) ([\d.]+) ([\d.]+)/.exec(output) ?? [];
   const [, ms = NaN, userMs = NaN, systemMs = NaN] = [...times].map((text) => Number(text) * 1000);
   return { ms, cpuMs: userMs + systemMs };
 }

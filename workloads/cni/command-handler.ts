@@ -151,9 +151,10 @@ export class CniCommandHandler {
   }
 
   /**
-   * Waits for the ADDs that are queued on the API socket, so that they all share their journal writes
-   * and nftables transactions. Node accepts only one connection per event loop iteration, and reads
-   * it in the next. The wait is short, because at most MAX_WAITING_API_REQUESTS can join it.
+   * Waits for the ADDs that are queued on the API socket, so that they all share their journal
+   * writes and nftables transactions. Node accepts only one connection per event loop iteration,
+   * and reads it in the next. The wait is short, because at most MAX_WAITING_API_REQUESTS can join
+   * it.
    */
   async #waitForBacklog(): Promise<void> {
     // Finish the iteration in which this request was read.

@@ -180,8 +180,8 @@ export class WorkloadConnector {
   }
 
   /**
-   * Yields to the event loop, and to the attaches that are already waiting. Dozens of requests arrive
-   * together after a boot, and each blocks the loop for several milliseconds.
+   * Yields to the event loop, and to the attaches that are already waiting. Dozens of requests
+   * arrive together after a boot, and each blocks the loop for several milliseconds.
    */
   #waitForTurn(): Promise<void> {
     return this.#attachQueue.run('', () => new Promise(setImmediate));

@@ -77,8 +77,8 @@ export class Conntrack {
     // IPv6 filter, which makes them return the connections that do not match.
     if (ipv4.length < addresses.size) sweep(buildDump(ADDRESS_FAMILIES[6]));
     for (const address of ipv4) {
-      // If a dump has other entries, the kernel has ignored the filter, as it does before Linux 5.8.
-      // That dump has then covered all addresses.
+      // If a dump has other entries, the kernel has ignored the filter, as it does before Linux
+      // 5.8. That dump has then covered all addresses.
       if (DIRECTIONS.some((direction) => sweep(buildFilteredDump(address, direction)))) break;
     }
     return count;

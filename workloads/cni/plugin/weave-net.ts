@@ -4,9 +4,9 @@
  * argument, or else by the name of the binary. WEAVE_SOCKET overrides the router's socket path, and
  * WEAVE_CNI_STATE overrides the spool directory.
  *
- * The plugin starts once per request, so it imports rarely used code on demand, and avoids the parts
- * of Node that are compiled on first use, such as `process.stdin` and `node:timers/promises`. It is
- * bundled as CommonJS, which does not allow top-level `await`.
+ * The plugin starts once per request, so it imports rarely used code on demand, and avoids the
+ * parts of Node that are compiled on first use, such as `process.stdin` and `node:timers/promises`.
+ * It is bundled as CommonJS, which does not allow top-level `await`.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
