@@ -309,7 +309,11 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'a job in the serial queue': {
-    covers: ['lib/core/promises.ts before', 'workloads/cni/index.ts #drain #drainNow'],
+    covers: [
+      'lib/core/promises.ts before',
+      'workloads/cni/index.ts #drain #drainNow',
+      'workloads/registry/workload-connector.ts #waitForTurn',
+    ],
     create(world) {
       const queue = new SerialQueue();
       return queueing(world, (job) => queue.run('', job));
@@ -463,6 +467,9 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'lib/sys/netlink/nftables-events.ts wait',
     'lib/sys/netlink/nftables-events.ts wait',
     'workloads/names/split-dns.ts settled',
+  ],
+  'only a request that joins the wait prolongs it, and the API limits their number': [
+    'workloads/cni/command-handler.ts #waitForBacklog',
   ],
   'it waits once for each table and store, whose waits are tested above': [
     'lib/core/io/commit-barrier.ts commitChanges',
