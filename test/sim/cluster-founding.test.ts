@@ -303,7 +303,9 @@ test('without the API server, a paused node waits and says why, and a running on
   assert.deepEqual(await addPods(world), [0, 0]);
   const problems = survivor.host.allocator?.listProblems(world.ipam.nowMs) ?? [];
   assert.match(problems[0]?.message ?? '', /allocation is paused .* stopped or suspended/);
+  assert.match(survivor.founding?.explainPause() ?? '', /or the API server to confirm/);
   await run(world, RESYNC_MS);
+  assert.equal(survivor.founding?.explainPause(), null);
   assert.deepEqual(await addPods(world), [3, 0]);
 });
 

@@ -59,6 +59,7 @@ export class KubernetesNode {
   /** The services of the running router, or null while it is starting. */
   #run: {
     readonly setup: NodeSetup;
+    readonly founding: NetworkFounding;
     /** The link to the password Secret, or null if there is no password or no Secret. */
     readonly passwordSync: PasswordSecretSync | null;
   } | null = null;
@@ -94,6 +95,7 @@ export class KubernetesNode {
     const setup = new NodeSetup(context);
     this.#run = {
       setup,
+      founding,
       passwordSync: members && secret && new PasswordSecretSync(context, members, secret),
     };
     scope.add(
@@ -188,7 +190,7 @@ export class KubernetesNode {
    */
   async podDelayReason(): Promise<string | null> {
     if (this.#parts.secondNetwork !== null || !(await this.#context.nodeFiles).isAwaitingSetup())
-      return null;
+      return this.#run?.founding.explainPause() ?? null;
     const reason = await this.#run?.setup.delayReason();
     return reason ?? 'check the log of the Weave Net pod on this node';
   }

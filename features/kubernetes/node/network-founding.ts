@@ -75,6 +75,14 @@ export class NetworkFounding {
     return (state.hasRing ? isHeld : this.#isAutomatic) ? this.#waitReason : null;
   }
 
+  /** Returns why a new pod would wait long for an address, or null if it would not. */
+  explainPause(): string | null {
+    const state = this.#router.allocator?.rangeState;
+    if (state?.pauseReason === 'starting')
+      return 'the router has restarted or was suspended, and is waiting for another node or the API server to confirm its IP ranges';
+    return this.#joiningSinceMs === Infinity ? null : this.join();
+  }
+
   /** Notices a takeover of this node's ranges, before it registers again and erases the evidence. */
   async handleRecord(stored: StoredClusterRecord | null): Promise<void> {
     this.#isDue = true;

@@ -167,6 +167,8 @@ export class SimulatedNode {
   waitReason: string | null = 'the router is not running';
   /** The node's `cluster.json`. */
   saved: SavedIdentity | null = null;
+  /** The founding of the router that was started last. */
+  founding: NetworkFounding | null = null;
   readonly #world: FoundingWorld;
   #hasStateFile = false;
   /** Counts the router's stops. The requests and timers of an earlier process never complete. */
@@ -336,6 +338,7 @@ export class SimulatedNode {
         this.start();
       },
     });
+    this.founding = founding;
     const self = { peer: formatPeerName(host.name), node: this.name };
     const reclaimer = new AddressRangeReclaimer(self, { random: () => random.float() }, ipam.nowMs);
     reclaimer.handleNodes(this.nodeList.uids, ipam.nowMs);
