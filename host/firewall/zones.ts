@@ -1,0 +1,90 @@
+/**
+ * Says who may reach what through this host, before any `weave allow` rule or network policy
+ * narrows it. A pair of zones without a row is denied, and replies need no row. Frames that the
+ * bridge only switches are open to every member. docs/concepts/security.md shows the same table,
+ * and test/e2e/host/zones.test.ts walks it with real packets.
+ */
+
+/** Where a packet comes from. */
+export type SourceZone =
+  /** Another host of the network, or one of its workloads. */
+  | 'member'
+  /** A container, pod or VM on this host's overlay bridge. */
+  | 'workload'
+  /** An attached container's other interface, on a bridge of its container engine. */
+  | 'attached-container'
+  /** A container or VM on a host-only bridge, such as `docker0`, that is not attached. */
+  | 'container'
+  /** A machine in a LAN that this host routes with `--no-masquerade`. */
+  | 'routed-lan'
+  /** Any machine behind the host's other interfaces, including its LANs. */
+  | 'underlay';
+
+/** Where a packet goes. */
+export type DestinationZone =
+  /** A workload on any host, in one of this host's overlay subnets. */
+  | 'overlay'
+  /** This host's own overlay address. */
+  | 'overlay-address'
+  /** This host's other addresses, and the ports that are published only on them. */
+  | 'host-address'
+  /** A port that DNAT publishes on an address that the source may reach. */
+  | 'published-port'
+  /** The TCP and UDP ports of this host's router, or of another host's. */
+  | 'mesh-port'
+  /** A container's address on a host-only bridge, other than Docker's gateway bridge. */
+  | 'container'
+  /** A LAN of this host that it does not offer as a route. */
+  | 'lan'
+  /** A LAN that this host offers with `weave route add`. */
+  | 'offered-lan'
+  /** A LAN that another host offers. */
+  | 'remote-lan'
+  | 'internet'
+  /** No row opens this zone or the following ones. */
+  | 'loopback'
+  /** A workload in another overlay subnet than the source. */
+  | 'other-subnet'
+  /** A container's address on `docker_gwbridge`. */
+  | 'gateway-container';
+
+/** What must be enabled on this host for a row to apply. */
+export type ZoneFeature = 'exit-node' | 'expose' | 'kubernetes';
+
+const OUTSIDE_THE_OVERLAY = {
+  'host-address': true,
+  'published-port': true,
+  container: true,
+  lan: true,
+  'offered-lan': true,
+  internet: true,
+} as const;
+
+export const REACHABILITY: Readonly<
+  Record<SourceZone, Partial<Record<DestinationZone, true | ZoneFeature>>>
+> = {
+  member: {
+    overlay: true,
+    'overlay-address': true,
+    'published-port': true,
+    'offered-lan': true,
+    'host-address': 'kubernetes',
+    internet: 'exit-node',
+  },
+  workload: { ...OUTSIDE_THE_OVERLAY, overlay: true, 'overlay-address': true, 'remote-lan': true },
+  'attached-container': { ...OUTSIDE_THE_OVERLAY, 'overlay-address': true, 'remote-lan': true },
+  container: { ...OUTSIDE_THE_OVERLAY, 'overlay-address': true },
+  'routed-lan': {
+    ...OUTSIDE_THE_OVERLAY,
+    'mesh-port': true,
+    overlay: true,
+    'overlay-address': true,
+    'remote-lan': true,
+  },
+  underlay: {
+    ...OUTSIDE_THE_OVERLAY,
+    'mesh-port': true,
+    overlay: 'expose',
+    'overlay-address': 'expose',
+  },
+};
