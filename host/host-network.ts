@@ -25,15 +25,15 @@ import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge, BridgeNetfilter, ExternalPortRestorer, type KernelPort } from './bridge/bridge.js';
 import { MIN_BRIDGE_MTU, MulticastSnooping, PortAliasRestorer } from './bridge/bridge-plan.js';
 import { HostFirewall } from './firewall/host-firewall.js';
-import {
-  type DnsRedirect,
-  listServedNetworks,
-  type RoutedLanSubnets,
-} from './firewall/host-ruleset.js';
 import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity } from './firewall/port-security.js';
 import type { BridgeSnapshot } from './firewall/port-security-rules.js';
 import { probeFirewall } from './firewall/probe-firewall.js';
+import {
+  type DnsRedirect,
+  listServedNetworks,
+  type RoutedLanSubnets,
+} from './firewall/ruleset-input.js';
 import type { HostNetworkContext } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';

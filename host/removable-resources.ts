@@ -47,10 +47,11 @@ import type { NftChainInfo, NftTableName } from '../lib/core/nftables-types.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { CANARY_TABLES } from './firewall/flush-guard.js';
+import { FORMER_TABLES } from './firewall/host-firewall.js';
+import { ENABLED_FORWARDING_CHAIN } from './firewall/host-ruleset.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
-import { ENABLED_FORWARDING_CHAIN, TRANSIT_TABLES } from './firewall/transit-rules.js';
 import type { HostDeps } from './linux/host-deps.js';
 import {
   isWorkloadBridgePort,
@@ -89,10 +90,10 @@ export function listRemovableHostResources(
 }
 
 const TABLES: readonly NftTableName[] = [
-  { family: 'ip', name: NFT_TABLE },
-  { family: 'ip6', name: NFT_TABLE },
+  { family: 'inet', name: NFT_TABLE },
+  { family: 'bridge', name: NFT_TABLE },
   { family: 'arp', name: NFT_TABLE },
-  ...TRANSIT_TABLES,
+  ...FORMER_TABLES,
   ...CANARY_TABLES,
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },

@@ -22,7 +22,7 @@ import {
   type Rule,
   renderRule,
 } from '../../host/filter/filter-rule.js';
-import { fromLocalBridge } from '../../host/firewall/isolation-rules.js';
+import { CANARY_BIT } from '../../host/firewall/flush-guard.js';
 import {
   HAS_STACKED_PRIORITY_TAG,
   IIF,
@@ -32,6 +32,7 @@ import {
   OIF,
   toIndexKey,
 } from '../../host/firewall/nft-table-spec.js';
+import { fromLocalBridge } from '../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import {
   ALLOW_RULES_NFT_TABLE,
@@ -114,6 +115,8 @@ export interface AllowRuleCompilerInput {
  */
 const VERIFIED = '574e:4e60';
 const REPLY = '574e:4e70';
+/** The priority without the flush guard's bit, which stays set after a router has been killed. */
+const PRIORITY = `meta priority & ${(~CANARY_BIT >>> 16).toString(16)}:ffff ==`;
 /**
  * The conntrack label of a connection whose source address was verified not to be spoofed. Labels
  * are set one bit at a time, whereas other software often overwrites the whole conntrack mark, for
@@ -462,7 +465,7 @@ function hostTable(
       // workload can also reach the host through the address of a physical NIC.
       ...hook('prerouting', -160, [
         ...probeLabels,
-        `meta priority ${VERIFIED} ${from} jump mark-verified`,
+        `${PRIORITY} ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
         ...(isClosed ? perFamily((ip, f) => `${ip} daddr @self${f} goto outside-to-host`) : []),
@@ -568,9 +571,9 @@ function portTable(
         rules: [
           'ether type { 0x8100, 0x88a8 } drop',
           ...perFamily(
-            (ip, f) => `meta priority ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
+            (ip, f) => `${PRIORITY} ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
           ),
-          `meta priority ${REPLY} meta l4proto { 1, 58 } accept`,
+          `${PRIORITY} ${REPLY} meta l4proto { 1, 58 } accept`,
           'ether type arp accept',
           'udp sport 67 udp dport 68 accept',
           // Accept non-first fragments. They carry no ports, and are useless without the first
@@ -581,7 +584,7 @@ function portTable(
           ...ALWAYS,
         ],
       },
-      closed: { rules: ['jump always-allow', `meta priority ${REPLY} accept`, 'drop'] },
+      closed: { rules: ['jump always-allow', `${PRIORITY} ${REPLY} accept`, 'drop'] },
       // This chain handles packets from a new workload whose IP addresses are not known yet. It
       // accepts them, so that the workload can announce its addresses to the network.
       'from-new': {

@@ -13,7 +13,7 @@ import { ConntrackFlusher } from '../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../host/filter/dropped-packet-reader.js';
 import { DROP_NFLOG_GROUP } from '../../host/filter/filter-rule.js';
 import { NFLOG_CAPTURE_BYTES } from '../../host/filter/parse-flow.js';
-import { listLanBridges } from '../../host/firewall/isolation-rules.js';
+import { listLanBridges } from '../../host/firewall/link-roles.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';

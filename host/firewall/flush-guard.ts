@@ -3,25 +3,24 @@
  * `nft flush ruleset` until all of those tables are back.
  *
  * A flush spares tables with the `owner` flag. The ordinary tables cannot have it, because they
- * must outlive the router. So at each guarded hook, three small chains run after the filters:
+ * must outlive the router. So at each guarded hook, two small chains run after the filters:
  *
- *   tag      owned table      sets a bit in the packet's priority
- *   canary   ordinary table   clears the bit, unless it has been flushed together with the filters
- *   check    owned table      applies the guard's rules to packets that still have the bit
+ *   canary   ordinary table   sets a bit in the packet's priority, unless it has been flushed
+ *                             together with the filters
+ *   check    owned table      clears the bit, and applies the guard's rules to packets without it
  *
- * `tag` and `canary` have the same hook priority, and among such chains the newest runs first. A
- * canary that is restored from a saved ruleset therefore has no effect, and cannot vouch for the
- * outdated filters that were saved with it. Only the router can create a newer `tag` chain.
+ * A canary that is restored from a saved ruleset has no effect, so it cannot vouch for the outdated
+ * filters that were saved with it. See `VOUCH_CHAIN`.
  *
  * During a take-over, the old router keeps its guard until the new router's is in effect. The two
  * use different table names, and traffic passes only if neither of them has seen a flush.
- * Source: `nft_flush` in net/netfilter/nf_tables_api.c; `nf_hook_entries_grow` in core.c.
+ * Source: `nft_flush` in net/netfilter/nf_tables_api.c.
  */
 import {
   BRIDGE_PORT_NFT_TABLE,
   CANARY_NFT_TABLE,
   GUARD_NFT_TABLE,
-  TRANSIT_NFT_TABLE,
+  NFT_TABLE,
 } from '../../lib/api/host-resource-names.js';
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import { errorText } from '../../lib/core/errors.js';
@@ -34,7 +33,7 @@ import {
   acceptVerdict,
   dropVerdict,
   gotoViaMap,
-  matchPriorityBitClear,
+  matchPriorityBit,
   NftablesBatch,
   type NftExpression,
   setPriorityBit,
@@ -43,46 +42,55 @@ import type { HostDeps } from '../linux/host-deps.js';
 import type { NftSocket } from '../linux/nft-tool.js';
 
 /**
- * The table names for each of the two routers in a take-over.
+ * The table names for each of the two routers in a take-over, and the offset of its chains' hook
+ * priorities, which keeps each canary next to its check.
  *
  * The trailing space keeps the output of `nft list ruleset` loadable. The kernel would reject the
  * whole file if it named a table that the router owns. `nft` prints names unquoted, so loading
  * creates a table without the space instead, which that `nft` process owns until it exits.
  */
 const TABLE_NAMES = [
-  { owned: `${GUARD_NFT_TABLE} `, canary: CANARY_NFT_TABLE },
-  { owned: `${GUARD_NFT_TABLE}2 `, canary: `${CANARY_NFT_TABLE}2` },
+  { owned: `${GUARD_NFT_TABLE} `, canary: CANARY_NFT_TABLE, offset: 0 },
+  { owned: `${GUARD_NFT_TABLE}2 `, canary: `${CANARY_NFT_TABLE}2`, offset: 2 },
 ] as const;
 type TableNames = (typeof TABLE_NAMES)[number];
 
-/** The canary tables, which a router leaves behind if it is killed. */
+const FAMILIES = ['inet', 'bridge'] as const;
+type GuardedFamily = (typeof FAMILIES)[number];
+
+/** The canary tables that a killed router leaves behind. 3.0.0-rc.3 used `ip` and `ip6`. */
 export const CANARY_TABLES = TABLE_NAMES.flatMap(({ canary }) =>
-  (['ip', 'ip6', 'bridge'] as const).map((family) => ({ family, name: canary })),
+  ([...FAMILIES, 'ip', 'ip6'] as const).map((family) => ({ family, name: canary })),
 );
 
-/** A bit of the packet's priority. Every bit of the packet's mark is used by some other program. */
-const TAG = 0x2000_0000;
+/**
+ * A bit of the packet's priority. Every bit of the packet's mark is used by some other program. The
+ * canary of a killed router leaves it set, so a later hook must ignore it in comparisons.
+ */
+export const CANARY_BIT = 0x2000_0000;
 
 /**
- * The chain in which the canaries clear the bit. They reach it through a map, because a flush
+ * The chain in which the canaries set the bit. They reach it through a map, because a flush
  * unhooks chains one by one, so a canary would briefly outlive the filters. Map elements vanish
  * before the first chain does. Source: `nf_tables_commit`, `nft_mapelem_deactivate`.
+ *
+ * The table also has a chain of this name without the trailing space, which only accepts. In a
+ * saved ruleset both have the same name, so they merge, and the bit is never set.
  */
-const UNTAG_CHAIN = 'untag';
+const VOUCH_CHAIN = 'vouch ';
 
 /** The guard runs after the filters, so that it also catches packets in flight during the flush. */
 const HOOKS = {
   // This is before br_netfilter (priority 0), and before the bridge learns a forged MAC address.
-  prerouting: { hook: 0, priority: -30 },
-  input: { hook: 1, priority: 900 },
-  forward: { hook: 2, priority: 900 },
-  postrouting: { hook: 4, priority: 900 },
+  prerouting: { hook: 0, priority: -28 },
+  input: { hook: 1, priority: 902 },
+  forward: { hook: 2, priority: 902 },
+  postrouting: { hook: 4, priority: 902 },
 } as const;
 type Hook = keyof typeof HOOKS;
-type GuardedFamily = 'ip' | 'ip6' | 'bridge';
 
 /** The bridge tables that decide as a frame enters, and so need no guard where it leaves. */
-const INGRESS_TABLES = [BRIDGE_PORT_NFT_TABLE, TRANSIT_NFT_TABLE];
+const INGRESS_TABLES = [BRIDGE_PORT_NFT_TABLE, NFT_TABLE];
 
 const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
 
@@ -105,12 +113,13 @@ export interface GuardedTables {
 export class FlushGuard {
   readonly #deps: HostDeps;
   readonly #guarded: Iterable<GuardedTables>;
-  readonly #families: readonly GuardedFamily[];
   #names: TableNames = TABLE_NAMES[0];
+  /** The other canary tables that have no router, and that a killed one may have left behind. */
+  #staleCanaries: readonly string[] = [];
   readonly #rulesByOwner = new Map<object, readonly FlushGuardRule[]>();
   /** The transaction that last wrote each family's `check` chains. */
   readonly #installedChecks = new Map<GuardedFamily, Buffer>();
-  /** The hooks that have been needed so far, and whether their `tag` chain has been installed. */
+  /** The hooks that have been needed so far, and whether their canary has been installed. */
   readonly #hooks: { readonly family: GuardedFamily; readonly hook: Hook; isArmed: boolean }[] = [];
   #running: {
     readonly socket: NftSocket;
@@ -128,7 +137,6 @@ export class FlushGuard {
   constructor(guarded: Iterable<GuardedTables>, deps: HostDeps) {
     this.#guarded = guarded;
     this.#deps = deps;
-    this.#families = deps.hasIpv6 ? ['ip', 'ip6', 'bridge'] : ['ip', 'bridge'];
   }
 
   /** Whether every table is in place, and the next flush would be caught if the kernel allows. */
@@ -137,18 +145,18 @@ export class FlushGuard {
   }
 
   get #canaries(): NftTableName[] {
-    return this.#families.map((family) => ({ family, name: this.#names.canary }));
+    return FAMILIES.map((family) => ({ family, name: this.#names.canary }));
   }
 
   /** Installs the guard. Rules that the kernel rejects are reported as a fault, and are retried. */
   async start(): Promise<void> {
     if (this.#running !== null || !(await this.#isSupported())) return;
     const { nft, netns, env } = this.#deps;
-    const exists = (name: string): boolean =>
-      nft.fingerprint(netns.host, [{ family: 'ip', name }]) !== '';
-    const free = TABLE_NAMES.filter(({ owned }) => !exists(owned));
-    // Prefer the names that a killed router used, so that its canaries are replaced.
-    this.#names = free.find(({ canary }) => exists(canary)) ?? free[0] ?? this.#names;
+    const free = TABLE_NAMES.filter(
+      ({ owned }) => nft.fingerprint(netns.host, [{ family: 'bridge', name: owned }]) === '',
+    );
+    this.#names = free[0] ?? this.#names;
+    this.#staleCanaries = free.slice(1).map(({ canary }) => canary);
     this.#running = {
       socket: nft.openSocket(netns.host),
       stopWatch: nft.watch(netns.host, this.#canaries, () => {
@@ -254,7 +262,10 @@ export class FlushGuard {
       const rules = [...this.#rulesByOwner.values()].flat();
       this.#addHooks(rules);
       this.#installChecks(this.#running.socket, rules);
-      if (this.#mayBeFlushed) this.#restoreCanaries(this.#running.socket);
+      if (this.#mayBeFlushed && this.#restoreCanaries(this.#running.socket)) {
+        this.#mayBeFlushed = false;
+        this.#installChecks(this.#running.socket, rules);
+      }
       this.#lastError = null;
       this.#backoffMs = 0;
     } catch (error) {
@@ -264,7 +275,7 @@ export class FlushGuard {
     }
   }
 
-  /** Guards only the hooks that need it, because each of them costs every packet three chains. */
+  /** Guards only the hooks that need it, because each of them costs every packet two chains. */
   #addHooks(rules: readonly FlushGuardRule[]): void {
     const filtersEgress = [...this.#guarded]
       .flatMap(({ isRunning, tables }) => (isRunning ? tables : []))
@@ -277,38 +288,45 @@ export class FlushGuard {
     }
   }
 
+  /** Installs the checks at the hooks that have had a canary, because the others would block. */
   #installChecks(socket: NftSocket, rules: readonly FlushGuardRule[]): void {
-    const { owned } = this.#names;
-    for (const family of this.#families) {
+    const armed = this.#hooks.filter(({ isArmed }) => isArmed);
+    for (const family of FAMILIES) {
       const installed = this.#installedChecks.get(family);
-      if (installed === undefined) socket.commit(recreateTable(family, owned, true));
-      const batch = buildChecks(family, owned, listHooks(this.#hooks, family), rules);
+      if (installed === undefined) socket.commit(recreateTable(family, this.#names.owned, true));
+      const batch = buildChecks(family, this.#names, listHooks(armed, family), rules);
       const encoded = batch.encode();
       if (!installed?.equals(encoded)) socket.commit(batch);
       this.#installedChecks.set(family, encoded);
     }
   }
 
-  #restoreCanaries(socket: NftSocket): void {
+  /** Returns whether the canaries vouch for the tables now. */
+  #restoreCanaries(socket: NftSocket): boolean {
     const { nft, netns } = this.#deps;
-    const { owned, canary } = this.#names;
+    const { canary } = this.#names;
     const read = (): string => nft.fingerprint(netns.host, this.#canaries);
-    if (this.#listUnrepaired().length > 0) return;
+    if (this.#listUnrepaired().length > 0) return false;
     const isIntact = read() === this.#fingerprint;
     const hooks = this.#hooks.filter(({ isArmed }) => !isIntact || !isArmed);
-    for (const family of this.#families) {
-      if (!isIntact) socket.commit(recreateCanaryTable(family, canary));
-      socket.commit(buildCanaries(family, canary, listHooks(hooks, family)));
+    for (const family of FAMILIES) {
+      if (!isIntact) socket.commit(recreateCanaryTable(family, canary, this.#staleCanaries));
+      socket.commit(buildCanaries(family, this.#names, listHooks(hooks, family)));
     }
-    // The commits have revealed any earlier flush, and a later one deletes the new canaries.
-    if (this.#listUnrepaired().length > 0) return;
+    this.#staleCanaries = [];
+    // The commits have revealed any earlier flush. A later one deletes the new chains, and the next
+    // commit then fails.
+    if (this.#listUnrepaired().length > 0) return false;
+    const vouch = { table: canary, name: VOUCH_CHAIN };
+    for (const family of isIntact ? [] : FAMILIES) {
+      const batch = new NftablesBatch(NFT_FAMILIES[family]);
+      socket.commit(batch.addRule(vouch, setPriorityBit(CANARY_BIT, true)));
+    }
     const fingerprint = read();
-    for (const family of this.#families)
-      socket.commit(buildTags(family, owned, listHooks(hooks, family)));
-    if (this.#listUnrepaired().length > 0 || read() !== fingerprint) return;
+    if (this.#listUnrepaired().length > 0) return false;
     for (const hook of hooks) hook.isArmed = true;
     this.#fingerprint = fingerprint;
-    this.#mayBeFlushed = false;
+    return true;
   }
 }
 
@@ -320,48 +338,44 @@ function recreateTable(family: GuardedFamily, table: string, isOwned: boolean): 
   return batch.addTable(table, { isOwned });
 }
 
-function recreateCanaryTable(family: GuardedFamily, table: string): NftablesBatch {
-  const chain = { table, name: UNTAG_CHAIN };
-  return recreateTable(family, table, false)
-    .addMappedChain(chain)
-    .addRule(chain, setPriorityBit(TAG, false));
-}
-
-function buildTags(family: GuardedFamily, table: string, hooks: readonly Hook[]): NftablesBatch {
-  const batch = new NftablesBatch(NFT_FAMILIES[family]);
-  for (const hook of hooks) {
-    const chain = { table, name: `tag-${hook}`, ...HOOKS[hook] };
-    batch.addChain(chain).deleteRules(chain).deleteChain(chain);
-    batch.addChain(chain).addRule(chain, setPriorityBit(TAG, true));
-  }
-  return batch;
+/** Returns a transaction that creates a canary table whose `VOUCH_CHAIN` is still empty. */
+function recreateCanaryTable(
+  family: GuardedFamily,
+  table: string,
+  staleTables: readonly string[],
+): NftablesBatch {
+  const twin = { table, name: VOUCH_CHAIN.trim() };
+  const batch = recreateTable(family, table, false).addRegularChain(twin);
+  for (const stale of staleTables) batch.addTable(stale).deleteTable(stale);
+  return batch.addRule(twin, [acceptVerdict]).addMappedChain({ table, name: VOUCH_CHAIN });
 }
 
 function buildCanaries(
   family: GuardedFamily,
-  table: string,
+  { canary: table, offset }: TableNames,
   hooks: readonly Hook[],
 ): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
     const chain = { table, name: `canary-${hook}`, ...HOOKS[hook] };
-    batch.addChain(chain).addRule(chain, gotoViaMap({ table, name: UNTAG_CHAIN }));
+    batch.addChain({ ...chain, priority: chain.priority + offset });
+    batch.addRule(chain, gotoViaMap({ table, name: VOUCH_CHAIN }));
   }
   return batch;
 }
 
 function buildChecks(
   family: GuardedFamily,
-  table: string,
+  { owned: table, offset }: TableNames,
   hooks: readonly Hook[],
   rules: readonly FlushGuardRule[],
 ): NftablesBatch {
   const batch = new NftablesBatch(NFT_FAMILIES[family]);
   for (const hook of hooks) {
     const chain = { table, name: `check-${hook}`, ...HOOKS[hook] };
-    batch.addChain({ ...chain, priority: chain.priority + 1 }).deleteRules(chain);
-    batch.addRule(chain, [...matchPriorityBitClear(TAG), acceptVerdict]);
-    batch.addRule(chain, setPriorityBit(TAG, false));
+    batch.addChain({ ...chain, priority: chain.priority + offset + 1 }).deleteRules(chain);
+    const clearBit = setPriorityBit(CANARY_BIT, false);
+    batch.addRule(chain, [...matchPriorityBit(CANARY_BIT), ...clearBit, acceptVerdict]);
     for (const rule of rules) {
       if (rule.family !== family || rule.hook !== hook) continue;
       batch.addRule(chain, [...rule.match, rule.isExempt ? acceptVerdict : dropVerdict]);

@@ -1,13 +1,13 @@
 /**
- * Maintains the host's own firewall: the tables `ip weave`, `ip6 weave` and `arp weave`, the transit
- * tables, and the rules in other programs' chains. The methods are not reentrant, so `HostNetwork`
+ * Maintains the host's own firewall: the tables `inet weave`, `bridge weave` and `arp weave`, and
+ * the rules in other programs' chains. The methods are not reentrant, so `HostNetwork`
  * calls them through its queue.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import { cidrContains, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
 import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
@@ -17,26 +17,34 @@ import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { ExposedAddressManager } from '../routes/exposed-address-manager.js';
 import type { HostRouteManager } from '../routes/host-route-manager.js';
-import { buildArpTable } from './host-protection-rules.js';
+import { buildBridgeTable } from './bridge-rules.js';
+import { buildHostGuardRules } from './host-guard-rules.js';
+import { buildHostTable } from './host-ruleset.js';
+import { listContainerBridges, listLanBridges, listUnattachedPorts } from './link-roles.js';
+import { listRedirectedAddresses } from './nat-rules.js';
+import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
 import {
-  buildHostGuardRules,
-  buildHostTables,
+  NFT_TABLE_RENDERER,
+  type NftTableSpec,
+  renderDeleteTablesScript,
+} from './nft-table-spec.js';
+import { buildArpTable } from './port-input-rules.js';
+import {
   type DnsRedirect,
+  DOCKER_BRIDGES,
+  type ExposedHostAddress,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
   type RoutedLanSubnets,
-  usesConntrack,
-} from './host-ruleset.js';
-import {
-  type ExposedHostAddress,
-  listContainerBridges,
-  listLanBridges,
-  listUnattachedPorts,
-} from './isolation-rules.js';
-import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
+} from './ruleset-input.js';
 import { ThirdPartyChainManager } from './third-party-chain-manager.js';
-import { buildTransitTables, TRANSIT_TABLES } from './transit-rules.js';
+
+/** The tables of 3.0.0-rc.3 that `inet weave` and `bridge weave` replace. */
+export const FORMER_TABLES = [
+  { family: 'ip', name: NFT_TABLE },
+  { family: 'ip6', name: NFT_TABLE },
+  ...(['bridge', 'ip', 'ip6'] as const).map((family) => ({ family, name: 'weave-transit' })),
+] as const;
 
 /**
  * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
@@ -79,13 +87,11 @@ export class HostFirewall {
    */
   #unmasqueradedRanges: readonly string[] | null = null;
   readonly #thirdPartyChains: ThirdPartyChainManager;
-  /** The tables that restrict which traffic other hosts may route through this host. */
-  readonly #transitTables: ManagedNftTables<readonly NftTableSpec[]>;
+  /** The bridge table has its own transactions too, because it changes with every container. */
+  readonly #bridgeTable: ManagedNftTables<readonly NftTableSpec[]>;
   #hasConntrackLabels = true;
   /** The input from which the host's tables were last compiled. */
   #rulesetInput: HostRulesetInput | null = null;
-  /** The bridge's addresses at that time, including those that another program has added. */
-  #bridgeAddresses: readonly Cidr[] = [];
 
   /** @param onRepaired Called after another program's change to the tables has been reverted. */
   constructor(context: FirewallContext, onRepaired: () => void) {
@@ -94,21 +100,17 @@ export class HostFirewall {
     this.#thirdPartyChains = new ThirdPartyChainManager(context);
     const compile = (): NftTableSpec[] => {
       const { bridge, links } = context.bridge.requireLink();
-      this.#rulesetInput = this.#inputFor(links);
-      this.#bridgeAddresses = bridge.addresses;
+      this.#rulesetInput = this.#inputFor(bridge, links);
       nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, links));
-      return buildHostTables(this.#rulesetInput);
+      return [buildHostTable(this.#rulesetInput)];
     };
     this.#managedTables = nftTables.manage({
-      tables: [
-        { family: 'ip', name: NFT_TABLE },
-        { family: 'ip6', name: NFT_TABLE },
-      ],
+      tables: [{ family: 'inet', name: NFT_TABLE }],
       debounceMs: 0,
       rules: {
         compile,
         ...NFT_TABLE_RENDERER,
-        adaptToError: (error) => this.#disableDnsRedirect(error),
+        adaptToError: (error) => this.#disableDnsRedirect(error) || this.#disableLabels(error),
       },
       observer: {
         onRepaired: ({ sinceMs }) => {
@@ -124,18 +126,14 @@ export class HostFirewall {
       rules: { compile: () => [this.#compileArpTable()], ...NFT_TABLE_RENDERER },
     });
     this.#arpTable.handleSynced();
-    this.#transitTables = nftTables.manage({
-      tables: TRANSIT_TABLES,
+    this.#bridgeTable = nftTables.manage({
+      tables: [{ family: 'bridge', name: NFT_TABLE }],
       debounceMs: 0,
-      rules: {
-        compile: () => this.#compileTransitTables(),
-        ...NFT_TABLE_RENDERER,
-        adaptToError: (error) => this.#disableLabels(error),
-      },
+      rules: { compile: () => this.#compileBridgeTable(), ...NFT_TABLE_RENDERER },
     });
-    this.#transitTables.handleSynced();
+    this.#bridgeTable.handleSynced();
     const what = 'the bridge rules that stop other hosts from routing through this host';
-    context.env.health.watch(() => this.#transitTables.findFailure('firewall/transit', what));
+    context.env.health.watch(() => this.#bridgeTable.findFailure('firewall/transit', what));
     context.env.health.watch(() => this.#findDnsRedirectProblem());
     context.env.health.watch(() => this.#findConntrackLabelProblem());
   }
@@ -150,7 +148,15 @@ export class HostFirewall {
         error: errorText(error),
       });
     });
+    await this.#removeFormerTables();
     await this.#context.nftTables.flushGuard.start();
+  }
+
+  /** Deletes the former tables only after their successors are in force, which leaves no gap. */
+  async #removeFormerTables(): Promise<void> {
+    const { nft, netns } = this.#context;
+    if (this.#bridgeTable.lastError === null && nft.fingerprint(netns.host, FORMER_TABLES) !== '')
+      await nft.apply(netns.host, renderDeleteTablesScript(FORMER_TABLES));
   }
 
   /**
@@ -254,8 +260,8 @@ export class HostFirewall {
   /** A failure is retried. It is reported as a fault, and by the commit barrier. */
   async applyTransitRules(): Promise<void> {
     // A router that is stopping must not start the tables again.
-    if (this.#managedTables.isRunning) this.#transitTables.start();
-    await this.#transitTables.settle().catch(() => {});
+    if (this.#managedTables.isRunning) this.#bridgeTable.start();
+    await this.#bridgeTable.settle().catch(() => {});
   }
 
   #compileArpTable(): NftTableSpec {
@@ -269,77 +275,66 @@ export class HostFirewall {
     );
   }
 
-  #compileTransitTables(): NftTableSpec[] {
-    if (this.#rulesetInput === null) return [];
-    const { config, hasIpv6 } = this.#context;
-    const { bridge, bridgeMac, exposures, otherAddresses, isWorkloadGateway } = this.#rulesetInput;
-    // After `weave expose --without-masquerade`, external clients can connect to workloads on other
-    // hosts. Only conntrack can recognise the replies.
-    return buildTransitTables({
-      bridge,
-      bridgeMac,
-      hasIpv6,
-      overlayCidrs: [...exposures.map(({ cidr }) => cidr), ...this.#bridgeAddresses],
-      otherAddresses,
-      unattachedPorts: listUnattachedPorts(this.#context.bridge.links(), bridge),
-      isKubernetesNode: config.kubernetes !== null || config.expectNpc,
-      lans: this.#lans,
-      usesConntrack: isWorkloadGateway || usesConntrack(this.#rulesetInput),
-      hasConntrackLabels: this.#hasConntrackLabels,
-    });
+  #compileBridgeTable(): NftTableSpec[] {
+    const host = this.#rulesetInput;
+    if (host === null) return [];
+    return [buildBridgeTable(host, listUnattachedPorts(this.#context.bridge.links(), host.bridge))];
   }
 
-  #inputFor(links: readonly LinkState[]): HostRulesetInput {
-    const { config, exposures, routes, hasIpv6 } = this.#context;
+  #inputFor(bridgeLink: LinkState, links: readonly LinkState[]): HostRulesetInput {
+    const { config, routes } = this.#context;
     const { bridge, http, status } = config;
-    const hasKernelPort = links.some(({ name }) => name === VXLAN_DEVICE_NAME);
-    const containerBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
-    const others = links.filter(
-      ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
-    );
+    const lans = this.#lans;
+    const existingBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
     const lanBridgeIndexes = listLanBridges(links, config);
+    const exposures = this.#withDerivedIpv6();
+    const dnsRedirect = this.#hasDnsRedirect ? this.#dnsRedirect : null;
+    const usesNat =
+      this.#thirdPartyChains.hasNat ||
+      // Assume that other software uses NAT if any Docker network exists.
+      existingBridges.length > 0 ||
+      listRedirectedAddresses(dnsRedirect).length > 0 ||
+      lans.offeredLans.length > 0 ||
+      lans.isExitNode === true ||
+      exposures.some(({ masquerade }) => masquerade);
+    const hasLocalBridge = links.some(
+      ({ name, kind, index, addresses }) =>
+        kind === 'bridge' &&
+        name !== bridge &&
+        addresses.length > 0 &&
+        !lanBridgeIndexes.includes(index),
+    );
     return {
       bridge,
+      bridgeMac: bridgeLink.mac,
+      bridgeAddresses: bridgeLink.addresses,
       apiPorts: [http, status].flatMap((api) => (api?.kind === 'tcp' ? api.port : [])),
       meshPort: config.port,
       dnsPort: config.dns?.listen.port ?? null,
       trustedSubnets: config.trustedSubnets,
       routerUid: process.geteuid?.() ?? 0,
-      containerBridges,
-      lanBridgeIndexes,
-      hasLocalBridge: others.some(
-        ({ kind, index, addresses }) =>
-          kind === 'bridge' && addresses.length > 0 && !lanBridgeIndexes.includes(index),
+      containerBridges: [...new Set([...DOCKER_BRIDGES, ...existingBridges])].filter(
+        (name) => name !== bridge,
       ),
-      bridgeMac: links.find(({ name }) => name === bridge)?.mac ?? '',
-      exposures: this.#withDerivedIpv6(),
+      lanBridgeIndexes,
+      exposures,
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
-      isWorkloadGateway: exposures.list().some(({ automatic }) => !automatic),
-      lans: this.#lans,
+      lans,
       unmasqueradedRanges: this.#unmasqueradedRanges,
       hasNetworkPolicies: config.expectNpc,
+      isKubernetesNode: config.kubernetes !== null || config.expectNpc,
       neighbours: routes.neighbours,
-      hasIpv6,
-      dnsRedirect: this.#hasDnsRedirect ? this.#dnsRedirect : null,
-      hasThirdPartyNat: this.#thirdPartyChains.hasNat,
-      canUntrackVxlan: this.#thirdPartyChains.isInputOpen && hasKernelPort,
-      underlayLink: hasKernelPort ? this.#findUnderlayLink(others) : null,
+      dnsRedirect,
+      usesNat,
+      // Even without NAT, only conntrack can recognise the replies to containers on other bridges,
+      // and to the external clients that `weave expose --without-masquerade` admits.
+      usesConntrack:
+        usesNat ||
+        this.#context.exposures.list().some(({ automatic }) => !automatic || hasLocalBridge),
+      hasConntrackLabels: this.#hasConntrackLabels,
+      canUntrackVxlan:
+        this.#thirdPartyChains.isInputOpen && links.some(({ name }) => name === VXLAN_DEVICE_NAME),
     };
-  }
-
-  /**
-   * Returns the underlay interface through which this host reaches its peers. Most hosts have only
-   * one such interface.
-   */
-  #findUnderlayLink(links: readonly LinkState[]): LinkState | null {
-    const { ip, netns, routes } = this.#context;
-    const [neighbour] = routes.neighbours;
-    const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
-    // Peer addresses are unknown for the first 30 s after startup. Until then, use the first
-    // interface that has an address.
-    const isUnderlay = ({ name, addresses }: LinkState): boolean =>
-      device === null ? addresses.length > 0 : name === device;
-    return links.find(isUnderlay) ?? null;
   }
 
   /**

@@ -137,6 +137,7 @@ function diffTable(before: Pick<NftTableSpec, 'sets' | 'chains'>, after: NftTabl
     ...entriesOf(after.sets).flatMap(([name, set]) =>
       updateSet(`${table} ${name}`, before.sets[name], set),
     ),
+    ...listCounters(changedChains).map((name) => `add counter ${table} ${name}`),
     ...changedChains.flatMap(([name, { rules }]) =>
       rules.map((rule) => `add rule ${table} ${name} ${rule}`),
     ),
@@ -145,6 +146,12 @@ function diffTable(before: Pick<NftTableSpec, 'sets' | 'chains'>, after: NftTabl
     ...removedChains.map((name) => `delete chain ${table} ${name}`),
     ...removedSets.map((name) => `delete set ${table} ${name}`),
   ];
+}
+
+/** Returns the named counters that the chains use. Adding one that exists keeps its value. */
+function listCounters(chains: readonly [string, NftChainSpec][]): string[] {
+  const text = chains.map(([, { rules }]) => rules).join();
+  return [...new Set(text.match(/(?<=counter name ")[^"]+/g))];
 }
 
 function isSameChain(before: NftChainSpec | undefined, after: NftChainSpec): boolean {

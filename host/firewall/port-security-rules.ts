@@ -1,7 +1,7 @@
 /**
  * Builds the nftables bridge table that filters frames entering the bridge. Frames are filtered by
  * ingress port, before the bridge learns their source address and before any other filter sees
- * them. Frames that skip the bridge's hooks are dropped by the rules in host-protection-rules.ts.
+ * them. Frames that skip the bridge's hooks are dropped by the rules in port-input-rules.ts.
  *
  *    all ports       Drop IPv6 router advertisements, redirects and DHCPv6 replies, including those
  *                    from other hosts, because they could reconfigure every workload.

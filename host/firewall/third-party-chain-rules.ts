@@ -4,13 +4,13 @@
  * Source: docs/weave-net-2/host-network.md 6; nft(8).
  */
 
-import { NFT_TABLE, TRANSIT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge } from '../../lib/core/containers.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
 import type { BridgeNames } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
-import type { RoutedLanSubnets } from './host-ruleset.js';
+import type { RoutedLanSubnets } from './ruleset-input.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
 
 interface ThirdPartyNftChainRef {
@@ -97,7 +97,7 @@ export function selectThirdPartyFilterChains(
     const place = toThirdPartyChainRef(chain);
     const hook = HOOKS.get(chain.hook?.number as 1);
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
-    if (place.family !== 'inet' && [NFT_TABLE, TRANSIT_NFT_TABLE].includes(place.table)) return [];
+    if (place.table === NFT_TABLE) return [];
     return [{ ...place, hook, dropsByDefault: chain.hook.dropsByDefault }];
   });
 }

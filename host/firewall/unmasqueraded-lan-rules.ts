@@ -6,17 +6,7 @@
  */
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.js';
-
-export interface UnmasqueradedLan {
-  readonly network: Cidr;
-  /** The interface through which this host reaches the LAN, or null if it has none at present. */
-  readonly device: string | null;
-  /**
-   * Whether this host currently acts as a gateway for the LAN. The advertised route must be active
-   * and, if the overlay has a password, approved by an admin.
-   */
-  readonly isServedLocally: boolean;
-}
+import type { UnmasqueradedLan } from './ruleset-input.js';
 
 /**
  * The packet mark bit for a LAN's traffic that this host forwards without using the overlay. Other
@@ -61,7 +51,6 @@ export function buildLocalTransitChains(
   const mark = `meta mark set meta mark | ${LOCAL_TRANSIT_MARK}`;
   return {
     'local-transit': {
-      hook: 'type filter hook forward priority -200; policy accept;',
       rules: [
         ...served.flatMap(({ from, to }) => [
           // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.
@@ -87,41 +76,32 @@ export const matchLocalTransit = (lans: readonly UnmasqueradedLan[] = []): strin
     .map((match) => `${match} meta mark & ${LOCAL_TRANSIT_MARK} == ${LOCAL_TRANSIT_MARK}`);
 
 /**
- * Returns an IPv4 chain that exempts the LANs' traffic from masquerading. The chain applies a no-op
+ * Returns the rules that exempt the LANs' traffic from masquerading. They apply a no-op
  * SNAT, which makes the kernel skip all later NAT chains, including those of other programs.
  * @param clients nftables expressions that match the sources that may use this host's routes.
  * @param offered All networks for which this host is a gateway. If they overlap, the longest prefix
  *   determines whether traffic is masqueraded.
  */
-export function buildNoMasqueradeChain(
+export function renderNoMasqueradeRules(
   bridge: string,
   clients: readonly string[],
   lans: readonly UnmasqueradedLan[],
   offered: readonly Cidr[],
-): NftChains {
+): string[] {
   const served = lans
     .filter(({ isServedLocally }) => isServedLocally)
     .map(({ network }) => formatCidr(network));
-  if (served.length === 0) return {};
+  if (served.length === 0) return [];
   const rules = [...offered]
     .sort((a, b) => b.prefixLength - a.prefixLength)
     .map(formatCidr)
     .flatMap((network) => {
-      const action = served.includes(network) ? 'snat to ip saddr' : 'return';
+      const action = served.includes(network) ? 'snat ip to ip saddr' : 'return';
       return [
         ...clients.map((from) => `${from} ip daddr ${network} ${action}`),
         `ip saddr ${network} oifname "${bridge}" ${action}`,
       ];
     });
-  return {
-    'unmasqueraded-lans': {
-      hook: 'type nat hook postrouting priority 5; policy accept;',
-      rules: [
-        // Connections with DNAT may need masquerading, so that their replies return through this
-        // host.
-        'ct status dnat return',
-        ...rules,
-      ],
-    },
-  };
+  // Connections with DNAT may need masquerading, so that their replies return through this host.
+  return ['ct status dnat return', ...rules];
 }

@@ -4,6 +4,7 @@
  * bridge only switches are open to every member. docs/concepts/security.md shows the same table,
  * and test/e2e/host/zones.test.ts walks it with real packets.
  */
+import type { HostRulesetInput } from './ruleset-input.js';
 
 /** Where a packet comes from. */
 export type SourceZone =
@@ -88,3 +89,27 @@ export const REACHABILITY: Readonly<
     'overlay-address': 'expose',
   },
 };
+
+/** Returns whether the table lets one zone reach another on this host. */
+export function isAllowed(host: HostRulesetInput, from: SourceZone, to: DestinationZone): boolean {
+  const features = {
+    'exit-node': host.lans.isExitNode,
+    expose: host.exposures.some(({ open }) => open),
+    kubernetes: host.isKubernetesNode,
+  };
+  const row = REACHABILITY[from][to];
+  return (typeof row === 'string' ? features[row] : row) === true;
+}
+
+/**
+ * Returns the rules for a source's rows. They end their chain, whose last rule drops the rest.
+ * @param matches The expressions that recognise each destination at this point of a packet's path.
+ */
+export const allow = (
+  host: HostRulesetInput,
+  from: SourceZone,
+  matches: Partial<Record<DestinationZone, readonly string[]>>,
+): string[] =>
+  (Object.entries(matches) as [DestinationZone, string[]][])
+    .filter(([to]) => isAllowed(host, from, to))
+    .flatMap(([to, list]) => list.map((match) => `${match} return comment "${from} -> ${to}"`));

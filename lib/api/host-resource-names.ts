@@ -43,12 +43,10 @@ export const WEAVE_INTERFACE_NAME_PREFIX = 'vethwe';
  */
 export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 /**
- * Name of the router's main nftables table. It exists in the ip and ip6 families on the host, and
+ * Name of the router's main nftables table. It exists in the inet, bridge and arp families on the host, and
  * in the ip family in each workload's namespace.
  */
 export const NFT_TABLE = 'weave';
-/** The nftables table that limits what a host routes for other hosts (bridge, ip and ip6). */
-export const TRANSIT_NFT_TABLE = 'weave-transit';
 /** The nftables table of a host that uses an exit node (ip and ip6). */
 export const EXIT_NFT_TABLE = 'weave-exit';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */

@@ -14,7 +14,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
-import { listThrottledDnsClients } from '../../host/firewall/host-protection-rules.js';
+import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limit-rules.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import {

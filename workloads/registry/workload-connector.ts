@@ -14,7 +14,7 @@ import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge
 import {
   buildMulticastSourceFilter,
   getMulticastFilterChainName,
-} from '../../host/firewall/host-ruleset.js';
+} from '../../host/firewall/multicast-source-filter.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.js';
 import type { HostDeps } from '../../host/linux/host-deps.js';

@@ -7,9 +7,9 @@
  */
 
 import { basename } from 'node:path/posix';
-import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/isolation-rules.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/ruleset-input.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';

@@ -4,9 +4,9 @@
  * overlay address.
  */
 import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
-import { PRIVATE_NETWORKS } from '../../../host/firewall/host-ruleset.js';
 import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
@@ -21,11 +21,11 @@ import {
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import type { NftTableName } from '../../../lib/core/nftables-types.js';
 import {
+  matchDestination,
   matchDestinationPort,
   matchForwarded,
   matchInitialSyn,
   matchInterface,
-  matchNetwork,
   matchProtocol,
   matchSourcePortAbove,
 } from '../../../lib/sys/netlink/nftables-batch.js';
@@ -104,7 +104,7 @@ export const buildExitGuardRules = (plan: ExitPlan): FlushGuardRule[] =>
   plan.families.flatMap((family) => {
     const toInternet = EXIT_NODE_BYPASS_NETWORKS.filter(
       ({ address }) => ipFamily(address) === family,
-    ).flatMap((network) => matchNetwork('destination', network, '!='));
+    ).flatMap((network) => matchDestination(network, '!='));
     const leaks = [
       ...[TCP, UDP].flatMap((protocol) =>
         [53, 853].map((port) => [...matchProtocol(protocol), ...matchDestinationPort(port)]),
@@ -115,7 +115,7 @@ export const buildExitGuardRules = (plan: ExitPlan): FlushGuardRule[] =>
       [...toInternet, ...matchProtocol(TCP), ...matchSourcePortAbove(plan.firstEphemeralPort - 1)],
     ];
     return leaks.map((match) => ({
-      family: KEYWORDS[family],
+      family: 'inet',
       hook: 'postrouting',
       match: [...matchInterface('oifname', 'lo', '!='), ...match],
     }));
@@ -245,7 +245,7 @@ function natChains(plan: ExitPlan): NftChains {
         `${isDns} goto redirect-dns`,
       ],
     },
-    // This chain must run before `unmasqueraded-lans`, whose no-op SNAT skips all later NAT chains.
+    // This chain must run before `keep-lan-source`, whose no-op SNAT skips all later NAT chains.
     postrouting: {
       hook: 'type nat hook postrouting priority 4; policy accept;',
       rules: [

@@ -116,7 +116,7 @@ export class OfferProber {
     if (own.offer.isReturnPath && !isTaken) return true;
     try {
       return hostDeps.nft
-        .listElements(hostDeps.netns.host, NFT_TABLE, LAN_SENDERS_SET, 'ip')
+        .listElements(hostDeps.netns.host, NFT_TABLE, LAN_SENDERS_SET, 'inet')
         .some(({ key }) => cidrContains(parseRoutedNetwork(network), ipFromBytes(key)));
     } catch (error) {
       // The set exists only while this host is an approved gateway.

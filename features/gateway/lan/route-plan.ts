@@ -7,8 +7,8 @@
  */
 
 import type { RoutedNetwork } from '../../../host/filter/filter-rule.js';
-import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
-import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
+import { listAttachedPorts } from '../../../host/firewall/link-roles.js';
+import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/ruleset-input.js';
 import type { RouteState } from '../../../host/linux/link-state.js';
 import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
 import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';

@@ -5,7 +5,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
+import { listAttachedPorts } from '../../../host/firewall/link-roles.js';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import {

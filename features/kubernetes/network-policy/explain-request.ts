@@ -135,7 +135,7 @@ interface Connection {
   readonly port: PortSpec;
 }
 
-/** Source: the `peers` chain in host/firewall/host-ruleset.ts. */
+/** Source: the chain `to-mesh-port` in host/firewall/host-protection-rules.ts. */
 function isMeshPort(
   { meshPort, dnsPort }: ExplainContext,
   { protocol, number }: PortSpec,

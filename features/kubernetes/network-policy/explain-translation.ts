@@ -8,7 +8,7 @@
  *   another node        the entry node    on the entry node: the client's node or the outside
  *                                         client; on other nodes: the entry node's bridge address
  *
- * Source: kube-proxy's KUBE-EXT chains; `clearMasqueradeMark` in host/firewall/host-ruleset.ts.
+ * Source: kube-proxy's KUBE-EXT chains; `renderKeepPodSourceRules` in host/firewall/nat-rules.ts.
  */
 
 import type { Protocol } from '../../../host/filter/filter-rule.js';

@@ -25,6 +25,7 @@ import {
   NFT_CMP_EQ,
   NFT_DATA_ATTRIBUTES,
   NFT_EXPRESSION_ATTRIBUTES,
+  NFT_FAMILIES,
   NFT_HOOK_ATTRIBUTES,
   NFT_IMMEDIATE_ATTRIBUTES,
   NFT_MESSAGES,
@@ -44,6 +45,7 @@ const META = {
   iif: 4,
   iifname: 6,
   oifname: 7,
+  nfproto: 15,
   l4proto: 16,
   timeNs: 30,
 } as const;
@@ -152,9 +154,14 @@ export class NftablesBatch {
     return this;
   }
 
+  addRegularChain(chain: NftChainRef): this {
+    this.#addChainMessage(NFT_MESSAGES.newChain, chain, NLM_F_CREATE);
+    return this;
+  }
+
   /** Adds a regular chain, and the one-element verdict map through which `gotoViaMap` reaches it. */
   addMappedChain({ table, name }: NftChainRef): this {
-    this.#addChainMessage(NFT_MESSAGES.newChain, { table, name }, NLM_F_CREATE);
+    this.addRegularChain({ table, name });
     this.addMessage(NFT_MESSAGES.newSet, table, NLM_F_CREATE)
       .attributeText(SET.name, name)
       .attribute(SET.flags, u32(NFT_SET_MAP))
@@ -355,10 +362,10 @@ export const matchReservedMac = (): NftExpression[] => [
   equals(Buffer.from('0180c20000', 'hex')),
 ];
 
-export const matchPriorityBitClear = (bit: number): NftExpression[] => [
+export const matchPriorityBit = (bit: number): NftExpression[] => [
   loadMeta(META.priority),
   bitwise(hostU32(bit)),
-  equals(u32(0)),
+  equals(u32(0), '!='),
 ];
 
 export function setPriorityBit(bit: number, isSet: boolean): NftExpression[] {
@@ -454,6 +461,13 @@ export function matchNetwork(
     equals(bytes, relation),
   ];
 }
+
+/** Returns expressions that match the destination against a network, in an `inet` table. */
+export const matchDestination = (network: Cidr, relation?: Relation): NftExpression[] => [
+  loadMeta(META.nfproto),
+  equals(Uint8Array.of(NFT_FAMILIES[isIpv6(network.address) ? 'ip6' : 'ip'])),
+  ...matchNetwork('destination', network, relation),
+];
 
 /** Encodes a 32-bit integer in host byte order, which packet metadata uses. */
 const hostU32 = (value: number): Uint8Array => new Uint8Array(Uint32Array.of(value).buffer);

@@ -171,11 +171,11 @@ test('traffic between workloads through a service IP keeps its source address', 
   assert.equal(await rig.pings(far, '10.96.0.1'), true);
   assert.equal(await packetsFrom(rig, b, '10.2.1.200'), direct);
   // Without network policies the source address does not matter, so no rule preserves it.
-  const listing = ['nft', 'list', 'table', 'ip', 'weave'];
-  assert.match(await rig.inside(rig.host, ...listing), /mark set/);
+  const listing = ['nft', 'list', 'table', 'inet', 'weave'];
+  assert.match(await rig.inside(rig.host, ...listing), /mark set meta mark &/);
   const plain = await rig.up();
   await plain.setUnmasqueradedRanges(['10.2.1.0-10.2.1.127']);
-  assert.doesNotMatch(await rig.inside(rig.host, ...listing), /mark set/);
+  assert.doesNotMatch(await rig.inside(rig.host, ...listing), /mark set meta mark &/);
 });
 
 test('external clients keep their source address when connecting to local workloads', async (t) => {
@@ -396,11 +396,10 @@ test("the host's nftables rules are restored after being deleted or modified", a
   assert.equal(await network.reconcile(), false);
   const damages = [
     'flush ruleset',
-    'delete table ip6 weave',
-    'delete table ip weave',
-    'flush table ip weave',
-    'flush chain ip weave postrouting',
-    'insert rule ip weave forward drop',
+    'delete table inet weave',
+    'flush table inet weave',
+    'flush chain inet weave postrouting',
+    'insert rule inet weave forward drop',
   ];
   for (const [index, damage] of damages.entries()) {
     await rig.inside(rig.host, 'nft', damage);
@@ -411,6 +410,29 @@ test("the host's nftables rules are restored after being deleted or modified", a
     await waitFor(`the count after ${damage}`, 1000, () => network.counters().ruleRepairs > index);
     assert.equal(network.counters().ruleRepairs, index + 1, damage);
   }
+});
+
+test("the previous release's tables are removed only after the new ones are in force", async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  const former = ['ip weave', 'ip6 weave', 'ip weave-transit', 'bridge weave-transit'];
+  for (const table of former) await rig.inside(rig.host, 'nft', `add table ${table}`);
+  const listTables = () => rig.inside(rig.host, 'nft', 'list', 'tables');
+  let atRemoval = '';
+  const network = rig.network({}, [], (deps) => ({
+    ...deps,
+    nft: {
+      ...deps.nft,
+      apply: async (netns, script) => {
+        if (script.includes('delete table ip weave\n')) atRemoval = await listTables();
+        await deps.nft.apply(netns, script);
+      },
+    },
+  }));
+  await network.setUp();
+  assert.match(atRemoval, /^table inet weave$/m);
+  assert.match(atRemoval, /^table bridge weave$/m);
+  assert.doesNotMatch(await listTables(), /table ip6? weave|weave-transit/);
 });
 
 test('repeating a firewall setting fails for as long as the kernel rejects the rules', async (t) => {

@@ -201,7 +201,7 @@ test("a workload cannot reach services on the host's loopback address", async (t
   assert.deepEqual(await seen(), ['0', '0']);
   // Stop the router first, or it would repair the chain.
   await rig.end();
-  await rig.inside(rig.host, 'nft', 'flush chain ip weave port-input');
+  await rig.inside(rig.host, 'nft', 'flush chain inet weave before-defrag');
   assert.deepEqual(await seen(), ['0', '1'], 'the packet passes once the chain is flushed');
 });
 
@@ -355,8 +355,8 @@ test('workloads can reply to clients with source port 6783, but cannot connect t
     const call = `echo who | socat -u - ${protocol}:192.0.2.2:6783,connect-timeout=0.3`;
     await rig.inside(workload, 'bash', '-c', `${call}; true`);
   }
-  const chain = await rig.inside(rig.host, 'nft', 'list', 'chain', 'ip', 'weave', 'peers');
-  assert.equal([...chain.matchAll(/counter packets [1-9]/g)].length, 2, chain);
+  const counter = await rig.inside(rig.host, 'nft', 'list counter inet weave mesh-port');
+  assert.ok(Number(/packets (\d+)/.exec(counter)?.[1]) >= 2, counter);
 });
 
 test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP', async (t) => {

@@ -167,7 +167,7 @@ test('after a flush, traffic stays blocked for as long as a table cannot be rest
   kept.rules.handleSynced();
   kept.rules.start();
   await kept.rules.settle();
-  flushGuard.setRules(kept, [{ family: 'ip', hook: 'input', match: [] }]);
+  flushGuard.setRules(kept, [{ family: 'inet', hook: 'input', match: [] }]);
   await flushGuard.start();
   assert.ok(await passes());
   const { stdout: saved } = await lab.exec(netns, ['nft', 'list', 'ruleset']);
@@ -175,6 +175,8 @@ test('after a flush, traffic stays blocked for as long as a table cannot be rest
   lab.nft(netns, 'flush ruleset');
   await waitFor('a failed repair', LIMIT_MS, () => kept.rules.lastError !== null);
   assert.equal(await passes(), false);
+  lab.nft(netns, `flush ruleset\n${saved}`);
+  assert.equal(await passes(), false, 'a saved canary does not vouch for the saved rules');
   kept.wanted = [];
   await waitFor('traffic', LIMIT_MS, passes);
   // Loading the saved guard without a router, as happens at boot, blocks nothing.

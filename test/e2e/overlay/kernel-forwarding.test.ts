@@ -84,15 +84,12 @@ async function statusLine(host: Host, other: Host): Promise<string> {
 
 e2e('VXLAN packets are accepted from other hosts and dropped from workloads', [], async (lab) => {
   const [h1, , w1] = await twoHosts(lab);
-  const rules = async (chain: string): Promise<string> =>
-    (await lab.exec(h1.netns, ['nft', 'list', 'chain', 'ip', 'weave', chain])).stdout;
-  await waitFor('rule for VXLAN', 15_000, async () =>
-    /th dport 6784 iif \| \d+ == \d+ ip protocol (17|udp) accept/.test(await rules('input')),
-  );
+  const counter = async (): Promise<string> =>
+    (await lab.exec(h1.netns, ['nft', 'list', 'counter', 'inet', 'weave', 'mesh-port'])).stdout;
   await h1.weaveOk('expose', '10.40.0.254/24');
-  assert.match(await rules('peers'), /udp dport 6783-6784 counter packets 0/);
+  assert.match(await counter(), /packets 0 /);
   await lab.exec(w1.netns, ['bash', '-c', 'echo forged > /dev/udp/10.40.0.254/6784']);
-  assert.match(await rules('peers'), /udp dport 6783-6784 counter packets 1/);
+  assert.match(await counter(), /packets 1 /);
 });
 
 e2e(

@@ -347,7 +347,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     const { h1, h2, host, outsider, overlay } = fixture;
     assert.equal((await h1.weaveOk('expose')).trim(), host.ipv4);
     await h1.stopRouter();
-    lab.nft(h1.netns, 'delete table ip weave; delete table ip6 weave');
+    lab.nft(h1.netns, 'delete table inet weave');
     await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h2.address] });
     for (const [, address, port] of overlay) await expectOpen(outsider, address, port);
   },

@@ -1,12 +1,13 @@
 /** Tests the generated nftables ruleset for the host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
+import { listLanBridges } from '../../../../host/firewall/link-roles.js';
 import {
-  buildHostTables,
+  DOCKER_BRIDGES,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
-} from '../../../../host/firewall/host-ruleset.js';
-import { listLanBridges } from '../../../../host/firewall/isolation-rules.js';
+} from '../../../../host/firewall/ruleset-input.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 
 const bridgeMac = '82:00:00:00:00:01';
@@ -16,43 +17,40 @@ const exposure = (cidr: string, masquerade: boolean) => ({
   open: false,
 });
 
-/** Builds the tables of a host that has nothing but what `input` gives it. */
-const buildTables = (input: Partial<HostRulesetInput>) =>
-  buildHostTables({
-    hasIpv6: false,
+/** Builds the table of a host that has nothing but what `input` gives it. */
+function buildTable(input: Partial<HostRulesetInput>) {
+  const usesNat = input.exposures?.some(({ masquerade }) => masquerade) ?? false;
+  return buildHostTable({
     bridge: 'weave',
     bridgeMac,
+    bridgeAddresses: [],
     apiPorts: [],
     meshPort: 6783,
     dnsPort: null,
     exposures: [],
     otherAddresses: [],
-    containerBridges: [],
+    containerBridges: DOCKER_BRIDGES,
     lanBridgeIndexes: [],
-    hasLocalBridge: false,
-    isWorkloadGateway: false,
     neighbours: [],
     unmasqueradedRanges: null,
     dnsRedirect: null,
     lans: NO_ROUTED_LAN_SUBNETS,
     hasNetworkPolicies: false,
+    isKubernetesNode: false,
     trustedSubnets: [],
     routerUid: 0,
-    hasThirdPartyNat: false,
+    usesNat,
+    usesConntrack: usesNat,
+    hasConntrackLabels: true,
     canUntrackVxlan: false,
-    underlayLink: null,
     ...input,
   });
+}
 
-/** Returns the hooks and rules of the host's tables, one per line. */
-const listRules = (
-  input: Partial<HostRulesetInput>,
-  skippedChains: readonly string[] = [],
-): string =>
-  buildTables(input)
-    .flatMap(({ chains }) => Object.entries(chains))
-    .filter(([name]) => !skippedChains.includes(name))
-    .flatMap(([, { hook = '', rules }]) => [hook, ...rules])
+/** Returns the hooks and rules of the host's table, one per line. */
+const listRules = (input: Partial<HostRulesetInput>): string =>
+  Object.values(buildTable(input).chains)
+    .flatMap(({ hook = '', rules }) => [hook, ...rules])
     .join('\n');
 
 test('traffic to address ranges owned by this host is not masqueraded', () => {
@@ -87,7 +85,9 @@ test('each masqueraded subnet gets one set of rules, however many addresses the 
   });
   const lines = script.split('\n');
   assert.deepEqual(
-    lines.filter((line) => line.includes('masquerade') || /^ip saddr .*return$/.test(line)),
+    lines.filter(
+      (line) => line.includes('masquerade') || /^ip saddr .* ip daddr .*return$/.test(line),
+    ),
     [
       'ip saddr 10.2.1.0/24 ip daddr 224.0.0.0/4 return',
       'ip daddr 10.2.1.0/24 ip saddr != 10.2.1.0/24 masquerade',
@@ -105,7 +105,7 @@ test('the host ruleset omits the rule that protects the HTTP API if the API has 
 test('the host ruleset avoids the fib expression, which some distribution kernels lack', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
   const script = listRules({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
-  assert.match(script, /tcp dport 6784 counter drop/);
+  assert.match(script, /tcp dport 6784 counter name "loopback" drop/);
   assert.doesNotMatch(script, /\bfib\b/);
 });
 
@@ -136,46 +136,29 @@ test('the host ruleset uses conntrack only if there is a subnet to masquerade', 
 
 test('workloads and Docker containers are blocked from reaching the mesh ports', () => {
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
-  const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  // The isolation chains are covered by e2e/rules/isolation.
-  const isolationChains = ['from-outside', 'ingress', 'to-gateway', 'from-bridges', 'unattached'];
-  const lines = listRules({ ...input, containerBridges }, isolationChains).split('\n');
-  const bridges = '{ "br0", "docker0", "docker_gwbridge", "br-0a1b2c3d4e5f" }';
-  assert.deepEqual(
-    lines.filter((line) => / (drop|return)$/.test(line) || line.includes('goto')),
-    [
-      'ct status dnat return',
-      'meta pkttype 2 ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00 counter drop',
-      'iifname "vethwe*" counter drop',
-      'iifname "vethwl*" counter drop',
-      `ip saddr 127.0.0.0/8 iifname ${bridges} counter drop`,
-      `ip daddr 127.0.0.0/8 iifname ${bridges} counter drop`,
-      'ip daddr 127.0.0.0/8 iif != lo goto loopback',
-      `th dport 7000 iifname ${bridges} goto peers`,
-      `th dport 7001 iifname ${bridges} goto peers`,
-      `th dport 7021-7023 iifname ${bridges} goto peers`,
-      'th dport 7000 goto other-hosts',
-      'th dport 7001 goto other-hosts',
-      'th dport 7021-7023 goto other-hosts',
-      'ct direction reply return',
-      'iifname "br0" oifname != "br0" goto peers',
-      'iifname "docker0" oifname != "docker0" goto peers',
-      'iifname "docker_gwbridge" oifname != "docker_gwbridge" goto peers',
-      'iifname "br-0a1b2c3d4e5f" oifname != "br-0a1b2c3d4e5f" goto peers',
-      'tcp dport 7000 tcp flags & (syn | ack) == syn counter drop',
-      'udp dport 7000-7001 counter drop',
-      'udp dport 7021-7023 counter drop',
-      'ct status dnat return',
-    ],
+  const { chains } = buildTable({ bridge: 'br0', meshPort: 7000, containerBridges });
+  assert.equal(
+    chains['input']?.rules[1],
+    'iifname vmap { "lo" : accept, "br0" : goto overlay-to-host, "docker0" : goto workload-to-host, "br-0a1b2c3d4e5f" : goto workload-to-host }',
   );
+  assert.deepEqual(chains['to-remote-mesh-port']?.rules, [
+    'iifname "br0" oifname != "br0" goto to-mesh-port',
+    'iifname "docker0" oifname != "docker0" goto to-mesh-port',
+    'iifname "br-0a1b2c3d4e5f" oifname != "br-0a1b2c3d4e5f" goto to-mesh-port',
+  ]);
+  assert.deepEqual(chains['to-mesh-port']?.rules, [
+    'tcp dport 7000 tcp flags & (syn | ack) == syn counter name "mesh-port" drop',
+    'udp dport 7000-7001 counter name "mesh-port" drop',
+    'udp dport 7021-7023 counter name "mesh-port" drop',
+  ]);
 });
 
 test('the blocked lane ports exclude the DNS port and invalid port numbers', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], exposures: [] };
   const blocked = (meshPort: number, dnsPort: number | null) =>
     listRules({ ...input, meshPort, dnsPort })
-      .match(/\S+(?= goto other-hosts)/g)
-      ?.slice(2);
+      .match(/\S+(?= jump to-mesh-port)/g)
+      ?.slice(1);
   assert.deepEqual(blocked(6783, 6805), ['6804']);
   assert.deepEqual(blocked(6783, 6804), []);
   assert.deepEqual(blocked(65_513, null), ['65534-65535']);
@@ -190,66 +173,56 @@ test("a bridge is exempt from isolation only if it has a physical port and is no
   assert.deepEqual(listLanBridges(links, { bridge: 'weave', dockerBridges: ['my'] }), [0, 1]);
 });
 
-test('VXLAN traffic from the underlay is accepted early unless the underlay is a container bridge', () => {
-  const underlayLink = { name: 'eth0', index: 2 };
-  const input = {
-    bridge: 'weave',
-    bridgeMac,
-    apiPorts: [],
-    meshPort: 6783,
-    exposures: [],
-    underlayLink,
-  };
-  const early = /th dport 6784 iif \| 1073741824 == 1073741826 ip protocol 17 accept/;
-  const script = listRules(input);
-  assert.match(script, early);
-  assert.ok(script.indexOf('goto loopback') < script.search(early));
-  // Here the underlay interface is itself a container bridge.
-  assert.doesNotMatch(listRules({ ...input, containerBridges: ['eth0'] }), early);
-});
-
 test("in a trusted subnet, the firewall drops traffic to the router's ports that is NATed or sent by a non-root user", () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   assert.doesNotMatch(listRules(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
-  const rules = listRules({ ...input, trustedSubnets, hasThirdPartyNat: true });
+  const rules = listRules({ ...input, trustedSubnets, usesNat: true });
   assert.deepEqual(rules.match(/udp dport .* router-only/g), [
     'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto router-only',
     'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto router-only',
   ]);
-  assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
+  assert.match(rules, /ct status snat counter .* drop\nmeta skuid != 0 counter .* drop/);
   // Without NAT, the rules do not need conntrack.
   assert.doesNotMatch(listRules({ ...input, trustedSubnets }), /\bct /);
 });
 
-test('the IPv4 and IPv6 host rulesets are equivalent and each uses only its own address family', () => {
-  const input = {
-    bridge: 'weave',
-    bridgeMac,
-    apiPorts: [6784],
-    meshPort: 6783,
-    canUntrackVxlan: true,
-    exposures: [exposure('10.2.1.1/24', true), exposure('fd00:2::1/108', true)],
-    neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
-    trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],
-    unmasqueradedRanges: ['10.2.1.0-10.2.1.63'],
-    dnsRedirect: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
-  };
-  const [ipv4, ipv6, ...more] = buildTables({ ...input, hasIpv6: true });
-  assert.ok(ipv4?.family === 'ip' && ipv6?.family === 'ip6');
-  assert.deepEqual(more, []);
-  assert.deepEqual([ipv4], buildTables(input));
-  assert.doesNotMatch(JSON.stringify(ipv4), /ip6|::/);
-  // The IPv6 table contains no IPv4 addresses or matches.
-  assert.doesNotMatch(
-    JSON.stringify(ipv6),
-    /\bip (saddr|daddr|protocol)|\d+\.\d+\.\d+\.\d+|icmp |ipv4_addr/,
-  );
-  const hooks = ({ chains }: typeof ipv4) =>
-    Object.entries(chains).map(([name, { hook }]) => [name, hook]);
-  assert.deepEqual(
-    hooks(ipv6),
-    hooks(ipv4).filter(([name]) => name !== 'loopback'),
-  );
-  assert.deepEqual(Object.keys(ipv6.sets), Object.keys(ipv4.sets));
+/** A host with every feature that adds rules. */
+const BUSY_HOST: Partial<HostRulesetInput> = {
+  apiPorts: [6784],
+  dnsPort: 6787,
+  canUntrackVxlan: true,
+  exposures: ['10.2.1.1/24', '10.2.2.1/24', 'fd00:2::1/108'].map((cidr) => exposure(cidr, true)),
+  neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
+  trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],
+  dnsRedirect: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
+  lans: {
+    offeredLans: [parseCidr('192.168.1.0/24')],
+    reachedLans: [parseCidr('192.168.2.0/24')],
+    remoteLans: [parseCidr('192.168.2.0/24')],
+    unmasqueraded: [{ network: parseCidr('192.168.1.0/24'), device: 'lan', isServedLocally: true }],
+    isExitNode: true,
+  },
+};
+
+test('every drop has a named counter', () => {
+  const drops = listRules(BUSY_HOST).match(/.*\bdrop\b.*/g) ?? [];
+  assert.ok(drops.length > 30);
+  for (const rule of drops) assert.match(rule, /counter name "[a-z-]+" drop/);
+});
+
+test('every chain is a base chain or the target of a rule, and every target exists', () => {
+  for (const input of [{}, BUSY_HOST, { ...BUSY_HOST, isKubernetesNode: true }]) {
+    const { chains } = buildTable(input);
+    const targets = new Set(listRules(input).match(/(?<=\b(?:jump|goto) )[a-z-]+/g));
+    const regular = Object.keys(chains).filter((name) => chains[name]?.hook === undefined);
+    for (const target of targets) assert.ok(regular.includes(target), target);
+    if (input === BUSY_HOST) assert.deepEqual(new Set(regular), targets);
+  }
+});
+
+test('a row that depends on a feature has a rule only while the feature is enabled', () => {
+  const row = /return comment "member -> internet"/;
+  assert.match(listRules(BUSY_HOST), row);
+  assert.doesNotMatch(listRules({ ...BUSY_HOST, lans: NO_ROUTED_LAN_SUBNETS }), row);
 });

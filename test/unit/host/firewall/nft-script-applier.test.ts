@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { NftScriptApplier } from '../../../../host/firewall/nft-table-manager.js';
+import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.js';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   renderPortSecurityRuleset,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
-import { buildMulticastSourceFilter } from '../../../../host/firewall/host-ruleset.js';
+import { buildMulticastSourceFilter } from '../../../../host/firewall/multicast-source-filter.js';
 import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
 import { nftTool } from '../../../../host/linux/nft-tool.js';
 import { parseCidr } from '../../../../lib/core/ip.js';

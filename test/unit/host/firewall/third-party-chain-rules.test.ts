@@ -64,13 +64,7 @@ test('third-party forward and input chains are detected, except those whose name
   ]);
   assert.deepEqual(
     found.map(({ key }) => key),
-    [
-      'ip filter FORWARD',
-      'inet firewalld filter_FORWARD',
-      'ip6 filter FORWARD',
-      'inet weave forward',
-      'ip filter INPUT',
-    ],
+    ['ip filter FORWARD', 'inet firewalld filter_FORWARD', 'ip6 filter FORWARD', 'ip filter INPUT'],
   );
 });
 

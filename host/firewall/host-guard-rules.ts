@@ -1,0 +1,84 @@
+/** Describes to the flush guard which traffic the host's tables filter. */
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
+import { parseCidr, toHostCidr } from '../../lib/core/ip.js';
+import {
+  matchDestination,
+  matchDestinationPort,
+  matchInterface,
+  matchProtocol,
+  matchReservedMac,
+} from '../../lib/sys/netlink/nftables-batch.js';
+import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
+import type { LinkState } from '../linux/link-state.js';
+import type { FlushGuardRule } from './flush-guard.js';
+import { DOCKER_BRIDGES, type HostRulesetInput } from './ruleset-input.js';
+
+/**
+ * Returns the rules that cut off all workloads while nftables is flushed. They stand in for every
+ * table that filters workloads' traffic. The host's own underlay traffic, such as SSH, still passes.
+ */
+export function buildHostGuardRules(
+  input: HostRulesetInput,
+  links: readonly LinkState[],
+): FlushGuardRule[] {
+  const lanPorts = links
+    .filter(({ name, index }) => name !== input.bridge && input.lanBridgeIndexes.includes(index))
+    .flatMap(({ name }) => links.filter(({ master }) => master === name));
+  // Not every kernel can match a port's bridge, and a port that is not known yet must be covered.
+  const onBridges = (
+    hook: FlushGuardRule['hook'],
+    port: 'iifname' | 'oifname',
+  ): FlushGuardRule[] => [
+    ...lanPorts.map(
+      ({ name }): FlushGuardRule => ({
+        family: 'bridge',
+        hook,
+        match: matchInterface(port, name),
+        isExempt: true,
+      }),
+    ),
+    { family: 'bridge', hook, match: [] },
+  ];
+  return [
+    ...onBridges('prerouting', 'iifname'),
+    ...onBridges('input', 'iifname'),
+    ...onBridges('postrouting', 'oifname'),
+    ...buildIpGuardRules(input),
+  ];
+}
+
+const UDP = 17;
+
+function buildIpGuardRules(input: HostRulesetInput): FlushGuardRule[] {
+  const { bridge, meshPort, exposures, trustedSubnets, lans } = input;
+  const ports = [`${WEAVE_INTERFACE_NAME_PREFIX}*`, `${DOCKER_VETH_NAME_PREFIXES[1]}*`];
+  const fromWorkloads = [bridge, ...DOCKER_BRIDGES, ...ports].map((name) =>
+    matchInterface('iifname', name),
+  );
+  const internalAddresses = [
+    ...exposures.map(({ cidr }) => toHostCidr(cidr.address)),
+    parseCidr('127.0.0.0/8'),
+  ];
+  const inbound = [
+    // These frames skip the bridge's hooks, and arrive on the port (port-input-rules.ts).
+    matchReservedMac(),
+    ...fromWorkloads,
+    ...internalAddresses.map((to) => [
+      ...matchDestination(to),
+      ...matchInterface('iifname', 'lo', '!='),
+    ]),
+  ];
+  const isGateway = lans.offeredLans.length > 0 || lans.isExitNode === true;
+  const forwarded = isGateway ? [[]] : [...fromWorkloads, matchInterface('oifname', bridge)];
+  const outbound = trustedSubnets.flatMap((subnet) =>
+    [meshPort, meshPort + 1].map((port) => [
+      ...matchDestination(subnet),
+      ...matchProtocol(UDP),
+      ...matchDestinationPort(port),
+    ]),
+  );
+  return Object.entries({ input: inbound, forward: forwarded, postrouting: outbound }).flatMap(
+    ([hook, matches]) =>
+      matches.map((match) => ({ family: 'inet', hook, match }) as FlushGuardRule),
+  );
+}

@@ -1,0 +1,132 @@
+/**
+ * Builds the rules for the zone `member`: packets that arrive from another host over the overlay,
+ * and that this host would receive or route onwards.
+ *
+ * The IP hooks cannot see the bridge port on which a packet arrived, so three steps are needed:
+ *
+ *   bridge prerouting  Marks the frames from other hosts, unless their destination is an overlay
+ *                      subnet of this host or an offered LAN (bridge-rules.ts).
+ *   inet prerouting    Records the source MAC address of marked packets, and clears the mark. This
+ *                      runs early, because other programs can overwrite marks with CONNMARK.
+ *   forward and input  Apply the member's rows of zones.ts to packets from recorded addresses.
+ */
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { dynamicSet, type NftChains } from './nft-table-spec.js';
+import { drop, hook, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule-syntax.js';
+import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
+import { allow, isAllowed } from './zones.js';
+
+export const MEMBER_MARK = '0x574e5452';
+export const MEMBER_SETS = { members: dynamicSet('ether_addr', '2s') };
+/** The destinations that belong to the bridge itself, whichever subnets it has. */
+export const ON_LINK_NETWORKS = [MULTICAST_NETWORK, '255.255.255.255', 'ff00::/8', 'fe80::/10'];
+
+/** A bit number in the conntrack label. features/rules uses the next ones. */
+const FOREIGN_SOURCE_LABEL = 117;
+const FOREIGN_SOURCE_MARK = 0x80;
+
+/**
+ * Returns expressions that flag a connection that began on the bridge with a source address from
+ * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies". The
+ * flag is a conntrack label if possible, because `CONNMARK --save-mark` overwrites the whole mark.
+ */
+export function renderForeignSource({ hasConntrackLabels }: HostRulesetInput) {
+  const [key, bit] = hasConntrackLabels
+    ? ['ct label', FOREIGN_SOURCE_LABEL]
+    : ['ct mark', FOREIGN_SOURCE_MARK];
+  return {
+    setFlag: hasConntrackLabels ? `ct label set ${bit}` : `ct mark set ct mark | ${bit}`,
+    isGenuineReply: `ct direction reply ${key} & ${bit} != ${bit}`,
+    // If a forged request is masqueraded, its "replies" go to an overlay address, unrecorded.
+    isSuspectReply: `ct status snat ct direction reply ${key} & ${bit} == ${bit}`,
+  };
+}
+
+/** Returns expressions for this host's overlay subnets and for the LANs that it offers. */
+export const matchServedZones = (field: 'saddr' | 'daddr', host: HostRulesetInput) => ({
+  overlay: matchOverlaySubnets(
+    field,
+    [...host.exposures.map(({ cidr }) => cidr), ...host.bridgeAddresses],
+    host.otherAddresses,
+  ),
+  'offered-lan': matchNetworks(field, host.lans.offeredLans),
+});
+
+const INTERNET = [`ip daddr != ${NON_PUBLIC_SET}`, 'ip6 daddr 2000::/3'];
+
+/** Returns the chains `record-member`, `member-to-elsewhere` and `overlay-to-address`. */
+export function buildMemberChains(host: HostRulesetInput): NftChains {
+  const { isGenuineReply } = renderForeignSource(host);
+  // Even a public subnet does not count as the Internet if it is connected to this host.
+  const attached = matchNetworks('daddr', host.lans.attachedNetworks ?? []);
+  const denied = drop('member-denied');
+  return {
+    'record-member': {
+      rules: [
+        // Without conntrack, fragments are reassembled later, when the record may have expired.
+        `ip frag-off & 0x3fff != 0 ${drop('unfiltered')}`,
+        'update @members { ether saddr } meta mark set 0 accept',
+        `${drop('unfiltered')} comment "the set is full"`,
+      ],
+    },
+    'member-to-elsewhere': {
+      rules: [
+        ...(host.usesConntrack ? [`${isGenuineReply} return`] : []),
+        ...allow(host, 'member', {
+          ...matchServedZones('daddr', host),
+          // `after-dnat` has checked the address to which the packet was sent.
+          'published-port': host.usesConntrack ? ['ct status dnat'] : [],
+        }),
+        ...attached.map((match) => `${match} ${denied}`),
+        ...allow(host, 'member', { internet: INTERNET }),
+        denied,
+      ],
+    },
+    ...buildHostAddressChains(host),
+  };
+}
+
+/**
+ * Returns the chains that close this host's other addresses, and the ports that are published on
+ * them, to other hosts. They list what is open, so that a new address is closed from the start.
+ */
+function buildHostAddressChains(host: HostRulesetInput): NftChains {
+  if (isAllowed(host, 'member', 'host-address')) return { 'overlay-to-address': { rules: [] } };
+  const { setFlag, isGenuineReply, isSuspectReply } = renderForeignSource(host);
+  const { overlay, ...lans } = matchServedZones('daddr', host);
+  const rules = [
+    // Frames to other MAC addresses can reach the host too, but their senders are not recorded.
+    `ether daddr ${host.bridgeMac} ether saddr != @members return comment "workload -> host-address"`,
+    ...allow(host, 'member', {
+      'overlay-address': [...overlay, ...matchAddresses('daddr', ON_LINK_NETWORKS)],
+      ...lans,
+      internet: INTERNET,
+    }),
+    drop('member-denied'),
+  ];
+  if (!host.usesConntrack) return { 'overlay-to-address': { rules } };
+  const servedSources = Object.values(matchServedZones('saddr', host)).flat();
+  return {
+    'overlay-to-address': {
+      rules: [
+        'ct status dnat ct direction original return comment "checked in after-dnat"',
+        `${isGenuineReply} return`,
+        `${isSuspectReply} ${drop('forged')}`,
+        ...rules,
+      ],
+    },
+    // With br_netfilter, this also sees bridged frames, which DNAT diverts to the host.
+    'after-dnat': {
+      hook: hook('prerouting', 200),
+      rules: [
+        `iifname != "${host.bridge}" accept`,
+        'ct state new jump flag-foreign-source',
+        'ct status dnat ct direction original goto overlay-to-published-port',
+      ],
+    },
+    'flag-foreign-source': { rules: [...servedSources.map((match) => `${match} return`), setFlag] },
+    'overlay-to-published-port': {
+      rules: rules.map((rule) => rule.replace(/ip6? daddr/g, 'ct original $&')),
+    },
+  };
+}

@@ -1,0 +1,23 @@
+/** Describes the multicast filter in a workload's own network namespace. */
+import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { type Cidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import type { MulticastSourceFilter } from '../linux/nft-tool.js';
+
+/**
+ * Returns the filter that makes a workload's interface accept multicast only from its own IPv4
+ * subnets. `addresses` must list all of the interface's addresses.
+ */
+export const buildMulticastSourceFilter = (
+  interfaceName: string,
+  addresses: readonly Cidr[],
+): MulticastSourceFilter => ({
+  table: NFT_TABLE,
+  chain: getMulticastFilterChainName(interfaceName),
+  interfaceName,
+  // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
+  networks: formatUniqueSubnets(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
+});
+
+export const getMulticastFilterChainName = (interfaceName: string): string =>
+  `input-${interfaceName}`;
