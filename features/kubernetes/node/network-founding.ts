@@ -177,7 +177,10 @@ export class NetworkFounding {
     if (!isFoundingOpen(annotations)) {
       // This node has won, but was interrupted or did not get the answer.
       if (isFounder && networkId === annotations[NETWORK]) await allocator.handleVerdict('founder');
-      this.#waitReason = `no node that has the network's state is reachable; open TCP and UDP port 6783 between the nodes, and start those that are down. ${adviseStartingOver(annotations)}`;
+      const cause =
+        this.#explainUnreachedNodes(annotations) ??
+        'it is on a node that is down, or was lost with the disks or a change of IPALLOC_RANGE';
+      this.#waitReason = `no node that has the network's state is reachable; ${cause}. ${adviseStartingOver(annotations)}`;
       return true;
     }
     // An unreachable node may have the network, and would discard it in favour of a new one.
