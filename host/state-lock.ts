@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { StateFileName } from '../lib/api/host-resource-names.js';
 import type { Clock } from '../lib/core/clock.js';
 import { errorCode, errorText, WeaveError } from '../lib/core/errors.js';
-import { tryLock } from '../lib/sys/files.js';
+import { tryLock } from '../lib/sys/file-lock.js';
 
 /**
  * The interval between attempts to acquire the lock. It is short because the overlay is down while

@@ -18,8 +18,8 @@ import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/l
 import { adaptAdvice, setPodState } from '../lib/core/node-advice.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { Scope } from '../lib/core/scope.js';
-import { LogFile } from '../lib/sys/files.js';
-import { disableCoreDumps } from '../lib/sys/process-memory.js';
+import { disableCoreDumps } from '../lib/sys/core-dumps.js';
+import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
 import { readLocalFile } from './options/load-password.js';

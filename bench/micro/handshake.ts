@@ -4,7 +4,11 @@
  * wrong password. Prints the results in milliseconds as a JSON object.
  */
 import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
-import { generateKemKeyPair, kemDecapsulate, kemEncapsulate } from '../../lib/core/crypto/noise.js';
+import {
+  generateKemKeyPair,
+  kemDecapsulate,
+  kemEncapsulate,
+} from '../../lib/core/crypto/ml-kem.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { systemRandom } from '../../lib/sys/random.js';
 import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';

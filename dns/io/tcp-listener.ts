@@ -5,7 +5,7 @@
 
 import { once } from 'node:events';
 import { createServer, type Socket } from 'node:net';
-import { listBusiestSourceEntries } from '../../lib/core/rate-limits.js';
+import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
 import type { DnsSocketListener } from './udp-listener.js';
 
 /** Maximum number of connections. Beyond it, the client with the most loses its oldest one. */

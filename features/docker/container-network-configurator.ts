@@ -7,12 +7,8 @@
 import { basename } from 'node:path/posix';
 import { hasFlapped, readCarrierChanges } from '../../host/linux/ip-configurator.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import {
-  isContainerId,
-  parseComposeProject,
-  parseComposeReplica,
-  SHORT_CONTAINER_ID_LENGTH,
-} from '../../lib/core/containers.js';
+import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import type { Problem } from '../../lib/core/problem.js';

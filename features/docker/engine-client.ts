@@ -6,7 +6,7 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { parseComposeReplica } from '../../lib/core/containers.js';
+import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';

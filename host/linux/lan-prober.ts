@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
 import type { Ip } from '../../lib/core/ip.js';
-import { ArpProbeSocket } from '../../lib/sys/ethernet/arp.js';
+import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.js';
 import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.js';
 import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 

@@ -18,7 +18,7 @@ import type {
   NftTraceEvent,
 } from '../../lib/core/nftables-types.js';
 import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
-import { openMemoryFile } from '../../lib/sys/files.js';
+import { openMemoryFile } from '../../lib/sys/memory-file.js';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
@@ -33,16 +33,14 @@ import {
   matchProtocol,
   NftablesBatch,
 } from '../../lib/sys/netlink/nftables-batch.js';
-import {
-  NftablesChangeMonitor,
-  NftablesTraceReader,
-} from '../../lib/sys/netlink/nftables-events.js';
+import { NftablesChangeMonitor } from '../../lib/sys/netlink/nftables-events.js';
 import {
   hashNftablesTable,
   listNftablesChains,
   readNftablesRules,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
+import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.js';
 import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);

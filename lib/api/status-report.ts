@@ -4,7 +4,8 @@
  * Source: docs/weave-net-2/http-api.md 8.
  */
 
-import type { ComposeReplica, ContainerHealth } from '../core/containers.js';
+import type { ComposeReplica } from '../core/compose-labels.js';
+import type { ContainerHealth } from '../core/containers.js';
 import type { Problem } from '../core/problem.js';
 import type {
   DataPlaneStatus,

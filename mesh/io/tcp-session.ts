@@ -7,13 +7,15 @@ import type { Socket } from 'node:net';
 import { WeaveError } from '../../lib/core/errors.js';
 import {
   fdOf,
-  getUnacknowledgedBytes,
   IPPROTO_TCP,
-  limitUnsentBytes,
-  readTcpAckState,
   TCP_USER_TIMEOUT,
   trySetIntSocketOption,
 } from '../../lib/sys/socket-options.js';
+import {
+  getUnacknowledgedBytes,
+  limitUnsentBytes,
+  readTcpAckState,
+} from '../../lib/sys/tcp-send-queue.js';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is

@@ -9,12 +9,9 @@
  */
 
 import { LRUCache } from 'lru-cache';
+import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
 import { concatBytes } from '../../lib/core/bytes.js';
-import {
-  computeRateLimitKey,
-  listBusiestSourceEntries,
-  TokenBucket,
-} from '../../lib/core/rate-limits.js';
+import { computeRateLimitKey, TokenBucket } from '../../lib/core/rate-limits.js';
 import type { NewTcpConnection } from './connection.js';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;

@@ -5,7 +5,7 @@
  */
 import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import { ConfigError } from '../../lib/core/errors.js';
-import { findClosestWord } from '../../lib/core/help-text.js';
+import { findClosestWord } from '../../lib/core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
 import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 

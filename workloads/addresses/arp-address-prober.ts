@@ -12,7 +12,7 @@ import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp.js';
+import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp-probe.js';
 
 /**
  * The default time to wait for a reply to an ARP probe. A host at the same site replies within one

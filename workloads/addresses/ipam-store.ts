@@ -28,12 +28,9 @@ import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js
 import type { IpamStore } from '../../ipam/io/ipam-runner.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.js';
 import { DurableFile, readStateFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
-import {
-  createBackupHardLink,
-  renameToBackup,
-  syncDirectory,
-} from '../../lib/core/io/replace-file.js';
+import { syncDirectory } from '../../lib/core/io/replace-file.js';
 import type { Logger } from '../../lib/core/log.js';
 
 const SUM_LENGTH = 16;

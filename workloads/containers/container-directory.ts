@@ -15,9 +15,9 @@ import {
   fromHex,
   toHex,
 } from '../../lib/core/bytes.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import {
   CONTAINER_HEALTH_STATES,
-  type ComposeReplica,
   type ContainerHealth,
   EXTERNAL_ADDRESS_ID,
 } from '../../lib/core/containers.js';

@@ -5,7 +5,8 @@
  */
 
 import type { DnsNameTable } from '../../dns/name-table.js';
-import { isContainerId, parseComposeReplica } from '../../lib/core/containers.js';
+import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { isContainerId } from '../../lib/core/containers.js';
 import { errorText } from '../../lib/core/errors.js';
 import { RateLimitedLog } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';

@@ -5,7 +5,8 @@
  * Source: docs/weave-net-2/weavedns.md 10.2, docs/weave-net-2/docker.md 3.
  */
 
-import type { ComposeReplica, ContainerInfo } from '../../lib/core/containers.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import type { ContainerInfo } from '../../lib/core/containers.js';
 import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import { replaceAllGoStyle } from './go-regexp.js';

@@ -17,8 +17,8 @@ import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js
 import { listThrottledDnsClients } from '../../host/firewall/host-protection-rules.js';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.js';
 import {
-  type ComposeReplica,
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,

@@ -7,12 +7,8 @@
 
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
 import { parseAddressRecord } from '../../dns/record-data.js';
-import {
-  type ComposeReplica,
-  type ContainerInfo,
-  isContainerId,
-  parseComposeReplica,
-} from '../../lib/core/containers.js';
+import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { type ContainerInfo, isContainerId } from '../../lib/core/containers.js';
 import { canonicalizeDomainName, isSingleLabel } from '../../lib/core/domain-name.js';
 import { errorText } from '../../lib/core/errors.js';
 import { stripPrefixLength } from '../../lib/core/ip.js';

@@ -9,9 +9,9 @@ import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/containers.js';
 import type { Env } from '../../lib/core/env.js';
+import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
-import { createBackupHardLink } from '../../lib/core/io/replace-file.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { storedWorkloadSchema } from './workload-registry.js';
 

@@ -10,7 +10,7 @@ import {
   getDriverName,
   hasTxChecksumOffload,
   setTxChecksumOffload,
-} from '../../../lib/sys/ethernet/interface-ioctl.js';
+} from '../../../lib/sys/ethernet/ethtool.js';
 import type { RouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 
 /**

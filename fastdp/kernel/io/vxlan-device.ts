@@ -16,11 +16,11 @@ import {
   RouteNetlink,
   withRouteNetlink,
 } from '../../../lib/sys/netlink/rtnetlink.js';
+import type { TcDirection } from '../../../lib/sys/netlink/tcx.js';
 import {
   attachProgram,
   detachProgram,
   listAttachedPrograms,
-  type TcDirection,
 } from '../../../lib/sys/netlink/traffic-control.js';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,

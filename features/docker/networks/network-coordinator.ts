@@ -10,7 +10,7 @@ import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { parseComposeProject } from '../../../lib/core/containers.js';
+import { parseComposeProject } from '../../../lib/core/compose-labels.js';
 import {
   type Cidr,
   cidrContains,

@@ -17,7 +17,7 @@ import type { LinkState } from '../../../host/linux/link-state.js';
 import { cidrContains, type Ip, isIpv6 } from '../../../lib/core/ip.js';
 import { formatMac, parseMac } from '../../../lib/core/mac.js';
 import { formatPeerName } from '../../../lib/core/peer-name.js';
-import type { ArpReply } from '../../../lib/sys/ethernet/arp.js';
+import type { ArpReply } from '../../../lib/sys/ethernet/arp-probe.js';
 import { type Gateway, MAX_NEIGHBOURS, MAX_SAME_LAN, type Offer } from '../route-record.js';
 
 /** The number of consecutive rounds without an answer after which this gateway is cut off. */

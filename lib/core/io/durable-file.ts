@@ -8,7 +8,8 @@ import { readFileSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../errors.js';
 import type { Logger } from '../log.js';
-import { renameToBackup, replaceFile, replaceFileSync } from './replace-file.js';
+import { renameToBackup } from './backup-file.js';
+import { replaceFile, replaceFileSync } from './replace-file.js';
 
 /** The largest file that `peek` reads. A full membership store has about a third of this size. */
 const MAX_PEEKED_BYTES = 256 * 1024 * 1024;

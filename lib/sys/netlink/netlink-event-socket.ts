@@ -22,6 +22,7 @@ import {
   setIntSocketOption,
   setSocketBufferSizes,
 } from '../socket-options.js';
+import { closeInBackground } from './background-close.js';
 
 export const AF_NETLINK = 16;
 export const NETLINK_NETFILTER = 12;
@@ -133,26 +134,4 @@ export async function waitReadable(
     entries.setShort(slot * POLL_ENTRY_BYTES + 4, POLLIN);
   }
   await poll(entries.bytes, sockets.length, timeoutMs);
-}
-
-// Closes netfilter netlink sockets on the thread pool. If rules were recently replaced, closing
-// such a socket blocks for an RCU grace period of about 10 ms. Sockets are closed sequentially,
-// because only the first close has to wait. Source: nft_rcv_nl_event in the kernel.
-
-const close = declareAsyncCFunction<[fd: number]>('int close(int)');
-
-/** File descriptors that are waiting to be closed. */
-const fdsToClose: number[] = [];
-let isClosing = false;
-
-/** Queues a socket to be closed in the background. The caller must not use it afterwards. */
-export function closeInBackground(fd: number): void {
-  fdsToClose.push(fd);
-  if (!isClosing) closeNext();
-}
-
-function closeNext(): void {
-  const fd = fdsToClose.shift();
-  isClosing = fd !== undefined;
-  if (fd !== undefined) void close(fd).then(closeNext);
 }

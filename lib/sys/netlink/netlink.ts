@@ -15,12 +15,8 @@ import {
   sysError,
 } from '../libc.js';
 import { createSocket, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
-import {
-  AF_NETLINK,
-  closeInBackground,
-  NETLINK_NETFILTER,
-  SOL_NETLINK,
-} from './netlink-event-socket.js';
+import { closeInBackground } from './background-close.js';
+import { AF_NETLINK, NETLINK_NETFILTER, SOL_NETLINK } from './netlink-event-socket.js';
 import {
   type NetlinkMessage,
   type NetlinkWriter,

@@ -33,7 +33,7 @@ import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
 import type { Random } from '../../../lib/core/random.js';
 import { sh } from '../../../lib/core/shell.js';
-import { tryLock } from '../../../lib/sys/files.js';
+import { tryLock } from '../../../lib/sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
 import { LEGACY_DATABASE_NEWER } from '../../problems.js';
 import { StateStore } from '../state-store.js';

@@ -2,7 +2,7 @@
 import { existsSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { setTxChecksumOffload } from '../../../lib/sys/ethernet/interface-ioctl.js';
+import { setTxChecksumOffload } from '../../../lib/sys/ethernet/ethtool.js';
 import { withNetns } from '../../../lib/sys/netns.js';
 import { waitFor } from '../wait.js';
 import type { Impairments } from './impairments.js';

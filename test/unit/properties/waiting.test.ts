@@ -465,7 +465,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'lib/api/router-client.ts waitForAllocator',
     'lib/sys/netlink/netlink-event-socket.ts waitReadable',
     'lib/sys/netlink/nftables-events.ts wait',
-    'lib/sys/netlink/nftables-events.ts wait',
+    'lib/sys/netlink/nftables-trace-reader.ts wait',
     'workloads/names/split-dns.ts settled',
   ],
   'only a request that joins the wait prolongs it, and the API limits their number': [

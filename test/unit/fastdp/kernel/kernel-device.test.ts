@@ -27,7 +27,7 @@ import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxl
 import type { VxlanPeerRoute } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
 import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
-import { hasTxChecksumOffload } from '../../../../lib/sys/ethernet/interface-ioctl.js';
+import { hasTxChecksumOffload } from '../../../../lib/sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../lib/sys/ethernet/tap.js';
 import { libc } from '../../../../lib/sys/libc.js';

@@ -1,7 +1,7 @@
 /** Tests how Compose's labels are read. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseComposeProject, parseComposeReplica } from '../../../../lib/core/containers.js';
+import { parseComposeProject, parseComposeReplica } from '../../../../lib/core/compose-labels.js';
 import { isValidHostnameLabel } from '../../../../lib/core/domain-name.js';
 
 const labels = (given: Record<string, string>): Record<string, string> =>

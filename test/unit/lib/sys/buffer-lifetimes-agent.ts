@@ -30,7 +30,7 @@ const { loadAndTestAegisBackend, loadAesGcmBackend, loadChaChaBackend } = await 
 const { loadSecretbox, loadWasmSecretbox } = await import(
   '../../../../lib/sys/crypto/secretbox.js'
 );
-const { getDriverName } = await import('../../../../lib/sys/ethernet/interface-ioctl.js');
+const { getDriverName } = await import('../../../../lib/sys/ethernet/ethtool.js');
 const { sendRawIpPacket } = await import('../../../../lib/sys/ethernet/inject-packet.js');
 const { sendFrame } = await import('../../../../lib/sys/ethernet/packet-socket.js');
 const { Tap } = await import('../../../../lib/sys/ethernet/tap.js');

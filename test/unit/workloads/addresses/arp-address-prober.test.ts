@@ -9,7 +9,7 @@ import { Scheduler } from '../../../../lib/core/io/scheduler.js';
 import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { Mac } from '../../../../lib/core/mac.js';
-import type { ArpReply } from '../../../../lib/sys/ethernet/arp.js';
+import type { ArpReply } from '../../../../lib/sys/ethernet/arp-probe.js';
 import {
   ArpAddressProber,
   type ArpProbeTransport,

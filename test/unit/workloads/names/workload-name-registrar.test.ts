@@ -1,7 +1,8 @@
 /** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type ContainerInfo, parseComposeReplica } from '../../../../lib/core/containers.js';
+import { parseComposeReplica } from '../../../../lib/core/compose-labels.js';
+import type { ContainerInfo } from '../../../../lib/core/containers.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { silentLogger } from '../../../../lib/core/log.js';

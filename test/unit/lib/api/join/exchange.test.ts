@@ -19,9 +19,9 @@ import {
 import { concatBytes, encodeUtf8 } from '../../../../../lib/core/bytes.js';
 import { deriveKey } from '../../../../../lib/core/crypto/cpace.js';
 import { computeHostId, HostKey } from '../../../../../lib/core/crypto/host-key.js';
+import { KEM_PUBLIC_KEY_BYTES } from '../../../../../lib/core/crypto/ml-kem.js';
 import type { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.js';
 import {
-  KEM_PUBLIC_KEY_BYTES,
   KeyDerivationLabel,
   NOISE_XX_PATTERN,
   NoiseHandshake,

@@ -13,7 +13,7 @@ import {
   KEM_PUBLIC_KEY_BYTES,
   kemDecapsulate,
   kemEncapsulate,
-} from '../../../../../lib/core/crypto/noise.js';
+} from '../../../../../lib/core/crypto/ml-kem.js';
 import type { Random } from '../../../../../lib/core/random.js';
 
 const D = 'd01784544b02f876ecfcba5d5578fec4258e0b27a7e22f75c2d7fb1f86ea723e';

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetlinkEventSocket } from '../../../../../lib/sys/netlink/netlink-event-socket.js';
-import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-events.js';
+import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-trace-reader.js';
 import { fake } from '../../../../support/context.js';
 
 test('a flood of traced packets does not block the event loop', (t) => {
