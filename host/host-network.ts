@@ -22,8 +22,12 @@ import { fixByRunning, type Problem } from '../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
-import { Bridge, BridgeNetfilter, ExternalPortRestorer, type KernelPort } from './bridge/bridge.js';
-import { MIN_BRIDGE_MTU, MulticastSnooping, PortAliasRestorer } from './bridge/bridge-plan.js';
+import { Bridge, type KernelPort } from './bridge/bridge.js';
+import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
+import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
+import { ExternalPortRestorer } from './bridge/external-port-restorer.js';
+import { MulticastSnooping } from './bridge/multicast-snooping.js';
+import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
 import { HostFirewall } from './firewall/host-firewall.js';
 import {
   type DnsRedirect,
@@ -34,6 +38,7 @@ import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity } from './firewall/port-security.js';
 import type { BridgeSnapshot } from './firewall/port-security-rules.js';
 import { probeFirewall } from './firewall/probe-firewall.js';
+import { JobQueue } from './job-queue.js';
 import type { HostNetworkContext } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
@@ -480,40 +485,4 @@ function checkMtu(mtu: number | null): void {
   if (mtu === null) return;
   if (Number.isInteger(mtu) && mtu >= MIN_BRIDGE_MTU && mtu <= 65535) return;
   throw new ConfigError('--mtu', `expected an MTU between ${MIN_BRIDGE_MTU} and 65535, got ${mtu}`);
-}
-
-/**
- * A bounded FIFO queue that runs one job at a time. It yields to the event loop between jobs,
- * because a job can block in the kernel for several milliseconds.
- */
-export class JobQueue {
-  readonly #maxJobs: number;
-  #tail: Promise<unknown> = Promise.resolve();
-  /**
-   * The number of jobs that are queued or running. New jobs are rejected once it reaches
-   * `#maxJobs`.
-   */
-  #jobCount = 0;
-
-  constructor(limit: number) {
-    this.#maxJobs = limit;
-  }
-
-  /**
-   * Queues a job and returns its result.
-   * @throws {RequestError} `host-busy` (503) if too many jobs are pending.
-   */
-  run<T>(job: () => Promise<T>): Promise<T> {
-    if (this.#jobCount >= this.#maxJobs) {
-      const text = 'too many pending changes to the host network; try again';
-      return Promise.reject(new RequestError('host-busy', text, 503));
-    }
-    this.#jobCount += 1;
-    const result = this.#tail.then(job).finally(() => {
-      this.#jobCount -= 1;
-    });
-    // A failed job rejects only its own caller, and does not stop the queue.
-    this.#tail = result.catch(() => {}).then(() => new Promise(setImmediate));
-    return result;
-  }
 }

@@ -5,7 +5,7 @@
  */
 
 import { basename } from 'node:path/posix';
-import { hasFlapped, readCarrierChanges } from '../../host/linux/ip-configurator.js';
+import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';

@@ -7,7 +7,7 @@
 
 import { LRUCache } from 'lru-cache';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { BridgeNetfilter } from '../../host/bridge/bridge.js';
+import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
 import { ConntrackFlusher } from '../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../host/filter/dropped-packet-reader.js';

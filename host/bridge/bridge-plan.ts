@@ -9,7 +9,6 @@ import { DEFAULT_MTU } from '../../lib/core/limits.js';
 import {
   DEFAULT_TAP_NAME,
   DOCKER_VETH_NAME_PREFIXES,
-  isWorkloadBridgePort,
   LEGACY_BRIDGE_VETH_NAME,
   LEGACY_PCAP_VETH_NAME,
   WORKLOAD_INTERFACE_GROUP,
@@ -184,93 +183,9 @@ export const planPortReattachment = (link: LinkState, bridge: string): NetworkCo
 });
 
 /**
- * How long to wait before re-enabling IGMP snooping after the kernel has disabled it. The kernel
- * does so when the bridge's multicast database is full.
- *
- * The delay lets stale entries expire. A stale entry would block traffic to workloads that joined
- * the group while snooping was off.
- */
-const SNOOPING_PAUSE_MS = 300_000;
-
-type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'isMulticastRouter'>;
-
-/**
- * Maintains IGMP snooping on the bridge, so that IPv4 multicast is only sent to bridge ports that
- * have joined the group. Without snooping, flooding one video stream to a hundred workloads would
- * occupy several CPUs.
- *
- * The bridge only filters multicast while it sees IGMP queries. The Weave router sends a query
- * every minute. A group membership expires after 260 s without a report.
- *
- * Traffic to 224.0.0.0/24 is always flooded. IPv6 multicast is always flooded too, because
- * host/firewall/port-security-rules.ts hides MLD queries from the bridge. In addition, some bridge
- * ports receive every group (see `needsAllGroups`).
- *
- * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
- */
-export class MulticastSnooping {
-  #disabledSinceMs: number | null = null;
-  /** Whether the bridge has containers that were attached by Weave Net 2. */
-  hasLegacyContainers = false;
-
-  /**
-   * Returns the changes needed to keep snooping working. Call this every few seconds with all of
-   * the host's links.
-   */
-  planRepairs(
-    { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,
-    links: readonly Port[],
-    nowMs: number,
-  ): NetworkConfigChange[] {
-    const ports = links.filter(({ master }) => master === name);
-    this.hasLegacyContainers = ports.some(isLegacyPort);
-    const changes: NetworkConfigChange[] = ports
-      .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
-      .map((port) => ({ setLink: port.name, isMulticastRouter: true }));
-    this.#disabledSinceMs = multicastSnooping ? null : (this.#disabledSinceMs ?? nowMs);
-    if (this.#disabledSinceMs !== null && nowMs - this.#disabledSinceMs >= SNOOPING_PAUSE_MS) {
-      changes.push({ setBridge: name, snoopsMulticast: true });
-    }
-    return changes;
-  }
-}
-
-/**
  * Returns whether a bridge port belongs to a container that Weave Net 2 attached. Such ports are
  * recognised by their empty interface alias. IGMP snooping does not work for these containers,
  * because their iptables rules drop IGMP queries.
  */
-const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
+export const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boolean =>
   name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && alias === '';
-
-/**
- * Returns whether the port must receive all multicast traffic. This includes ports that lead to
- * other hosts or to VMs, because some hosts and VMs ignore the router's IGMP queries.
- */
-const needsAllGroups = (port: Port): boolean =>
-  !isWorkloadBridgePort(port.name) || isLegacyPort(port);
-
-/**
- * Restores the interface aliases of workload ports. An alias identifies the workload behind a port,
- * but some monitoring tools overwrite the aliases of all interfaces.
- */
-export class PortAliasRestorer {
-  /** The first non-empty alias of each bridge port, keyed by interface index. */
-  #aliasesByIndex: ReadonlyMap<number, string> = new Map();
-
-  planRepairs(bridge: string, links: readonly LinkState[]): NetworkConfigChange[] {
-    const ports = links.filter(
-      ({ master, name }) => master === bridge && isWorkloadBridgePort(name),
-    );
-    const known = new Map(
-      ports.map(({ index, alias }) => [index, this.#aliasesByIndex.get(index) || alias] as const),
-    );
-    this.#aliasesByIndex = known;
-    return ports.flatMap(({ index, name, alias }) => {
-      const expectedAlias = known.get(index);
-      return expectedAlias === undefined || expectedAlias === alias
-        ? []
-        : [{ setLink: name, alias: expectedAlias }];
-    });
-  }
-}

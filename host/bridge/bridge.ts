@@ -3,17 +3,14 @@
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
 
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
+import { WeaveError } from '../../lib/core/errors.js';
 import { type Mac, parseMac } from '../../lib/core/mac.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { fixByRunning, type Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
 import {
   DEFAULT_TAP_NAME,
-  isWeaveBridgePort,
   OVERLAY_INTERFACE_GROUP,
   VXLAN_DEVICE_NAME,
 } from '../linux/interface-names.js';
@@ -282,128 +279,5 @@ export class Bridge {
       const advice = sh`if that is not intended, run 'ip link set ${name} up'`;
       return BRIDGE_MISCONFIGURED.create(`bridge/${name}`, text, advice);
     });
-  }
-}
-
-/**
- * Reattaches the ports of VMs and physical networks after the bridge has been deleted. Unlike the
- * ports that Weave Net creates, they cannot be recognised by name, so they are recorded in the
- * stored state. A port that leaves a bridge that still exists was detached on purpose, and is
- * forgotten.
- */
-export class ExternalPortRestorer {
-  readonly #context: HostNetworkContext;
-  readonly #bootId = readKernelBootId();
-  /** The ports that the last `repair` call could not attach. */
-  #failures: readonly Problem[] = [];
-
-  constructor(context: HostNetworkContext) {
-    this.#context = context;
-    context.env.health.watch(() => this.#failures);
-  }
-
-  /**
-   * Attaches the ports of an earlier bridge, and records the current ports. Returns whether any
-   * port was attached. A port that cannot be attached is reported, and retried by the next call.
-   */
-  repair(bridge: LinkState, links: readonly LinkState[]): boolean {
-    const { ip, netns, env, store } = this.#context;
-    const stored = store.state.externalPorts;
-    const orphans = stored.filter(({ bridgeIndex }) => bridgeIndex !== bridge.index);
-    const ports: typeof stored = [];
-    const problems: Problem[] = [];
-    let isRepaired = false;
-    for (const link of links.filter(({ name }) => !isWeaveBridgePort(name))) {
-      const { name, index, mac, master, hairpin, isIsolated, addresses } = link;
-      // The MAC address tells interfaces apart if the network namespace was recreated.
-      const key = `${this.#bootId}/${index}/${mac}`;
-      if (master === bridge.name) {
-        ports.push({ key, bridgeIndex: bridge.index, hairpin, isIsolated });
-      }
-      const orphan = orphans.find((port) => port.key === key);
-      // An interface that now has another master or an address has been put to a different use.
-      if (orphan === undefined || master !== null || addresses.length > 0) continue;
-      try {
-        const options = { hairpin: orphan.hairpin, isIsolated: orphan.isIsolated };
-        ip.change(netns.host, [{ setLink: name, master: bridge.name, ...options }]);
-        env.log.warn('reattached a port of the deleted bridge', { port: name });
-        ports.push({ ...orphan, bridgeIndex: bridge.index });
-        isRepaired = true;
-      } catch (error) {
-        const text = `${name} was on the bridge when that was deleted, and cannot be reattached: ${errorText(error)}`;
-        problems.push(OPERATION_FAILED.create(`bridge/restore port/${name}`, text));
-        ports.push(orphan);
-      }
-    }
-    this.#failures = problems;
-    if (JSON.stringify(ports) !== JSON.stringify(stored)) store.update({ externalPorts: ports });
-    return isRepaired;
-  }
-}
-
-const NETFILTER_MODULE = 'br_netfilter';
-/** A sysctl that exists only while br_netfilter is loaded. */
-const NETFILTER_SYSCTL = 'net/bridge/bridge-nf-call-iptables';
-
-/**
- * Keeps netfilter enabled for bridged traffic. Packets between workloads on the same host only
- * traverse the firewall if br_netfilter is loaded and enabled for their bridge. Network policies
- * need this, and so does kube-proxy, which must see replies between pods on the same node.
- *
- * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
- * would affect every bridge on the host.
- */
-export class BridgeNetfilter {
-  readonly #bridge: string;
-  readonly #deps: HostDeps;
-  /** Whether the module may still be loaded. Loading is attempted only once. */
-  #mayLoadModule = true;
-  #isEnabled = false;
-  /**
-   * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
-   * if the packets are filtered.
-   */
-  problem: string | null = null;
-
-  constructor(bridge: string, deps: HostDeps) {
-    this.#bridge = bridge;
-    this.#deps = deps;
-  }
-
-  /**
-   * Enables netfilter on the bridge if necessary. Call this every second, because the kernel sends
-   * no notification when the option changes.
-   * @returns Whether another program had disabled the option.
-   */
-  check(): boolean {
-    const { ip, netns } = this.#deps;
-    const { log } = this.#deps.env;
-    try {
-      this.problem = this.#loadModule();
-      const bridge = ip.link(netns.host, this.#bridge);
-      const wasEnabled = this.#isEnabled;
-      // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
-      // enabling netfilter on the new bridge does not log a warning.
-      this.#isEnabled = bridge !== null;
-      if (bridge === null || bridge.filtersPackets) return false;
-      ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
-      if (!wasEnabled) return false;
-      const text = 're-enabled netfilter on the bridge after another program disabled it';
-      log.warn(text, { bridge: this.#bridge });
-      return true;
-    } catch (error) {
-      this.problem = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
-      return false;
-    }
-  }
-
-  #loadModule(): string | null {
-    const { netns, sysctl } = this.#deps;
-    const isLoaded = (): boolean => sysctl.read(netns.host, NETFILTER_SYSCTL) !== null;
-    if (isLoaded()) return null;
-    if (this.#mayLoadModule) netns.loadModule(NETFILTER_MODULE);
-    this.#mayLoadModule = false;
-    if (isLoaded()) return null;
-    return `the kernel module ${NETFILTER_MODULE} is not loaded; run "modprobe ${NETFILTER_MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;
   }
 }

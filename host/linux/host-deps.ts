@@ -15,8 +15,9 @@ import type { HostConfig } from '../options.js';
 import type { HostStore } from '../state.js';
 import { createIpConfigurator, type IpConfigurator, readLink } from './ip-configurator.js';
 import { createNetnsManager, type NetnsManager } from './netns-manager.js';
-import { kernelPacketTracer, type NftTool, nftTool } from './nft-tool.js';
+import { type NftTool, nftTool } from './nft-tool.js';
 import { BpfOffloadGuard } from './offload-guard.js';
+import { kernelPacketTracer } from './packet-tracer.js';
 import { createSysctlFiles, type SysctlFiles } from './sysctl-files.js';
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */

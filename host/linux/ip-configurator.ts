@@ -2,10 +2,8 @@
  * Reads and changes interfaces, addresses and routes over netlink. Unless stated otherwise, a
  * failed request throws a `SysError`. Source: rtnetlink(7).
  */
-import { randomInt } from 'node:crypto';
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Family, Ip } from '../../lib/core/ip.js';
 import type { Mac } from '../../lib/core/mac.js';
 import { Errno } from '../../lib/sys/libc.js';
@@ -13,11 +11,11 @@ import { hasErrno } from '../../lib/sys/netlink/netlink.js';
 import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
 import {
   type InterfaceAddress,
-  ignoreMissingLink,
   type NetlinkLink,
   RouteNetlink,
 } from '../../lib/sys/netlink/rtnetlink.js';
-import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
+import { BatchedLinkRemover } from './batched-link-remover.js';
+import { syncLanRoutes } from './lan-routes.js';
 import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.js';
 import {
   type LinkSettings,
@@ -28,7 +26,6 @@ import {
 } from './link-state.js';
 import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
 import { syncOverlayRoutes } from './overlay-routes.js';
-import { syncLanRoutes } from './policy-routing.js';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
 
 /**
@@ -291,96 +288,3 @@ const readEgressDevice = (netns: NetnsHandle, address: Ip, ports?: RouteLookupPo
       return '';
     }
   });
-
-/** The netlink operations needed to delete interfaces. */
-type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
-
-/**
- * The lowest interface group number to use for deleting interfaces. A batch of interfaces is
- * deleted by moving them into one group and then deleting that group. The number must be above the
- * groups that bridge ports use.
- */
-const FIRST_GROUP = WORKLOAD_INTERFACE_GROUP + 1;
-const GROUPS_END = 2 ** 31;
-
-/**
- * Deletes interfaces in batches without blocking the event loop. The kernel needs several
- * milliseconds for each batch, regardless of its size. Requests that arrive while one batch is
- * being deleted are therefore collected into the next batch.
- */
-export class BatchedLinkRemover {
-  readonly #openNetlink: () => LinkRemovalOperations;
-  /** The indexes of the interfaces that will be deleted in the next batch. */
-  #queuedIndexes = new Set<number>();
-  #nextBatch: Promise<void> | null = null;
-  #runningBatch: Promise<void> = Promise.resolve();
-
-  /**
-   * Creates the batch remover.
-   * @param open Opens a netlink socket for one batch.
-   */
-  constructor(open: () => LinkRemovalOperations) {
-    this.#openNetlink = open;
-  }
-
-  /**
-   * Deletes an interface. This also succeeds if the interface is already gone.
-   * @throws {SysError} If the deletion fails.
-   */
-  async remove(index: number): Promise<void> {
-    this.#queuedIndexes.add(index);
-    if (this.#nextBatch === null) {
-      this.#nextBatch = this.#runningBatch.then(() => this.#removeQueued());
-      // Ignore the error here, so that the next batch still runs. The callers that are waiting for
-      // this batch receive the error through `#nextBatch`.
-      this.#runningBatch = this.#nextBatch.catch(() => {});
-    }
-    await this.#nextBatch;
-  }
-
-  async #removeQueued(): Promise<void> {
-    const indexes = this.#queuedIndexes;
-    this.#queuedIndexes = new Set();
-    this.#nextBatch = null;
-    // Put each batch into a random interface group. If a fixed group were reused, deleting it would
-    // also delete interfaces that were left in it by a failed batch.
-    const group = randomInt(FIRST_GROUP, GROUPS_END);
-    const netlink = this.#openNetlink();
-    try {
-      for (const index of indexes) ignoreMissingLink(() => netlink.setGroup(index, group));
-      await netlink.deleteGroup(group);
-    } catch (error) {
-      if (!hasErrno(error, Errno.ENODEV)) throw error;
-    } finally {
-      netlink.close();
-    }
-  }
-}
-
-// Detects that a link has flapped or was replaced, even if that happened between two polls.
-
-/**
- * Returns how often a host interface has gained or lost carrier, or null if it does not exist. A
- * workload's bridge port loses carrier when the workload sets its link down, which also deletes the
- * workload's routes. Source: sysfs-class-net, carrier_changes.
- */
-export const readCarrierChanges = (interfaceName: string): number | null =>
-  readAttribute(interfaceName, 'carrier_changes');
-
-/**
- * Returns the index of a host interface, or null if it does not exist. An interface that replaces
- * another may have the same name and carrier changes, but has a new index.
- */
-export const readInterfaceIndex = (interfaceName: string): number | null =>
-  readAttribute(interfaceName, 'ifindex');
-
-function readAttribute(interfaceName: string, attribute: string): number | null {
-  const text = readTextOrNull(`/sys/class/net/${interfaceName}/${attribute}`);
-  return text === null ? null : Number(text);
-}
-
-/**
- * Returns whether a veth has come up more than once. Its creation and its first carrier count as
- * two changes.
- */
-export const hasFlapped = (carrierChanges: number | null): boolean => (carrierChanges ?? 0) > 2;

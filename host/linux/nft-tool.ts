@@ -1,13 +1,9 @@
 /**
- * Reads, writes and traces nftables rules. Scripts are applied by running `nft`. Rules are read
- * over netlink, because `nft` also fetches the elements of other programs' sets, which can take
- * seconds.
+ * Reads and writes nftables rules. Scripts are applied by running `nft`. Rules are read over
+ * netlink, because `nft` also fetches the elements of other programs' sets, which can take seconds.
  * Source: nft(8).
  */
 
-import { type ChildProcess, spawn } from 'node:child_process';
-import { once } from 'node:events';
-import { closeSync } from 'node:fs';
 import { getOrInsert } from '../../lib/core/caches.js';
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
@@ -17,8 +13,6 @@ import type {
   NftTableName,
   NftTraceEvent,
 } from '../../lib/core/nftables-types.js';
-import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
-import { openMemoryFile } from '../../lib/sys/memory-file.js';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
@@ -40,8 +34,8 @@ import {
   readNftablesRules,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
-import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.js';
 import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;
@@ -354,151 +348,3 @@ function nftError({ stderr, exitCode }: ProgramResult): WeaveError {
   const reason = stderr.split('\n')[0] ?? '';
   return new WeaveError('nft-failed', `nft: ${reason === '' ? `exit ${exitCode}` : reason}`);
 }
-
-interface ProgramResult {
-  readonly exitCode: number;
-  readonly stdout: string;
-  /** The standard error output, with surrounding whitespace removed. */
-  readonly stderr: string;
-}
-
-interface RunProgramOptions {
-  readonly program: string;
-  readonly args: readonly string[];
-  readonly netns: NetnsHandle;
-  readonly input?: string | undefined;
-  /**
-   * The Debian package that provides the program. If the program is missing, the error message
-   * suggests installing this package.
-   */
-  readonly debianPackage: string;
-  readonly onStart?: (pid: number) => void;
-}
-
-/**
- * The timeout for an external program. It is generous because another process may hold the nftables
- * lock, and large rulesets take seconds to load on a busy host. A shorter timeout would not help,
- * because the retry would be just as slow.
- */
-const PROGRAM_TIMEOUT_MS = 120_000;
-/**
- * The maximum size of a program's output. It is enough for a detailed listing of several thousand
- * interfaces.
- */
-const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
-
-/**
- * Runs a program in a network namespace, with limits on time and output. Returns its result, even
- * if the exit code is non-zero.
- * @throws {WeaveError} `tool-missing`, `tool-timeout`, `tool-output-too-long` or `tool-failed`.
- */
-export async function runProgram(run: RunProgramOptions): Promise<ProgramResult> {
-  const child = spawnProgram(run);
-  if (child.pid !== undefined) run.onStart?.(child.pid);
-  let failure: WeaveError | undefined;
-  const kill = (code: string, message: string): void => {
-    failure ??= new WeaveError(code, message);
-    child.kill('SIGKILL');
-  };
-  const collect = (stream: NodeJS.ReadableStream | null): (() => string) => {
-    const chunks: Buffer[] = [];
-    let size = 0;
-    stream?.on('data', (chunk: Buffer) => {
-      size += chunk.length;
-      if (size <= MAX_OUTPUT_BYTES) chunks.push(chunk);
-      else kill('tool-output-too-long', `the output of "${run.program}" exceeded the size limit`);
-    });
-    return () => Buffer.concat(chunks).toString('utf8');
-  };
-  const stdout = collect(child.stdout);
-  const stderr = collect(child.stderr);
-  // The `timeout` option of `spawn` would leave its timer running if the program cannot be started.
-  const timer = setTimeout(() => {
-    kill('tool-timeout', `"${run.program}" did not finish within ${PROGRAM_TIMEOUT_MS / 1000} s`);
-  }, PROGRAM_TIMEOUT_MS);
-  try {
-    await once(child, 'close');
-  } catch (error) {
-    throw startError(run, error as NodeJS.ErrnoException);
-  } finally {
-    clearTimeout(timer);
-  }
-  if (failure !== undefined) throw failure;
-  if (child.exitCode === null) {
-    throw new WeaveError('tool-failed', `"${run.program}" was killed by ${child.signalCode}`);
-  }
-  return { exitCode: child.exitCode, stdout: stdout(), stderr: stderr().trim() };
-}
-
-/** Spawns the program. The child inherits the network namespace of the calling thread. */
-function spawnProgram({ program, args, netns, input }: RunProgramOptions): ChildProcess {
-  const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
-  const env = { PATH: path, LC_ALL: 'C' };
-  const file = input === undefined ? null : openMemoryFile(input);
-  try {
-    const stdio = [file ?? 'ignore', 'pipe', 'pipe'] as const;
-    return runInsideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
-  } finally {
-    if (file !== null) closeSync(file);
-  }
-}
-
-function startError(
-  { program, debianPackage }: RunProgramOptions,
-  error: NodeJS.ErrnoException,
-): Error {
-  if (error.code !== 'ENOENT') {
-    return new WeaveError('tool-failed', `cannot run "${program}": ${error.message}`);
-  }
-  return new WeaveError(
-    'tool-missing',
-    `the program "${program}" was not found; install it (Debian and Ubuntu: package ` +
-      `${debianPackage})`,
-  );
-}
-
-/**
- * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may
- * defer packet processing.
- */
-const TRACE_WAIT_MS = 50;
-const MAX_TRACE_WAITS = 6;
-
-/**
- * An Ethernet frame to be received on `device`, or an IP packet to be sent from this host if
- * `device` is null. `egress` is the interface through which to send it.
- */
-interface InjectedPacket {
-  readonly bytes: Uint8Array;
-  readonly device: string | null;
-  readonly egress?: string | undefined;
-}
-
-export const kernelPacketTracer = {
-  /**
-   * Injects a packet, and returns the trace events of all packets traced in the meantime.
-   * @param isComplete Returns whether enough events have been collected.
-   * @throws {SysError} If the packet cannot be injected.
-   */
-  async trace(
-    netns: NetnsHandle,
-    { bytes, device, egress }: InjectedPacket,
-    isComplete: (steps: readonly NftTraceEvent[]) => boolean,
-  ): Promise<readonly NftTraceEvent[]> {
-    const trace = runInsideNetns(netns, () => new NftablesTraceReader());
-    try {
-      runInsideNetns(netns, () => {
-        if (device === null) sendRawIpPacket(bytes, egress);
-        else injectIngressFrame(device, bytes);
-      });
-      const steps = trace.read();
-      for (let waits = 0; waits < MAX_TRACE_WAITS && !isComplete(steps); waits++) {
-        await trace.wait(TRACE_WAIT_MS);
-        steps.push(...trace.read());
-      }
-      return steps;
-    } finally {
-      trace.close();
-    }
-  },
-};

@@ -32,7 +32,6 @@ import {
   RT_TABLE_MAIN,
 } from '../../lib/sys/netlink/route-messages.js';
 import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { RouteState } from './link-state.js';
 import { type NetnsHandle, withNetlink } from './netns-manager.js';
 
 /**
@@ -143,7 +142,11 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
  * The overlay's rules for the main table are recognised by their `protocol` attribute, or else by their
  * destination, because tools that save and restore rules may drop that attribute.
  */
-function readRules(netlink: RouteNetlink, purpose: RoutingPurpose, family: Family): RoutingRule[] {
+export function readRules(
+  netlink: RouteNetlink,
+  purpose: RoutingPurpose,
+  family: Family,
+): RoutingRule[] {
   const all = netlink.rules(family);
   const tables: readonly number[] = POLICY_ROUTING[purpose].tables;
   const rules = all.filter(({ table }) => tables.includes(table));
@@ -283,44 +286,5 @@ export const syncContainerRoutes = (
         })),
       },
       rules: sources.map((source) => createRoutingRule(4, { priority, table, source })),
-    });
-  });
-
-// Maintains a separate routing table for the LANs behind other hosts (`weave route`). Packets that
-// this host sends from its underlay address do not use the table. This way, adding a route does not
-// disconnect an administrator who is logged in from one of those LANs.
-
-export interface LanRoutingPlan {
-  /** The IPv4 routes to install. */
-  readonly routes: readonly RouteState[];
-  /** The source networks to which the routes apply. They also apply to new outgoing connections. */
-  readonly sources: readonly Cidr[];
-  /** Whether to keep all installed routes and rules, and only add the missing ones. */
-  readonly keepsExistingRoutes?: boolean;
-}
-
-/** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
-export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>
-  withNetlink(netns, (netlink) => {
-    const table = LAN_ROUTING_TABLE;
-    const { priority } = POLICY_ROUTING.lan;
-    const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
-      return {
-        destination,
-        gateway,
-        interfaceIndex: device === '' ? 0 : netlink.link(device).index,
-      };
-    });
-    const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
-    const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
-    if (plan.keepsExistingRoutes) {
-      routes.unshift(...netlink.routes(4, table));
-      rules.unshift(...readRules(netlink, 'lan', 4));
-    }
-    return syncPolicyRouting(netlink, {
-      purpose: 'lan',
-      families: [4],
-      routes: { [table]: routes },
-      rules,
     });
   });

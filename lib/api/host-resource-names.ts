@@ -86,7 +86,7 @@ export const REPLY_ROUTING_TABLE = 0x574e;
 export const OVERLAY_ROUTING_TABLE = 0x5753;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
 export const UNDERLAY_ROUTING_TABLE = 0x574f;
-/** ID of the routing table for `weave route`. See host/linux/policy-routing.ts. */
+/** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
 export const LAN_ROUTING_TABLE = 0x5750;
 /** ID of the routing table for local Docker containers. See host/linux/policy-routing.ts. */
 export const CONTAINER_ROUTING_TABLE = 0x5754;

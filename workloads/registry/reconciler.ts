@@ -6,12 +6,12 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import {
   hasFlapped,
   readCarrierChanges,
   readInterfaceIndex,
-} from '../../host/linux/ip-configurator.js';
+} from '../../host/linux/carrier-changes.js';
+import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { isContainerId } from '../../lib/core/containers.js';

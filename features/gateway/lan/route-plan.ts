@@ -9,8 +9,8 @@
 import type { RoutedNetwork } from '../../../host/filter/filter-rule.js';
 import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/host-ruleset.js';
 import { listAttachedPorts } from '../../../host/firewall/isolation-rules.js';
+import type { LanRoutingPlan } from '../../../host/linux/lan-routes.js';
 import type { RouteState } from '../../../host/linux/link-state.js';
-import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
 import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import { RequestError } from '../../../lib/core/errors.js';

@@ -8,13 +8,13 @@
  * workload's own routes or its replies on published ports.
  */
 
-import { readCarrierChanges } from '../../../host/linux/ip-configurator.js';
+import { readCarrierChanges } from '../../../host/linux/carrier-changes.js';
+import type { LanRoutingPlan } from '../../../host/linux/lan-routes.js';
 import {
   type AttachedWorkload,
   isDefaultRoute,
   type RouteState,
 } from '../../../host/linux/link-state.js';
-import type { LanRoutingPlan } from '../../../host/linux/policy-routing.js';
 import { errorText } from '../../../lib/core/errors.js';
 import {
   type Cidr,

@@ -8,8 +8,8 @@
 import { isMainThread } from 'node:worker_threads';
 
 /**
- * The timeout for external commands in nft-tool.ts. It is not scaled, because those commands run
- * in real time.
+ * The timeout for external commands in run-program.ts. It is not scaled, because those commands
+ * run in real time.
  */
 const PROGRAM_LIMIT_MS = 20_000;
 

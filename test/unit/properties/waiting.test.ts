@@ -13,8 +13,9 @@ import { type TestContext, test } from 'node:test';
 import { RuleEnforcement } from '../../../features/rules/rule-enforcement.js';
 import { allowRulesStateSchema } from '../../../features/rules/state.js';
 import { NftTableManager } from '../../../host/firewall/nft-table-manager.js';
-import { HostNetwork, JobQueue } from '../../../host/host-network.js';
-import { BatchedLinkRemover } from '../../../host/linux/ip-configurator.js';
+import { HostNetwork } from '../../../host/host-network.js';
+import { JobQueue } from '../../../host/job-queue.js';
+import { BatchedLinkRemover } from '../../../host/linux/batched-link-remover.js';
 import { IpamClient } from '../../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../../ipam/io/ipam-runner.js';
 import { HandshakeQueue } from '../../../ipam/peers/handshake-queue.js';
@@ -320,7 +321,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   "a job in the host's queue": {
-    covers: ['host/host-network.ts #tail'],
+    covers: ['host/job-queue.ts #tail'],
     create(world) {
       const queue = new JobQueue(MAX_ROUNDS);
       return queueing(world, (job) => queue.run(job));
@@ -337,7 +338,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     },
   },
   'the removal of a link': {
-    covers: ['host/linux/ip-configurator.ts #runningBatch'],
+    covers: ['host/linux/batched-link-remover.ts #runningBatch'],
     create(world) {
       const counter = createCounter(world);
       const remover = new BatchedLinkRemover(() => {

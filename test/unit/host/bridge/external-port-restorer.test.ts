@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ExternalPortRestorer } from '../../../../host/bridge/bridge.js';
+import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
 import type { HostNetworkContext } from '../../../../host/linux/host-deps.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import { fake } from '../../../support/context.js';

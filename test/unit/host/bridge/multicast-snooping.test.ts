@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MulticastSnooping } from '../../../../host/bridge/bridge-plan.js';
+import { MulticastSnooping } from '../../../../host/bridge/multicast-snooping.js';
 import { link } from '../linux/links.js';
 
 const bridge = (multicastSnooping: boolean) => ({ name: 'weave', multicastSnooping });

@@ -1,7 +1,7 @@
 /** Tests restoring the aliases of workload ports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PortAliasRestorer } from '../../../../host/bridge/bridge-plan.js';
+import { PortAliasRestorer } from '../../../../host/bridge/port-alias-restorer.js';
 import { link } from '../linux/links.js';
 
 test("a port's first alias is restored after it is overwritten or cleared", () => {

@@ -1,7 +1,7 @@
 /** Interfaces are deleted in batches, and a failure affects only its own batch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BatchedLinkRemover } from '../../../../host/linux/ip-configurator.js';
+import { BatchedLinkRemover } from '../../../../host/linux/batched-link-remover.js';
 import { Errno, sysError } from '../../../../lib/sys/libc.js';
 
 class FakeKernel {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
-import { runProgram } from '../../../../host/linux/nft-tool.js';
+import { runProgram } from '../../../../host/linux/run-program.js';
 
 const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
 const of = (program: string, args: string[], input = '') =>

@@ -1,0 +1,69 @@
+/**
+ * Keeps netfilter enabled for bridged traffic. Packets between workloads on the same host only
+ * traverse the firewall if br_netfilter is loaded and enabled for their bridge. Network policies
+ * need this, and so does kube-proxy, which must see replies between pods on the same node.
+ *
+ * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
+ * would affect every bridge on the host.
+ */
+import { errorText } from '../../lib/core/errors.js';
+import type { HostDeps } from '../linux/host-deps.js';
+
+const NETFILTER_MODULE = 'br_netfilter';
+/** A sysctl that exists only while br_netfilter is loaded. */
+const NETFILTER_SYSCTL = 'net/bridge/bridge-nf-call-iptables';
+
+export class BridgeNetfilter {
+  readonly #bridge: string;
+  readonly #deps: HostDeps;
+  /** Whether the module may still be loaded. Loading is attempted only once. */
+  #mayLoadModule = true;
+  #isEnabled = false;
+  /**
+   * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
+   * if the packets are filtered.
+   */
+  problem: string | null = null;
+
+  constructor(bridge: string, deps: HostDeps) {
+    this.#bridge = bridge;
+    this.#deps = deps;
+  }
+
+  /**
+   * Enables netfilter on the bridge if necessary. Call this every second, because the kernel sends
+   * no notification when the option changes.
+   * @returns Whether another program had disabled the option.
+   */
+  check(): boolean {
+    const { ip, netns } = this.#deps;
+    const { log } = this.#deps.env;
+    try {
+      this.problem = this.#loadModule();
+      const bridge = ip.link(netns.host, this.#bridge);
+      const wasEnabled = this.#isEnabled;
+      // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
+      // enabling netfilter on the new bridge does not log a warning.
+      this.#isEnabled = bridge !== null;
+      if (bridge === null || bridge.filtersPackets) return false;
+      ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
+      if (!wasEnabled) return false;
+      const text = 're-enabled netfilter on the bridge after another program disabled it';
+      log.warn(text, { bridge: this.#bridge });
+      return true;
+    } catch (error) {
+      this.problem = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
+      return false;
+    }
+  }
+
+  #loadModule(): string | null {
+    const { netns, sysctl } = this.#deps;
+    const isLoaded = (): boolean => sysctl.read(netns.host, NETFILTER_SYSCTL) !== null;
+    if (isLoaded()) return null;
+    if (this.#mayLoadModule) netns.loadModule(NETFILTER_MODULE);
+    this.#mayLoadModule = false;
+    if (isLoaded()) return null;
+    return `the kernel module ${NETFILTER_MODULE} is not loaded; run "modprobe ${NETFILTER_MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;
+  }
+}

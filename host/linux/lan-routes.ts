@@ -1,0 +1,52 @@
+/**
+ * Maintains a separate routing table for the LANs behind other hosts (`weave route`). Packets that
+ * this host sends from its underlay address do not use the table. This way, adding a route does not
+ * disconnect an administrator who is logged in from one of those LANs.
+ */
+import { LAN_ROUTING_TABLE } from '../../lib/api/host-resource-names.js';
+import type { Cidr } from '../../lib/core/ip.js';
+import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
+import type { RouteState } from './link-state.js';
+import { type NetnsHandle, withNetlink } from './netns-manager.js';
+import {
+  createRoutingRule,
+  NO_SOURCE,
+  POLICY_ROUTING,
+  readRules,
+  syncPolicyRouting,
+} from './policy-routing.js';
+
+export interface LanRoutingPlan {
+  /** The IPv4 routes to install. */
+  readonly routes: readonly RouteState[];
+  /** The source networks to which the routes apply. They also apply to new outgoing connections. */
+  readonly sources: readonly Cidr[];
+  /** Whether to keep all installed routes and rules, and only add the missing ones. */
+  readonly keepsExistingRoutes?: boolean;
+}
+
+/** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
+export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>
+  withNetlink(netns, (netlink) => {
+    const table = LAN_ROUTING_TABLE;
+    const { priority } = POLICY_ROUTING.lan;
+    const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
+      return {
+        destination,
+        gateway,
+        interfaceIndex: device === '' ? 0 : netlink.link(device).index,
+      };
+    });
+    const sources = routes.length === 0 ? [] : [NO_SOURCE, ...plan.sources];
+    const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
+    if (plan.keepsExistingRoutes) {
+      routes.unshift(...netlink.routes(4, table));
+      rules.unshift(...readRules(netlink, 'lan', 4));
+    }
+    return syncPolicyRouting(netlink, {
+      purpose: 'lan',
+      families: [4],
+      routes: { [table]: routes },
+      rules,
+    });
+  });
