@@ -10,10 +10,7 @@ import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
-import {
-  isContainerEngineAvailable,
-  sendContainerEngineRequest,
-} from '../../workloads/registry/container-engine-api.js';
+import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.js';
 import {
   containerList,
   findListedName,
@@ -21,6 +18,7 @@ import {
   inspectContainer,
   readOwnLabels,
 } from '../../workloads/registry/container-inspector.js';
+import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.js';
 import type { LeaseOwnerContainer } from './state.js';
 
 /** How long an engine must leave a ping unanswered to count as silent. */

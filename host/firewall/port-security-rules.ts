@@ -82,7 +82,7 @@ export const BRIDGE_LOOP_MAX_FRAMES_PER_SECOND = 1000;
 
 /**
  * The destination MAC address and interval of the probe frames that detect bridge loops (see
- * workloads/vms/external-ports.ts). The destination is a locally administered multicast address.
+ * workloads/vms/port-frame-reader.ts). The destination is a locally administered multicast address.
  */
 export const BRIDGE_LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
 /**

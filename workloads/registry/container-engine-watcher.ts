@@ -11,11 +11,11 @@ import type { Logger } from '../../lib/core/log.js';
 import {
   type ContainerEvent,
   getContainerEngineJson,
-  isContainerEngineReady,
   sendContainerEngineRequest,
   watchContainerEvents,
 } from './container-engine-api.js';
 import { containerList } from './container-inspector.js';
+import { isContainerEngineReady } from './engine-availability.js';
 
 /** The backoff between attempts to connect to an engine. */
 const RETRY_BACKOFF = { firstMs: 1000, maxMs: 20_000, factor: 1.5 };

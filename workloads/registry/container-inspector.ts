@@ -13,7 +13,8 @@ import type {
 } from '../../lib/core/containers.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { getContainerEngineJson, isContainerEngineAvailable } from './container-engine-api.js';
+import { getContainerEngineJson } from './container-engine-api.js';
+import { isContainerEngineAvailable } from './engine-availability.js';
 
 const DEFAULT_STOP_TIMEOUT_SECONDS = 10;
 

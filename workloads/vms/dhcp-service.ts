@@ -36,7 +36,7 @@ import {
   readFrameMacs,
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
-import { PortFrameReader } from './external-ports.js';
+import { PortFrameReader } from './port-frame-reader.js';
 import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
 import { vmIdForMac } from './vm-registry.js';
 import { includesAddress, type VmContext, type VmService } from './vm-service.js';

@@ -7,10 +7,9 @@ import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
 import { isVmBridgePort } from '../../host/linux/interface-names.js';
 import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
 import { ByteWriter } from '../../lib/core/bytes.js';
-import { errorText } from '../../lib/core/errors.js';
 import { parseMac } from '../../lib/core/mac.js';
 import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
-import { NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
+import { PortFrameReader } from './port-frame-reader.js';
 
 const LOOP_TICK_MS = 1000;
 /** The state of a bridge without external ports, and so without looped ones. */
@@ -26,9 +25,6 @@ const MIN_PAYLOAD_BYTES = 46;
 const OVERSIZED_POLL_MS = 500;
 /** Maximum number of ICMP errors per poll. Sending one blocks the router for about 15 ms. */
 const MAX_ICMP_ERRORS = 4;
-const MAX_PACKET_BYTES = 1500;
-/** Maximum number of reads per `receive` call, so that a flood cannot block the caller. */
-const MAX_READS = 256;
 
 /**
  * Receives the list of bridge ports on which a loop was detected, and publishes it to the other
@@ -98,58 +94,4 @@ export function answerOversizedPackets({ env, host, hostDeps, scope }: HostConte
     }
   });
   scope.add('path MTU discovery for VMs', () => reader.close());
-}
-
-interface PortFrame {
-  /** The interface index of the ingress port, which may belong to any bridge on this host. */
-  readonly portIndex: number;
-  readonly frame: Uint8Array;
-}
-
-/**
- * Receives frames, such as DHCP requests, together with the bridge port on which they arrived. A
- * sender can forge every byte of a frame, but not its port. A packet socket on the bridge does not
- * report the port, so nftables rules in port-security-rules.ts pass the frames on through NFLOG.
- */
-export class PortFrameReader {
-  readonly #nflogGroup: number;
-  #reader: NflogReader | null = null;
-  /** The error from the last attempt to receive frames, or null if the attempt succeeded. */
-  error: string | null = null;
-
-  /** @param group The NFLOG group to read. */
-  constructor(group: number) {
-    this.#nflogGroup = group;
-  }
-
-  /**
-   * Returns the frames received since the last call. After an error, the next call reopens the
-   * socket. During an upgrade, for example, the previous router may still hold the NFLOG group.
-   */
-  receive(): PortFrame[] {
-    const frames: PortFrame[] = [];
-    try {
-      this.#reader ??= new NflogReader(this.#nflogGroup, MAX_PACKET_BYTES);
-      for (let reads = 0; reads < MAX_READS; reads++) {
-        const packets = this.#reader.readPackets();
-        if (packets === null) break;
-        if (packets === 'lost') continue;
-        for (const { ingress, payload } of packets) {
-          if (ingress === undefined) continue;
-          const frame = Buffer.concat([ingress.linkHeader, payload]);
-          frames.push({ portIndex: ingress.interfaceIndex, frame });
-        }
-      }
-      this.error = null;
-    } catch (error) {
-      this.close();
-      this.error = errorText(error);
-    }
-    return frames;
-  }
-
-  close(): void {
-    this.#reader?.close();
-    this.#reader = null;
-  }
 }

@@ -12,7 +12,7 @@ import {
   findExistingAllocations,
   getStoredAddressOwners,
   type HostAddressInspector,
-} from '../../../../workloads/addresses/address-service.js';
+} from '../../../../workloads/addresses/addresses-in-use.js';
 import { fake } from '../../../support/context.js';
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];

@@ -16,7 +16,8 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.js';
 import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { IpamFileStore, IpamJournal } from '../../../../workloads/addresses/ipam-store.js';
+import { IpamJournal } from '../../../../workloads/addresses/ipam-journal.js';
+import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { fc } from '../../../support/fast-check.js';
 
 type Holding = IpamSnapshot['owned'][number];

@@ -10,8 +10,8 @@ import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { silentLogger } from '../../../../lib/core/log.js';
-import { isContainerEngineAvailable } from '../../../../workloads/registry/container-engine-api.js';
 import { ContainerEngineWatcher } from '../../../../workloads/registry/container-engine-watcher.js';
+import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-availability.js';
 import { waitFor } from '../../../support/wait.js';
 
 const [A, B, C] = ['a', 'b', 'c'].map((digit) => digit.repeat(64)) as [string, string, string];
