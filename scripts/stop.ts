@@ -12,7 +12,7 @@ import { reset, stop } from '../cli/commands/stop.js';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
 import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
-import { removeNetworks } from '../features/docker/plugin-request-handler.js';
+import { removeNetworks } from '../features/docker/remove-networks.js';
 import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_DB_PREFIX,

@@ -14,7 +14,7 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import {
   parseNamespace,
   parsePod,

@@ -6,7 +6,7 @@ import type { FeatureContext } from '../../workloads/context.js';
 import type { WorkloadStoreSectionAccessor } from '../../workloads/registry/workload-store.js';
 import { DockerEngineClient } from './engine-client.js';
 import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.js';
-import type { NetworkKind } from './network-directory.js';
+import type { NetworkKind } from './network-entry.js';
 import { DockerNetworkManager } from './network-manager.js';
 import type { DockerConfig } from './options.js';
 import { type DockerState, dockerStateSection, type StoredLease } from './state.js';

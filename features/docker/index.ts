@@ -41,6 +41,6 @@ export async function startDocker(
  * each failure.
  */
 export async function removeLeftoverDockerNetworks(): Promise<string[]> {
-  const { removeNetworks } = await import('./plugin-request-handler.js');
+  const { removeNetworks } = await import('./remove-networks.js');
   return await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh);
 }

@@ -1,43 +1,22 @@
 /**
  * Lists the Docker networks of all hosts, with their containers' addresses and names. The records
- * are persistent, so a dead host's subnets stay reserved until that host is removed. This file also
- * finds conflicts between the networks, and defines the records' wire format.
+ * are persistent, so a dead host's subnets stay reserved until that host is removed.
  */
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.js';
-import {
-  ByteReader,
-  ByteWriter,
-  concatBytes,
-  decodeUtf8,
-  encodeUtf8,
-  equalBytes,
-} from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import {
-  type Cidr,
-  cidrsOverlap,
-  formatCidr,
-  type Ip,
-  ipBytes,
-  ipFromBytes,
-  networkOf,
-} from '../../lib/core/ip.js';
+import { equalBytes } from '../../lib/core/bytes.js';
+import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
-import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
-import { DOCKER_NETWORK_CONFLICT } from './problems.js';
-
-const NETWORK_KINDS = ['open', 'explicit', 'automatic'] as const;
-const MAX_TEXT_CHARS = 255;
-/** Maximum number of names per container. With more, its entry might not fit in a record. */
-const MAX_NAMES = 120;
-/** Maximum number of records per host. They hold 2,000 bytes for each port of a Linux bridge. */
-const MAX_NETWORK_RECORDS = 64;
-const NO_ADDRESS = new Uint8Array(4);
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
+import {
+  decodeNetworkRecord,
+  encodeNetworkEntries,
+  MAX_NETWORK_RECORDS,
+  type NetworkEntry,
+  type NetworkKind,
+  withoutNames,
+} from './network-entry.js';
 
 interface ListedNetworkEntry extends NetworkEntry {
   readonly origin: PeerName;
@@ -192,194 +171,4 @@ function buildIndex(entries: readonly ListedNetworkEntry[]): Index {
     }
   }
   return { claims: [...claims.values()], byName, byAddress };
-}
-
-/** A network whose name and subnet do not match one to one across hosts. */
-interface NetworkConflict {
-  /**
-   * `split`: one name has two subnets. `overlap`: two names share addresses, so the isolation rules
-   * cannot tell the networks apart. The one that yields is `blocked`.
-   */
-  readonly kind: 'split' | 'overlap' | 'blocked';
-  readonly local: SubnetClaim;
-  readonly other: SubnetClaim;
-}
-
-/** Returns the other closed networks whose containers use addresses of a closed network. */
-export const findOverlapping = (
-  { network, kind, subnet }: Pick<SubnetClaim, 'network' | 'kind' | 'subnet'>,
-  claims: readonly SubnetClaim[],
-): SubnetClaim[] =>
-  claims.filter(
-    (other) =>
-      other.isInUse &&
-      other.network !== network &&
-      ![kind, other.kind].includes('open') &&
-      cidrsOverlap(other.subnet, subnet),
-  );
-
-/** An automatic subnet yields to an explicit one, because it can move. The names break a tie. */
-const yieldsTo = (claim: SubnetClaim, other: SubnetClaim): boolean =>
-  claim.kind === other.kind ? claim.network > other.network : claim.kind === 'automatic';
-
-/** Returns the worst conflict of each network that has containers on this host. */
-export function findConflicts(
-  claims: readonly SubnetClaim[],
-  localPeer: PeerName,
-  isReachable: (host: PeerName) => boolean,
-): NetworkConflict[] {
-  const used = claims.filter(({ isInUse }) => isInUse);
-  return used
-    .filter(({ origin }) => origin === localPeer)
-    .flatMap((local): NetworkConflict[] => {
-      const overlapping = findOverlapping(local, used);
-      const winner = overlapping.find((other) => yieldsTo(local, other));
-      if (winner !== undefined) return [{ kind: 'blocked', local, other: winner }];
-      if (overlapping[0] !== undefined) return [{ kind: 'overlap', local, other: overlapping[0] }];
-      const other = used.find(
-        ({ origin, network, subnet }) =>
-          network === local.network &&
-          formatCidr(subnet) !== formatCidr(local.subnet) &&
-          isReachable(origin),
-      );
-      return other === undefined ? [] : [{ kind: 'split', local, other }];
-    });
-}
-
-/**
- * @param host The display name of the other claim's host.
- * @param containers The names of the local containers on the network.
- */
-export function explainConflict(
-  { kind, local, other }: NetworkConflict,
-  host: string,
-  containers: readonly string[],
-): Problem {
-  const here = `the Docker network ${local.network} has the subnet ${formatCidr(local.subnet)} on this host`;
-  const there = `${formatCidr(other.subnet)} on ${host}`;
-  const blocked = kind === 'blocked' ? local : other;
-  const text =
-    kind === 'split'
-      ? `${here}, but ${there}, so its containers cannot reach each other`
-      : `${here}, but ${other.network} has ${there}, so the containers on ${blocked.network} are blocked`;
-  const isMovable =
-    local.kind === 'automatic' &&
-    (kind === 'split' ? other.kind === 'automatic' : kind === 'blocked');
-  const fix = isMovable
-    ? sh`on only one of the hosts, stop all containers of that network and then start them; here, run 'docker stop ${containers} && docker start ${containers}'`
-    : undefined;
-  return DOCKER_NETWORK_CONFLICT.create(`Docker/${local.network}`, text, fix);
-}
-
-// A host publishes its Docker networks and their containers in records. A record is a sequence of
-// entries:
-//
-//   kind u8 ‖ subnet 4 ‖ prefix length u8 ‖ network ‖ address 4 ‖ container ID ‖
-//   count u8 ‖ count × name
-//
-// Each string has an 8-bit length prefix. Source: docs/protocol.md 8.2.
-
-/**
- * Where a network's subnet comes from. An `open` network has the default subnet, as `weave` does.
- * The user chose an `explicit` subnet, and a router chose an `automatic` one.
- */
-export type NetworkKind = (typeof NETWORK_KINDS)[number];
-
-export interface NetworkEntry {
-  /** The network's name in Docker, which identifies it on all hosts. */
-  readonly network: string;
-  readonly kind: NetworkKind;
-  readonly subnet: Cidr;
-  /** The container's address, or null if the entry only reserves the subnet. */
-  readonly address: Ip | null;
-  /** Empty until the engine has identified the container. */
-  readonly containerId: string;
-  /** The names by which the network's containers resolve it, in lower case. Its own comes first. */
-  readonly names: readonly string[];
-}
-
-/** Returns a name in the form in which every host sees it. */
-export const toPublishedName = (name: string): string => toSafeWord(name, MAX_TEXT_CHARS);
-
-/** Returns the contents of the records that hold the entries. */
-export function encodeNetworkEntries(entries: readonly NetworkEntry[]): Uint8Array[] {
-  const records: Uint8Array[][] = [];
-  let freeBytes = 0;
-  for (const bytes of entries.map(encodeEntry)) {
-    if (bytes.length > freeBytes) {
-      records.push([]);
-      freeBytes = MAX_RECORD_CONTENT_BYTES;
-    }
-    records.at(-1)?.push(bytes);
-    freeBytes -= bytes.length;
-  }
-  return records.slice(0, MAX_NETWORK_RECORDS).map((parts) => concatBytes(...parts));
-}
-
-function encodeEntry(entry: NetworkEntry): Uint8Array {
-  const { kind, subnet, address } = entry;
-  const writer = new ByteWriter();
-  const writeText = (text: string): void => {
-    const bytes = encodeUtf8(toPublishedName(text));
-    writer.u8(bytes.length).bytes(bytes);
-  };
-  writer.u8(NETWORK_KINDS.indexOf(kind)).bytes(ipBytes(subnet.address)).u8(subnet.prefixLength);
-  writeText(entry.network);
-  writer.bytes(address === null ? NO_ADDRESS : ipBytes(address));
-  writeText(entry.containerId);
-  const names = entry.names.slice(0, MAX_NAMES);
-  writer.u8(names.length);
-  for (const name of names) writeText(name);
-  return writer.finish();
-}
-
-interface NetworkRecord {
-  readonly entries: readonly NetworkEntry[];
-  /** Whether an entry has an unknown kind. Its subnet is closed, and its names are left out. */
-  readonly hasUnknownKind: boolean;
-  /** Whether the bytes after the last entry are unreadable. */
-  readonly hasUnreadableEnd: boolean;
-}
-
-/** Decodes as much as possible, because ignoring an entry would leave its subnet unprotected. */
-export function decodeNetworkRecord(content: Uint8Array): NetworkRecord {
-  const reader = new ByteReader(content);
-  const entries: NetworkEntry[] = [];
-  let hasUnknownKind = false;
-  try {
-    while (reader.remainingBytes > 0) {
-      const kind = NETWORK_KINDS[reader.u8()];
-      const entry = readEntry(reader, kind ?? 'explicit');
-      entries.push(kind === undefined ? withoutNames(entry) : entry);
-      hasUnknownKind ||= kind === undefined;
-    }
-  } catch (error) {
-    if (!(error instanceof DecodeError)) throw error;
-    return { entries, hasUnknownKind, hasUnreadableEnd: true };
-  }
-  return { entries, hasUnknownKind, hasUnreadableEnd: false };
-}
-
-/** Returns an entry that still closes its subnet, but that no name resolves to. */
-const withoutNames = (entry: NetworkEntry): NetworkEntry => ({
-  ...entry,
-  containerId: '',
-  names: [],
-});
-
-function readEntry(reader: ByteReader, kind: NetworkKind): NetworkEntry {
-  const readText = (): string => toPublishedName(decodeUtf8(reader.bytes(reader.u8())));
-  const subnet = { address: ipFromBytes(reader.bytes(4)), prefixLength: reader.u8() };
-  if (subnet.prefixLength > 32)
-    throw new DecodeError('record-invalid', 'prefix length is above 32');
-  const network = readText();
-  const address = ipFromBytes(reader.bytes(4));
-  return {
-    network,
-    kind,
-    subnet: networkOf(subnet),
-    address: address === '0.0.0.0' ? null : address,
-    containerId: readText(),
-    names: Array.from({ length: reader.u8() }, readText),
-  };
 }

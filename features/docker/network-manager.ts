@@ -11,7 +11,7 @@ import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import { findTokenInGateway } from './address-pool.js';
 import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
-import { toPublishedName } from './network-directory.js';
+import { toPublishedName } from './network-entry.js';
 import type { DockerConfig } from './options.js';
 import type { DockerNetworkSettings } from './state.js';
 

@@ -1,15 +1,11 @@
 /**
  * Removes the ephemeral hosts that have left or stayed absent, and discards their records later.
- * This is the runner of `ExpiryTracker`. It does nothing on a worker. The file also checks this
- * host's own link, without which it cannot tell whether other hosts are absent.
+ * This is the runner of `ExpiryTracker`. It does nothing on a worker.
  */
 
-import { networkInterfaces } from 'node:os';
-import { parseIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.js';
 import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
 import type { MemberContext } from './context.js';
 import { ExpiryTracker, type ObservedMember } from './expiry-tracker.js';
@@ -95,24 +91,6 @@ export class ExpiryService {
         )
       : FLEET_ABSENT.create('membership', text);
   }
-}
-
-/**
- * Returns whether the interface of a default route has a carrier. Without a default route, any
- * interface with a routable address counts. The given bridges do not count, and neither does a
- * default route through them, such as the route to an exit node.
- */
-export function isUnderlayLinkUp(bridges: readonly string[]): boolean {
-  // Node lists only the interfaces that are up and have a carrier.
-  const interfaces = Object.entries(networkInterfaces());
-  const listAddresses = (isBridge: boolean) =>
-    interfaces
-      .flatMap(([name, list = []]) => (bridges.includes(name) === isBridge ? list : []))
-      .filter(({ internal, scopeid }) => !internal && !scopeid)
-      .map(({ address }) => parseIp(address));
-  const onBridges = listAddresses(true);
-  const sources = listDefaultRouteSources().filter((ip) => !onBridges.includes(ip));
-  return listAddresses(false).some((ip) => sources.length === 0 || sources.includes(ip));
 }
 
 /**

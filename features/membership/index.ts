@@ -2,7 +2,7 @@
 
 import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
 import { hasMembers, type MembershipContext } from './context.js';
-import { ExpiryService, findLinkFault, isUnderlayLinkUp } from './expiry-service.js';
+import { ExpiryService, findLinkFault } from './expiry-service.js';
 import { confirmOwnNameWhenSynced, renameHost } from './host-naming.js';
 import { createJoinRoute, createJoinTokenRoutes, createMemberApiRoutes } from './http-routes.js';
 import { JoinService } from './join-service.js';
@@ -11,6 +11,7 @@ import { buildMembersReport, readMemberDirectory } from './member-directory.js';
 import { MembershipMonitor } from './membership-monitor.js';
 import { type RejoiningRouter, RejoinService } from './rejoin-service.js';
 import { RemovalAndRotationService } from './removal-and-rotation-service.js';
+import { isUnderlayLinkUp } from './underlay-link.js';
 
 export { createAuthority } from './member-directory.js';
 export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.js';

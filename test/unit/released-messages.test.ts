@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { decodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
-import { decodeNetworkRecord } from '../../features/docker/network-directory.js';
+import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';

@@ -10,7 +10,7 @@ import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
-import { decodeNetworkRecord } from '../../features/docker/network-directory.js';
+import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
@@ -145,7 +145,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   dockerNetworks: [
-    'features/docker/network-directory.ts',
+    'features/docker/network-entry.ts',
     (s) => {
       // The address and the number of names are valid UTF-8, like the strings around them.
       const rest = `\x0a\x30\x00\x01${withLength(s('c0ffee'))}\x01${withLength(s('db'))}`;

@@ -398,7 +398,7 @@ const describeLostSettings = (id: string): Problem =>
 
 /**
  * Skips pods, which have no names, and ports without an alias, which Weave Net 2 attached. The
- * Docker plugin reports its own ports (features/docker/container-network-configurator.ts).
+ * Docker plugin reports its own ports (features/docker/endpoint-monitor.ts).
  */
 function hasLostSettings({ port, spec }: StoredWorkload): boolean {
   if (spec !== null || !port?.startsWith(WORKLOAD_VETH_NAME_PREFIX)) return false;

@@ -15,34 +15,21 @@
  * addresses.
  */
 import { hashForNftName } from '../../../host/filter/filter-rule.js';
-import type {
-  NftChainSpec,
-  NftChains,
-  NftTableSpec,
-} from '../../../host/firewall/nft-table-spec.js';
-import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
+import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   OVERLAY_INTERFACE_GROUP,
 } from '../../../host/linux/interface-names.js';
 import {
   DOCKER_NFT_TABLE,
-  DOCKER_PORT_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
 import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
-import {
-  type Cidr,
-  cidrContains,
-  formatCidr,
-  type Ip,
-  ipBytes,
-  ipFromBytes,
-  networkOf,
-} from '../../../lib/core/ip.js';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../../lib/core/mac.js';
 import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { NetworkKind, SubnetClaim } from '../network-directory.js';
+import type { SubnetClaim } from '../network-directory.js';
+import type { NetworkKind } from '../network-entry.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
 
 const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
@@ -55,10 +42,6 @@ export const ISOLATION_TABLES = [
 const MAC_PREFIXES = { open: 0x0e77, automatic: 0x0e78, explicit: 0x0e79 };
 const EXPLICIT_MACS = '0e:79:00:00:00:00-0e:79:ff:ff:ff:ff';
 const AUTOMATIC: NetworkIdentity = { kind: 'automatic', network: null };
-export const BINDING_TABLES = [
-  { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
-  { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
-] as const;
 
 interface NetworkIdentity {
   readonly kind: NetworkKind;
@@ -284,155 +267,5 @@ export function buildHostAccessTable(access: HostAccess | null): NftTableSpec {
   };
 }
 
-// The remaining tables bind containers' bridge ports to their MAC and IP addresses.
-// A container has a port on Weave's bridge for each network, and usually one on `docker_gwbridge`,
-// which the containers of all networks share.
-//
-// Docker adds that port without calling the plugin, and not every kernel can match a port's bridge.
-// So three rules silence a port that the router has not seen yet: the host accepts only known MAC
-// addresses from that bridge, only its own port may use a bound MAC address, and an unbound port
-// cannot send ARP from the bridge's subnet.
-
-export interface PortAddresses {
-  readonly mac: Mac;
-  readonly ipv4: Ip;
-  readonly ipv6: Ip | null;
-}
-
-/** The addresses of bridge ports, by port name. */
-type PortBindings = ReadonlyMap<string, PortAddresses>;
-
-export interface GatewayBridge {
-  readonly name: string;
-  /** The host's IPv4 address, or null until Docker has created the bridge. */
-  readonly address: Cidr | null;
-  /** The names of all its ports, including unbound ones. */
-  readonly ports: readonly string[];
-  readonly bindings: PortBindings;
-  /** The addresses of containers that are there because of another driver, such as a swarm's. */
-  readonly foreign: readonly PortAddresses[];
-}
-
-const hook = (name: string, priority: number): string =>
+export const hook = (name: string, priority: number): string =>
   `type filter hook ${name} priority ${priority}; policy accept;`;
-
-/** Matches Docker's veths, named `veth` and seven hex digits. Ours start with `vethw`. */
-const matchDockerVeth = (key: string): string => `${key} != "vethw*" ${key} "veth*"`;
-
-/** @param endpoints The ports on Weave's bridge. */
-export function buildBindingTables(
-  endpoints: PortBindings,
-  gateway: GatewayBridge,
-): NftTableSpec[] {
-  return [buildBridgeTable(endpoints, gateway), buildHostTable(gateway)];
-}
-
-function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftTableSpec {
-  const { address, ports, bindings, foreign } = gateway;
-  const all = [...endpoints, ...bindings];
-  const subnets = address === null ? [] : [formatCidr(networkOf(address))];
-  const chains: Record<string, NftChainSpec> = {
-    // This runs after port security, which counts floods, and before the bridge learns the source.
-    enter: {
-      hook: hook('prerouting', -246),
-      rules: [
-        `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
-        'iifname vmap @from-ports',
-        `${matchDockerVeth('iifname')} goto from-unbound`,
-      ],
-    },
-    'from-unbound': {
-      rules: [
-        'ether saddr @bound-macs drop',
-        // A receiver treats VLAN 0 as untagged, but Docker's rules don't look behind a tag.
-        'ether type { 0x8100, 0x88a8 } @ll,116,12 0 drop',
-        'arp saddr ether . arp saddr ip @foreign accept',
-        ...subnets.map((subnet) => `arp saddr ip ${subnet} drop`),
-      ],
-    },
-    between: {
-      hook: hook('forward', -246),
-      rules: ['iifname @gateway-ports drop', 'oifname @gateway-ports drop'],
-    },
-    // The bridge floods the host's frames if it has not learnt their destination.
-    'from-host': {
-      hook: hook('output', -246),
-      rules: [
-        'oifname . ether daddr @destinations accept',
-        `${matchDockerVeth('oifname')} ether daddr @bound-macs drop`,
-        'oifname @bound-ports ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 drop',
-      ],
-    },
-  };
-  for (const [port, addresses] of all)
-    chains[`from-${port}`] = { rules: buildPortRules(addresses) };
-  const set = (type: string, elements: string[]) => ({ declaration: `type ${type};`, elements });
-  const bound = [...bindings].map(([port, { mac }]) => ({
-    port: `"${port}"`,
-    mac: formatMac(mac),
-  }));
-  const sets = {
-    'from-ports': set(
-      'ifname : verdict',
-      all.map(([port]) => `"${port}" : goto from-${port}`),
-    ),
-    'gateway-ports': set(
-      'ifname',
-      ports.map((port) => `"${port}"`),
-    ),
-    'bound-ports': set(
-      'ifname',
-      bound.map(({ port }) => port),
-    ),
-    'bound-macs': set(
-      'ether_addr',
-      bound.map(({ mac }) => mac),
-    ),
-    destinations: set(
-      'ifname . ether_addr',
-      bound.map(({ port, mac }) => `${port} . ${mac}`),
-    ),
-    foreign: set(
-      'ether_addr . ipv4_addr',
-      foreign.map(({ mac, ipv4 }) => `${formatMac(mac)} . ${ipv4}`),
-    ),
-  };
-  return { ...BINDING_TABLES[0], sets, chains };
-}
-
-function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpec {
-  const elements = [...bindings.values(), ...foreign].map(({ mac }) => formatMac(mac));
-  const rules = [`iifname "${name}" ether saddr != @macs drop`];
-  return {
-    ...BINDING_TABLES[1],
-    sets: { macs: { declaration: 'type ether_addr;', elements } },
-    // This runs before conntrack reassembles fragments.
-    chains: { enter: { hook: hook('prerouting', -440), rules } },
-  };
-}
-
-function buildPortRules({ mac, ipv4, ipv6 }: PortAddresses): string[] {
-  return [
-    `ether saddr != ${formatMac(mac)} drop`,
-    `ether type ip ip saddr ${ipv4} accept`,
-    `ether type arp arp saddr ether ${formatMac(mac)} arp saddr ip { ${ipv4}, 0.0.0.0 } accept`,
-    ...(ipv6 === null ? [] : buildIpv6Rules([ipv6, ipFromBytes(deriveLinkLocalAddress(mac))])),
-    'drop',
-  ];
-}
-
-function buildIpv6Rules(addresses: readonly Ip[]): string[] {
-  const hasOtherTarget = addresses
-    .map((address) => `@th,64,128 != 0x${Buffer.from(ipBytes(address)).toString('hex')}`)
-    .join(' ');
-  return [
-    'ether type != ip6 drop',
-    `ip6 saddr != { ${addresses.join(', ')} } drop`,
-    'icmpv6 type { echo-request, echo-reply } accept',
-    // Fragments other than TCP (6), UDP (17) and pings could hide a neighbour advertisement.
-    'frag frag-off 0 frag nexthdr != { 6, 17 } drop',
-    'icmpv6 type { nd-router-advert, nd-redirect } drop',
-    `icmpv6 type nd-neighbor-advert ${hasOtherTarget} drop`,
-    'accept',
-  ];
-}

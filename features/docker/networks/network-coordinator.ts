@@ -24,13 +24,9 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, getNetworkKind, isOpen } from '../context.js';
 import type { DockerLease } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
-import {
-  explainConflict,
-  findConflicts,
-  findOverlapping,
-  NetworkDirectory,
-  type NetworkEntry,
-} from '../network-directory.js';
+import { explainConflict, findConflicts, findOverlapping } from '../network-conflicts.js';
+import { NetworkDirectory } from '../network-directory.js';
+import type { NetworkEntry } from '../network-entry.js';
 import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';

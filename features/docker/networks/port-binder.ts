@@ -34,7 +34,7 @@ import {
   buildBindingTables,
   type GatewayBridge,
   type PortAddresses,
-} from './isolation-rules.js';
+} from './port-binding-rules.js';
 
 interface GatewayEndpoint {
   readonly addresses: PortAddresses;

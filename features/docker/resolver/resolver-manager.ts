@@ -15,8 +15,9 @@ import type { DockerLease } from '../leases.js';
 import type { NetworkDirectory } from '../network-directory.js';
 import { CONTAINER_DNS_FAILED } from '../problems.js';
 import type { LeaseOwnerContainer } from '../state.js';
-import { ContainerResolver, DnsDiversion } from './container-resolver.js';
+import { ContainerResolver } from './container-resolver.js';
 import { ContainerZone, type JoinedNetwork } from './container-zone.js';
+import { DnsDiversion } from './dns-diversion.js';
 
 /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
 export interface Linger {

@@ -31,7 +31,6 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
 import type { Environment, NodeConfig } from '../options.js';
 import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../problems.js';
-import { detachAllPods, HostPortCheck } from './cni-cache.js';
 import { type CniDirectories, findCniDirectories } from './cni-directories.js';
 import { CniPluginDirectory } from './cni-plugin-directory.js';
 import {
@@ -42,7 +41,9 @@ import {
   hasOtherCniConfig,
   usesMultus,
 } from './cni-precedence.js';
+import { detachAllPods } from './detach-all-pods.js';
 import { HostCommandRunner } from './host-command-runner.js';
+import { HostPortCheck } from './host-port-check.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 /**

@@ -10,10 +10,7 @@ import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import {
-  DnsDiversion,
-  DOCKER_RESOLVER,
-} from '../../../features/docker/resolver/container-resolver.js';
+import { DnsDiversion, DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.js';
 import { parseIp } from '../../../lib/core/ip.js';
 import { openInetSocket } from '../../../lib/sys/inet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';

@@ -16,7 +16,7 @@ import type {
 } from '../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
 import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';

@@ -2,10 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import {
-  encodeNetworkEntries,
-  NetworkDirectory,
-} from '../../../features/docker/network-directory.js';
+import { NetworkDirectory } from '../../../features/docker/network-directory.js';
+import { encodeNetworkEntries } from '../../../features/docker/network-entry.js';
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../features/gateway/state.js';
 import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';

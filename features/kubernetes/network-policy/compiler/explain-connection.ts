@@ -4,14 +4,7 @@
  */
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
 import { getOrInsert } from '../../../../lib/core/caches.js';
-import {
-  type Cidr,
-  cidrContains,
-  formatCidr,
-  type Ip,
-  ipFamily,
-  parseCidr,
-} from '../../../../lib/core/ip.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.js';
 import {
   isSubjectToPolicies,
   namespacedName,
@@ -21,13 +14,8 @@ import {
 import type { ClusterState } from './cluster-state.js';
 import { NODE_SET_NAME_PREFIX } from './compile-policy.js';
 import { compileNodeRuleset } from './compiler.js';
-import {
-  type ClusterPolicyChain,
-  LINK_SCOPE_RANGES,
-  type NamedSet,
-  type OrderedRule,
-  type Ruleset,
-} from './ruleset.js';
+import { type Evaluation, type EvaluationStep, evaluateConnection } from './evaluate-connection.js';
+import { LINK_SCOPE_RANGES, type Ruleset } from './ruleset.js';
 
 export interface PolicyExplanation {
   /** Whether the connection is allowed, or null if that cannot be determined. */
@@ -166,90 +154,3 @@ export function podAt(cluster: ClusterState, address: Ip): Pod | null {
 
 export const describeEndpoint = (address: Ip, pod: Pod | null): string =>
   pod === null ? address : `${namespacedName(pod)} (${address})`;
-
-// Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
-// and explanations.
-
-/** A check that a connection can undergo. `toNode` is the egress check towards the pod's node. */
-type Checkpoint = Direction | 'toNode';
-
-/** A policy that was evaluated for a connection, with its first matching rule, if any. */
-type EvaluationStep =
-  | { readonly kind: 'policy'; readonly policy: string; readonly rule: Rule | undefined }
-  | {
-      readonly kind: 'cluster-policy';
-      readonly chain: ClusterPolicyChain;
-      readonly rule: OrderedRule | undefined;
-    };
-
-interface Evaluation {
-  readonly isAllowed: boolean;
-  readonly steps: readonly EvaluationStep[];
-}
-
-/** Evaluates the Admin, NetworkPolicy and Baseline tiers in order, until one of them decides. */
-export function evaluateConnection(
-  ruleset: Ruleset,
-  checkpoint: Checkpoint,
-  attempt: ConnectionAttempt,
-): Evaluation {
-  const subject = checkpoint === 'ingress' ? attempt.to : attempt.from;
-  const group = ruleset.chains.get(ruleset[checkpoint].get(subject) ?? '');
-  const steps: EvaluationStep[] = [];
-  if (group?.kind !== 'group') return { isAllowed: true, steps };
-  const matches = (rule: Rule): boolean => ruleMatches(ruleset, rule, group.direction, attempt);
-  const evaluateTier = (names: readonly string[]): RuleAction => {
-    for (const name of names) {
-      const chain = ruleset.chains.get(name);
-      if (chain?.kind !== 'cluster-policy') continue;
-      const rule = chain.rules.find(matches);
-      steps.push({ kind: 'cluster-policy', chain, rule });
-      if (rule !== undefined) return rule.action;
-    }
-    return 'Pass';
-  };
-  const action = evaluateTier(group.admin);
-  if (action !== 'Pass') return { isAllowed: action === 'Accept', steps };
-  if (group.policies.length === 0)
-    return { isAllowed: evaluateTier(group.baseline) !== 'Deny', steps };
-  let isAllowed = false;
-  for (const name of group.policies) {
-    const chain = ruleset.chains.get(name);
-    if (chain?.kind !== 'policy') continue;
-    const rule = chain.rules.find(matches);
-    steps.push({ kind: 'policy', policy: chain.policy, rule });
-    isAllowed ||= rule !== undefined;
-  }
-  return { isAllowed, steps };
-}
-
-function setContains(set: NamedSet | undefined, address: Ip): boolean {
-  if (set?.type !== 'range') return set?.elements.has(address) === true;
-  return [...set.elements].some((range) => cidrContains(parseCidr(range), address));
-}
-
-/** Reports whether a single rule matches a connection. */
-function ruleMatches(
-  ruleset: Ruleset,
-  rule: Rule,
-  direction: Direction,
-  attempt: ConnectionAttempt,
-): boolean {
-  const other = direction === 'ingress' ? attempt.from : attempt.to;
-  const { peer, ports, endpoints } = rule;
-  if (rule.family !== null && rule.family !== ipFamily(other)) return false;
-  const isIn = (set: string): boolean => setContains(ruleset.sets.get(set), other);
-  if (peer?.kind === 'set' && !isIn(peer.set)) return false;
-  if (peer?.kind === 'broadcast') return false;
-  if (peer?.kind === 'unknown-pod' && (!isIn(peer.ranges) || peer.known.some(isIn))) return false;
-  if (peer?.kind === 'block') {
-    if (!cidrContains(peer.cidr, other)) return false;
-    if (peer.except.some((except) => cidrContains(except, other))) return false;
-    if (peer.exceptSets?.some(isIn)) return false;
-    if (peer.within !== undefined && !isIn(peer.within)) return false;
-  }
-  if (rule.protocol !== null && rule.protocol !== attempt.protocol) return false;
-  if (ports?.every(([first, last]) => attempt.port < first || attempt.port > last)) return false;
-  const endpoint = `${attempt.to} . ${attempt.port}`;
-  return endpoints === null || ruleset.sets.get(endpoints)?.elements.has(endpoint) === true;
-}

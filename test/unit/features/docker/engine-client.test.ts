@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { DockerEngineClient } from '../../../../features/docker/engine-client.js';
 import { DockerNetworkManager } from '../../../../features/docker/network-manager.js';
-import { removeNetworks } from '../../../../features/docker/plugin-request-handler.js';
+import { removeNetworks } from '../../../../features/docker/remove-networks.js';
 import { testContext } from '../../../support/context.js';
 import { waitFor } from '../../../support/wait.js';
 

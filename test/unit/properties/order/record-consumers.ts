@@ -6,11 +6,9 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.js';
 import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
-import {
-  encodeNetworkEntries,
-  findConflicts,
-  NetworkDirectory,
-} from '../../../../features/docker/network-directory.js';
+import { findConflicts } from '../../../../features/docker/network-conflicts.js';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
+import { encodeNetworkEntries } from '../../../../features/docker/network-entry.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
 import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';

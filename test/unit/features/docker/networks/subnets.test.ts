@@ -2,14 +2,16 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  decodeNetworkRecord,
-  encodeNetworkEntries,
   explainConflict,
   findConflicts,
+} from '../../../../../features/docker/network-conflicts.js';
+import type { SubnetClaim } from '../../../../../features/docker/network-directory.js';
+import {
+  decodeNetworkRecord,
+  encodeNetworkEntries,
   type NetworkEntry,
   type NetworkKind,
-  type SubnetClaim,
-} from '../../../../../features/docker/network-directory.js';
+} from '../../../../../features/docker/network-entry.js';
 import {
   chooseSubnet,
   type SubnetChoiceInput,

@@ -9,7 +9,7 @@ import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes
 import { NETWORK_NAME } from '../../../../../../features/kubernetes/client/second-network-annotation.js';
 import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
 import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import {
   isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,

@@ -9,10 +9,8 @@ import {
   compileNodeRuleset,
   PolicyCompiler,
 } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import {
-  evaluateConnection,
-  explainConnection,
-} from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
 import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.js';
 import { parseIp } from '../../../../../../lib/core/ip.js';

@@ -1,0 +1,108 @@
+/**
+ * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
+ * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
+ */
+import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
+import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
+import type { DockerContext } from './context.js';
+import type { DockerLease } from './leases.js';
+import { COMPOSE_ALIAS_LOST } from './problems.js';
+import { getEndpointHostVethName, isEndpointPort } from './veth-manager.js';
+
+export class EndpointMonitor {
+  readonly #context: DockerContext;
+  /** The carrier changes of each bridge port when its multicast route was last restored. */
+  readonly #carrierChangesAtRestore = new Map<string, number | null>();
+  /** The containers that had no lease at startup, and have kept their interface since. */
+  #containersWithoutLease: readonly AttachedWorkload[] = [];
+  /** A cache of the bridge ports that have a lease. It is rebuilt on every miss. */
+  #leasedPorts = new Set<string>();
+
+  constructor(context: DockerContext) {
+    this.#context = context;
+    context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
+    context.env.health.watch(() => context.leases.list().flatMap(explainLostAlias));
+  }
+
+  /** Finds the containers without a lease. Call this before the plugin serves requests. */
+  async start(): Promise<void> {
+    const { host } = this.#context;
+    if (![...(await host.interfaceNames())].some((port) => this.#lacksLease(port))) return;
+    this.#containersWithoutLease = (await host.attachments()).filter(({ portName, target }) =>
+      this.hasLostLease(portName, target),
+    );
+  }
+
+  /** Call this every few seconds. */
+  async check(): Promise<void> {
+    await this.#forgetStoppedContainers();
+    await this.#restoreMulticastRoutes();
+  }
+
+  /** Returns whether a bridge port belongs to a container whose lease is missing. */
+  hasLostLease(port: string, workloadId: string): boolean {
+    // A port is attributed to its container only after it has had a lease.
+    return isContainerId(workloadId) && this.#lacksLease(port);
+  }
+
+  #lacksLease(port: string): boolean {
+    if (!isEndpointPort(port) || this.#leasedPorts.has(port)) return false;
+    this.#leasedPorts = new Set(
+      this.#context.leases.listEndpoints().map(({ id }) => getEndpointHostVethName(id)),
+    );
+    return !this.#leasedPorts.has(port);
+  }
+
+  async #forgetStoppedContainers(): Promise<void> {
+    if (this.#containersWithoutLease.length === 0) return;
+    const interfaces = await this.#context.host.interfaceNames();
+    this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
+      interfaces.has(portName),
+    );
+  }
+
+  async #restoreMulticastRoutes(): Promise<void> {
+    const { host, veths } = this.#context;
+    const ports = new Set(
+      this.#context.leases
+        .listEndpoints()
+        .flatMap(({ id, hasMulticastRoute }) =>
+          hasMulticastRoute ? getEndpointHostVethName(id) : [],
+        ),
+    );
+    for (const port of this.#carrierChangesAtRestore.keys())
+      if (!ports.has(port)) this.#carrierChangesAtRestore.delete(port);
+    for (const port of ports) {
+      const changes = readCarrierChanges(port);
+      if (!hasFlapped(changes) || this.#carrierChangesAtRestore.get(port) === changes) continue;
+      // Scan after reading the count, so that a link that comes up in between is seen next time.
+      const attachment = (await host.attachments()).find(({ portName }) => portName === port);
+      // Try once for each flap, so that one failing container cannot hold up the others.
+      this.#carrierChangesAtRestore.set(port, changes);
+      if (attachment?.isUp) veths.addMulticastRoute(attachment);
+    }
+  }
+}
+
+/** Compose reconnects containers without their aliases when a network's settings change. */
+function explainLostAlias({ container, endpoint }: DockerLease): Problem | [] {
+  if (!container || !endpoint?.lostAlias) return [];
+  return COMPOSE_ALIAS_LOST.create(
+    `Docker/${container.name}`,
+    `container ${container.name} was reconnected without its aliases, such as ${endpoint.lostAlias}`,
+    sh`in its project's directory, run 'docker compose up -d --no-deps --force-recreate ${endpoint.lostAlias}' with your usual -f and -p options`,
+  );
+}
+
+function explainLostLease({ target }: AttachedWorkload): Problem {
+  const id = target.slice(0, SHORT_CONTAINER_ID_LENGTH);
+  return WORKLOAD_SETTINGS_LOST.create(
+    `docker/${id}`,
+    `the networks and DNS names of container ${id} are missing from the router's saved state, so it may be blocked`,
+    sh`to register them again, run 'docker restart ${id}'`,
+  );
+}

@@ -1,0 +1,133 @@
+/**
+ * A host publishes its Docker networks and their containers in records. A record is a sequence of
+ * entries:
+ *
+ *   kind u8 ‖ subnet 4 ‖ prefix length u8 ‖ network ‖ address 4 ‖ container ID ‖
+ *   count u8 ‖ count × name
+ *
+ * Each string has an 8-bit length prefix. Source: docs/protocol.md 8.2.
+ */
+import {
+  ByteReader,
+  ByteWriter,
+  concatBytes,
+  decodeUtf8,
+  encodeUtf8,
+} from '../../lib/core/bytes.js';
+import { DecodeError } from '../../lib/core/errors.js';
+import { type Cidr, type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.js';
+import { toSafeWord } from '../../lib/core/untrusted-text.js';
+import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
+
+const NETWORK_KINDS = ['open', 'explicit', 'automatic'] as const;
+const MAX_TEXT_CHARS = 255;
+/** Maximum number of names per container. With more, its entry might not fit in a record. */
+const MAX_NAMES = 120;
+/** Maximum number of records per host. They hold 2,000 bytes for each port of a Linux bridge. */
+export const MAX_NETWORK_RECORDS = 64;
+const NO_ADDRESS = new Uint8Array(4);
+
+/**
+ * Where a network's subnet comes from. An `open` network has the default subnet, as `weave` does.
+ * The user chose an `explicit` subnet, and a router chose an `automatic` one.
+ */
+export type NetworkKind = (typeof NETWORK_KINDS)[number];
+
+export interface NetworkEntry {
+  /** The network's name in Docker, which identifies it on all hosts. */
+  readonly network: string;
+  readonly kind: NetworkKind;
+  readonly subnet: Cidr;
+  /** The container's address, or null if the entry only reserves the subnet. */
+  readonly address: Ip | null;
+  /** Empty until the engine has identified the container. */
+  readonly containerId: string;
+  /** The names by which the network's containers resolve it, in lower case. Its own comes first. */
+  readonly names: readonly string[];
+}
+
+/** Returns a name in the form in which every host sees it. */
+export const toPublishedName = (name: string): string => toSafeWord(name, MAX_TEXT_CHARS);
+
+/** Returns the contents of the records that hold the entries. */
+export function encodeNetworkEntries(entries: readonly NetworkEntry[]): Uint8Array[] {
+  const records: Uint8Array[][] = [];
+  let freeBytes = 0;
+  for (const bytes of entries.map(encodeEntry)) {
+    if (bytes.length > freeBytes) {
+      records.push([]);
+      freeBytes = MAX_RECORD_CONTENT_BYTES;
+    }
+    records.at(-1)?.push(bytes);
+    freeBytes -= bytes.length;
+  }
+  return records.slice(0, MAX_NETWORK_RECORDS).map((parts) => concatBytes(...parts));
+}
+
+function encodeEntry(entry: NetworkEntry): Uint8Array {
+  const { kind, subnet, address } = entry;
+  const writer = new ByteWriter();
+  const writeText = (text: string): void => {
+    const bytes = encodeUtf8(toPublishedName(text));
+    writer.u8(bytes.length).bytes(bytes);
+  };
+  writer.u8(NETWORK_KINDS.indexOf(kind)).bytes(ipBytes(subnet.address)).u8(subnet.prefixLength);
+  writeText(entry.network);
+  writer.bytes(address === null ? NO_ADDRESS : ipBytes(address));
+  writeText(entry.containerId);
+  const names = entry.names.slice(0, MAX_NAMES);
+  writer.u8(names.length);
+  for (const name of names) writeText(name);
+  return writer.finish();
+}
+
+interface NetworkRecord {
+  readonly entries: readonly NetworkEntry[];
+  /** Whether an entry has an unknown kind. Its subnet is closed, and its names are left out. */
+  readonly hasUnknownKind: boolean;
+  /** Whether the bytes after the last entry are unreadable. */
+  readonly hasUnreadableEnd: boolean;
+}
+
+/** Decodes as much as possible, because ignoring an entry would leave its subnet unprotected. */
+export function decodeNetworkRecord(content: Uint8Array): NetworkRecord {
+  const reader = new ByteReader(content);
+  const entries: NetworkEntry[] = [];
+  let hasUnknownKind = false;
+  try {
+    while (reader.remainingBytes > 0) {
+      const kind = NETWORK_KINDS[reader.u8()];
+      const entry = readEntry(reader, kind ?? 'explicit');
+      entries.push(kind === undefined ? withoutNames(entry) : entry);
+      hasUnknownKind ||= kind === undefined;
+    }
+  } catch (error) {
+    if (!(error instanceof DecodeError)) throw error;
+    return { entries, hasUnknownKind, hasUnreadableEnd: true };
+  }
+  return { entries, hasUnknownKind, hasUnreadableEnd: false };
+}
+
+/** Returns an entry that still closes its subnet, but that no name resolves to. */
+export const withoutNames = (entry: NetworkEntry): NetworkEntry => ({
+  ...entry,
+  containerId: '',
+  names: [],
+});
+
+function readEntry(reader: ByteReader, kind: NetworkKind): NetworkEntry {
+  const readText = (): string => toPublishedName(decodeUtf8(reader.bytes(reader.u8())));
+  const subnet = { address: ipFromBytes(reader.bytes(4)), prefixLength: reader.u8() };
+  if (subnet.prefixLength > 32)
+    throw new DecodeError('record-invalid', 'prefix length is above 32');
+  const network = readText();
+  const address = ipFromBytes(reader.bytes(4));
+  return {
+    network,
+    kind,
+    subnet: networkOf(subnet),
+    address: address === '0.0.0.0' ? null : address,
+    containerId: readText(),
+    names: Array.from({ length: reader.u8() }, readText),
+  };
+}

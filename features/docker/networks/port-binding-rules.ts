@@ -1,0 +1,170 @@
+/**
+ * Builds the nftables tables that bind containers' bridge ports to their MAC and IP addresses.
+ * A container has a port on Weave's bridge for each network, and usually one on `docker_gwbridge`,
+ * which the containers of all networks share.
+ *
+ * Docker adds that port without calling the plugin, and not every kernel can match a port's bridge.
+ * So three rules silence a port that the router has not seen yet: the host accepts only known MAC
+ * addresses from that bridge, only its own port may use a bound MAC address, and an unbound port
+ * cannot send ARP from the bridge's subnet.
+ */
+import type { NftChainSpec, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
+import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
+import { DOCKER_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
+import {
+  type Cidr,
+  formatCidr,
+  type Ip,
+  ipBytes,
+  ipFromBytes,
+  networkOf,
+} from '../../../lib/core/ip.js';
+import { formatMac, type Mac } from '../../../lib/core/mac.js';
+import { hook } from './isolation-rules.js';
+
+export const BINDING_TABLES = [
+  { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
+  { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
+] as const;
+
+export interface PortAddresses {
+  readonly mac: Mac;
+  readonly ipv4: Ip;
+  readonly ipv6: Ip | null;
+}
+
+/** The addresses of bridge ports, by port name. */
+type PortBindings = ReadonlyMap<string, PortAddresses>;
+
+export interface GatewayBridge {
+  readonly name: string;
+  /** The host's IPv4 address, or null until Docker has created the bridge. */
+  readonly address: Cidr | null;
+  /** The names of all its ports, including unbound ones. */
+  readonly ports: readonly string[];
+  readonly bindings: PortBindings;
+  /** The addresses of containers that are there because of another driver, such as a swarm's. */
+  readonly foreign: readonly PortAddresses[];
+}
+
+/** Matches Docker's veths, named `veth` and seven hex digits. Ours start with `vethw`. */
+const matchDockerVeth = (key: string): string => `${key} != "vethw*" ${key} "veth*"`;
+
+/** @param endpoints The ports on Weave's bridge. */
+export function buildBindingTables(
+  endpoints: PortBindings,
+  gateway: GatewayBridge,
+): NftTableSpec[] {
+  return [buildBridgeTable(endpoints, gateway), buildHostTable(gateway)];
+}
+
+function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftTableSpec {
+  const { address, ports, bindings, foreign } = gateway;
+  const all = [...endpoints, ...bindings];
+  const subnets = address === null ? [] : [formatCidr(networkOf(address))];
+  const chains: Record<string, NftChainSpec> = {
+    // This runs after port security, which counts floods, and before the bridge learns the source.
+    enter: {
+      hook: hook('prerouting', -246),
+      rules: [
+        `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
+        'iifname vmap @from-ports',
+        `${matchDockerVeth('iifname')} goto from-unbound`,
+      ],
+    },
+    'from-unbound': {
+      rules: [
+        'ether saddr @bound-macs drop',
+        // A receiver treats VLAN 0 as untagged, but Docker's rules don't look behind a tag.
+        'ether type { 0x8100, 0x88a8 } @ll,116,12 0 drop',
+        'arp saddr ether . arp saddr ip @foreign accept',
+        ...subnets.map((subnet) => `arp saddr ip ${subnet} drop`),
+      ],
+    },
+    between: {
+      hook: hook('forward', -246),
+      rules: ['iifname @gateway-ports drop', 'oifname @gateway-ports drop'],
+    },
+    // The bridge floods the host's frames if it has not learnt their destination.
+    'from-host': {
+      hook: hook('output', -246),
+      rules: [
+        'oifname . ether daddr @destinations accept',
+        `${matchDockerVeth('oifname')} ether daddr @bound-macs drop`,
+        'oifname @bound-ports ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 drop',
+      ],
+    },
+  };
+  for (const [port, addresses] of all)
+    chains[`from-${port}`] = { rules: buildPortRules(addresses) };
+  const set = (type: string, elements: string[]) => ({ declaration: `type ${type};`, elements });
+  const bound = [...bindings].map(([port, { mac }]) => ({
+    port: `"${port}"`,
+    mac: formatMac(mac),
+  }));
+  const sets = {
+    'from-ports': set(
+      'ifname : verdict',
+      all.map(([port]) => `"${port}" : goto from-${port}`),
+    ),
+    'gateway-ports': set(
+      'ifname',
+      ports.map((port) => `"${port}"`),
+    ),
+    'bound-ports': set(
+      'ifname',
+      bound.map(({ port }) => port),
+    ),
+    'bound-macs': set(
+      'ether_addr',
+      bound.map(({ mac }) => mac),
+    ),
+    destinations: set(
+      'ifname . ether_addr',
+      bound.map(({ port, mac }) => `${port} . ${mac}`),
+    ),
+    foreign: set(
+      'ether_addr . ipv4_addr',
+      foreign.map(({ mac, ipv4 }) => `${formatMac(mac)} . ${ipv4}`),
+    ),
+  };
+  return { ...BINDING_TABLES[0], sets, chains };
+}
+
+function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpec {
+  const elements = [...bindings.values(), ...foreign].map(({ mac }) => formatMac(mac));
+  const rules = [`iifname "${name}" ether saddr != @macs drop`];
+  return {
+    ...BINDING_TABLES[1],
+    sets: { macs: { declaration: 'type ether_addr;', elements } },
+    // This runs before conntrack reassembles fragments.
+    chains: { enter: { hook: hook('prerouting', -440), rules } },
+  };
+}
+
+function buildPortRules({ mac, ipv4, ipv6 }: PortAddresses): string[] {
+  return [
+    `ether saddr != ${formatMac(mac)} drop`,
+    `ether type ip ip saddr ${ipv4} accept`,
+    `ether type arp arp saddr ether ${formatMac(mac)} arp saddr ip { ${ipv4}, 0.0.0.0 } accept`,
+    ...(ipv6 === null ? [] : buildIpv6Rules([ipv6, ipFromBytes(deriveLinkLocalAddress(mac))])),
+    'drop',
+  ];
+}
+
+function buildIpv6Rules(addresses: readonly Ip[]): string[] {
+  const hasOtherTarget = addresses
+    .map((address) => `@th,64,128 != 0x${Buffer.from(ipBytes(address)).toString('hex')}`)
+    .join(' ');
+  return [
+    'ether type != ip6 drop',
+    `ip6 saddr != { ${addresses.join(', ')} } drop`,
+    'icmpv6 type { echo-request, echo-reply } accept',
+    // Fragments other than TCP (6), UDP (17) and pings could hide a neighbour advertisement.
+    'frag frag-off 0 frag nexthdr != { 6, 17 } drop',
+    'icmpv6 type { nd-router-advert, nd-redirect } drop',
+    `icmpv6 type nd-neighbor-advert ${hasOtherTarget} drop`,
+    'accept',
+  ];
+}
