@@ -22,9 +22,9 @@ import { disableCoreDumps } from '../lib/sys/core-dumps.js';
 import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
-import { readLocalFile } from './options/load-password.js';
+import { describeOptions } from './options/describe-options.js';
+import { readLocalFile } from './options/read-local-file.js';
 import {
-  describeOptions,
   type LoadedConfig,
   parseStartupAction,
   type RouterConfig,
@@ -34,14 +34,13 @@ import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
 import { ConfigReloader } from './process/config-reloader.js';
-import {
-  createLogger,
-  isStandardErrorStalled,
-  writeToStandardError,
-} from './process/create-logger.js';
-import { describeStartFailure, ExitReasonRecorder } from './process/exit-reason-recorder.js';
+import { createLogger } from './process/create-logger.js';
+import { describeStartFailure } from './process/describe-start-failure.js';
+import { ExitReasonRecorder } from './process/exit-reason-recorder.js';
+import { applyMemorySettings } from './process/memory-settings.js';
 import { handleSignals } from './process/signals.js';
-import { applyMemorySettings, raiseControlThreadPriority } from './process/tuning.js';
+import { isStandardErrorStalled, writeToStandardError } from './process/standard-error.js';
+import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
 import { createInstallationFeature, isRunByService } from './upgrade/installation-feature.js';

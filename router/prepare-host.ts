@@ -20,16 +20,10 @@ import {
   shouldReuseStoredPeers,
 } from './peers/mesh-settings.js';
 import { readSystemIds } from './peers/system-ids.js';
-import {
-  findDamagedStateFiles,
-  formatResetCommand,
-  recordDeletedState,
-} from './state/check-state-files.js';
-import {
-  checkLegacyDatabase,
-  findLegacyDatabase,
-  importLegacyDatabase,
-} from './state/legacy/import-database.js';
+import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
+import { formatResetCommand } from './state/format-reset-command.js';
+import { checkLegacyDatabase } from './state/legacy/check-database-after-import.js';
+import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
 import type { RouterTakeOver, TakeOverChecks } from './upgrade/take-over.js';
 
 const RETRY_MS = 5_000;

@@ -10,9 +10,6 @@ import type { Env } from '../lib/core/env.js';
 import { errorText, WeaveError } from '../lib/core/errors.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
 import { Scope } from '../lib/core/scope.js';
-import { hasAesGcmInstructions } from '../lib/sys/crypto/cpu-features.js';
-import { loadAndTestAegisBackend } from '../lib/sys/crypto/load-aead.js';
-import { CHACHA, type Cipher } from '../mesh/peer/negotiate-cipher.js';
 import type { RouterContext } from './context.js';
 import type { LoadedConfig, RouterConfig } from './options/router-config.js';
 import {
@@ -21,8 +18,9 @@ import {
   type IdentityChange,
   replacePeerIdentity,
 } from './peers/change-identity.js';
+import { rankSupportedCiphers } from './process/supported-ciphers.js';
 import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.js';
-import { formatResetCommand } from './state/check-state-files.js';
+import { formatResetCommand } from './state/format-reset-command.js';
 import { StateStore } from './state/state-store.js';
 import { Linger } from './upgrade/lingering-router.js';
 
@@ -259,26 +257,4 @@ export class Router extends EventEmitter<RouterEvents> {
       discardHostKey(config.dbPrefix);
     }
   }
-}
-
-// Determines which of the configured ciphers this host supports, and which it prefers.
-
-/**
- * Returns the configured ciphers that this host can use, in order of preference. Only AEGIS-256 can
- * be unavailable, because it needs a native library and AES instructions. Without AES instructions,
- * ChaCha20-Poly1305 comes first.
- * @throws {WeaveError} If none of the ciphers can be used.
- */
-export function rankSupportedCiphers(
-  configuredCiphers: readonly Cipher[],
-  hasAegis = loadAndTestAegisBackend() !== null,
-  hasFastAes = hasAesGcmInstructions(),
-): readonly Cipher[] {
-  const usable = configuredCiphers.filter((cipher) => cipher !== 'aegis-256' || hasAegis);
-  if (!hasFastAes) usable.sort((a, b) => Number(b === CHACHA) - Number(a === CHACHA));
-  if (usable.length > 0) return usable;
-  throw new WeaveError(
-    'cipher-unusable',
-    'the aegis-256 cipher is unavailable: it needs a CPU with AES instructions and a native library that ships with the weave-net package and container image; add aes-256-gcm or chacha20-poly1305 to --cipher',
-  );
 }

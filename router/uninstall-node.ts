@@ -8,7 +8,8 @@ import { uninstallNode } from '../features/kubernetes/index.js';
 import { systemClock } from '../lib/core/clock.js';
 import { errorFields } from '../lib/core/errors.js';
 import { parseStartupAction } from './options/router-config.js';
-import { createLogger, writeToStandardError } from './process/create-logger.js';
+import { createLogger } from './process/create-logger.js';
+import { writeToStandardError } from './process/standard-error.js';
 
 const log = createLogger(
   { level: 'info', format: 'text' },

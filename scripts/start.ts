@@ -29,7 +29,7 @@ import { ApiResponseError } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { joinHostPort } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
-import { readLocalFile } from '../router/options/load-password.js';
+import { readLocalFile } from '../router/options/read-local-file.js';
 import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 

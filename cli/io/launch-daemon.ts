@@ -354,7 +354,7 @@ export function checkPathsAccessibleToService(options: readonly string[]): void 
 
 /**
  * Matches the trailing comment that marks a config file line as written by `weave launch`. The
- * comment is added in router/options/option-sources.ts.
+ * comment is added in router/options/save-settings.ts.
  */
 const MARK = /# set by weave launch$/;
 

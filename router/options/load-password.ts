@@ -12,10 +12,9 @@
  * WEAVE_PASSWORD is deleted from `process.env` so that child processes do not inherit it.
  */
 
-import { closeSync, fstatSync, lstatSync, openSync, readFileSync, statSync } from 'node:fs';
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
-import { ConfigError, errorCode } from '../../lib/core/errors.js';
+import { ConfigError } from '../../lib/core/errors.js';
 
 export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
@@ -26,7 +25,7 @@ export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
 const MAX_PASSWORD_BYTES = 10 * 1024;
 
 /** The contents and permission bits of a file, or the reason why it cannot be read. */
-type FileReadResult =
+export type FileReadResult =
   | { readonly ok: true; readonly text: string; readonly mode: number }
   | { readonly ok: false; readonly isMissing: boolean; readonly text: string };
 export type FileReader = (path: string) => FileReadResult;
@@ -144,105 +143,4 @@ export function redactArguments(argv: readonly string[]): string[] {
       return `${argument.slice(0, argument.indexOf('='))}=<redacted>`;
     return i > 0 && /^--?(password|token)$/.test(argv[i - 1] as string) ? '<redacted>' : argument;
   });
-}
-
-// Makes a rough, conservative estimate of a password's entropy, without using a dictionary.
-// Consecutive letters are assumed to form a word, and consecutive digits a date or number, so such
-// sequences add little entropy. The passwords that the router generates are rated as strong.
-
-/**
- * The minimum entropy of a strong password, in bits. Weaker passwords can be guessed offline: a
- * rented cluster can make 2^64 guesses in weeks.
- */
-const STRONG_BITS = 64;
-/**
- * A sequence of at least this many consecutive letters or digits is assumed to be a word or a date,
- * and is credited with only WORD_BITS of entropy per character.
- */
-const WORD_LENGTH = 4;
-const WORD_BITS = 2;
-const LETTER_BITS = 4.7;
-const DIGIT_BITS = 3.3;
-const SYMBOL_BITS = 5;
-/** The entropy, in bits, that is credited for a word separator such as a space or a hyphen. */
-const SEPARATOR_BITS = 1;
-/**
- * The entropy estimate is capped at this many bits times the number of distinct characters in the
- * password. The cap stops a long password such as `a1a1a1…` from being rated as strong.
- */
-const BITS_PER_DISTINCT_CHARACTER = 6;
-
-export function isWeakPassword(password: string): boolean {
-  return estimateBits(password) < STRONG_BITS;
-}
-
-/** Returns a conservative estimate of the entropy in bits. */
-function estimateBits(password: string): number {
-  let bits = 0;
-  for (const [run] of password.matchAll(/[a-z]+|[A-Z]+|[0-9]+|[^a-zA-Z0-9]/g)) {
-    bits += run.length * (run.length < WORD_LENGTH ? bitsPerCharacter(run) : WORD_BITS);
-  }
-  return Math.min(bits, new Set(password).size * BITS_PER_DISTINCT_CHARACTER);
-}
-
-function bitsPerCharacter(run: string): number {
-  if (/\d/.test(run)) return DIGIT_BITS;
-  if (/[a-zA-Z]/.test(run)) return LETTER_BITS;
-  return /[ ._-]/.test(run) ? SEPARATOR_BITS : SYMBOL_BITS;
-}
-
-// Reads the small files that the router needs at startup, such as the configuration and the
-// password.
-
-/** The maximum size of a configuration or password file. */
-const MAX_FILE_BYTES = 1024 * 1024;
-
-function isEmptyFile(path: string): boolean {
-  try {
-    const stat = statSync(path);
-    return stat.isFile() && stat.size === 0;
-  } catch {
-    return false;
-  }
-}
-
-/**
- * Reads a text file. Errors are returned, not thrown, so that the caller can report them with the
- * option's name.
- */
-export function readLocalFile(path: string): FileReadResult {
-  let fd: number | null = null;
-  try {
-    fd = openSync(path, 'r');
-    const stat = fstatSync(fd);
-    if (!stat.isFile() && !stat.isFIFO()) {
-      return { ok: false, isMissing: false, text: `${path} is not a regular file` };
-    }
-    if (stat.size > MAX_FILE_BYTES) {
-      return {
-        ok: false,
-        isMissing: false,
-        text: `${path} is larger than ${MAX_FILE_BYTES} bytes`,
-      };
-    }
-    return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
-  } catch (error) {
-    const code = errorCode(error);
-    // An unprivileged relay may not open a worker's password file, but can see that it is empty.
-    if (code === 'EACCES' && isEmptyFile(path)) return { ok: true, text: '', mode: 0o600 };
-    // Treat a dangling symlink as an error rather than as a missing file. The symlink may point to
-    // a secret that isn't mounted yet.
-    if (code === 'ENOENT' && lstatSync(path, { throwIfNoEntry: false }) !== undefined) {
-      return {
-        ok: false,
-        isMissing: false,
-        text: `${path} is a symlink to a file that does not exist`,
-      };
-    }
-    const isMissing = code === 'ENOENT' || code === 'ENOTDIR';
-    const text = isMissing ? `${path} does not exist` : `cannot read ${path} (${code})`;
-    return { ok: false, isMissing, text };
-  } finally {
-    if (fd !== null) closeSync(fd);
-  }
 }

@@ -4,7 +4,6 @@
  * object, so that the configuration is safe to log.
  */
 
-import { inspect } from 'node:util';
 import { buildDockerConfig } from '../../features/docker/options.js';
 import { buildNetworkPolicyConfig } from '../../features/kubernetes/network-policy/options.js';
 import {
@@ -36,17 +35,15 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
+import { checkLegacyVariables } from './legacy-env-variables.js';
+import { findListenerConflicts } from './listener-conflicts.js';
 import {
   type FileReader,
-  isWeakPassword,
   type PasswordSource,
   readPassword,
   SYSTEMD_CREDENTIAL_NAME,
 } from './load-password.js';
 import {
-  COMMAND_LINE_ONLY_OPTIONS,
-  checkLegacyVariables,
-  mergeSettingsIntoYaml,
   parseCommandLineSettings,
   parseConfigFileSettings,
   readEnvironmentSettings,
@@ -55,13 +52,14 @@ import {
 import {
   countAvailableLanes,
   dashesOf,
-  findListenerConflicts,
   type OptionName,
   optionGroups,
   optionSpecs,
   type RouterOptionValues,
   unsupportedOptions,
 } from './option-table.js';
+import { isWeakPassword } from './password-strength.js';
+import { mergeSettingsIntoYaml } from './save-settings.js';
 
 export type RouterConfig = ReturnType<typeof buildConfig>;
 
@@ -587,19 +585,3 @@ function helpText(): string {
     `${optionSpecs.config.default} accepts a list of peers and the same options, without the leading dashes.\n`
   );
 }
-
-// Describes the options in a form in which `weave launch` can compare two configurations.
-
-const IN_FULL = { depth: null, maxArrayLength: null, maxStringLength: null };
-
-/** Leaves out the options that only affect one start, and the source of the password. */
-const isLasting = (name: string): boolean =>
-  name === 'kubernetes' ||
-  !(name in COMMAND_LINE_ONLY_OPTIONS || name === 'resume' || name === 'password-file');
-
-export const describeOptions = (options: LoadedConfig['options']): Record<string, string> =>
-  Object.fromEntries(
-    Object.entries(options)
-      .filter(([name]) => isLasting(name))
-      .map(([name, value]) => [name, inspect(value, IN_FULL)]),
-  );

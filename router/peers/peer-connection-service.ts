@@ -4,7 +4,6 @@
  * and clock.
  */
 
-import { execFile } from 'node:child_process';
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostContext } from '../../host/context.js';
@@ -36,6 +35,7 @@ import {
 import { startPortMapping } from './nat-pmp-port-mapper.js';
 import { HostNetworkChangeWatcher } from './network-change-watcher.js';
 import { PeerHostnameResolver } from './peer-hostname-resolver.js';
+import { isPoweringOff } from './power-off.js';
 import { readMachineFingerprint } from './system-ids.js';
 
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
@@ -50,7 +50,6 @@ const RECORDS_WAIT_MS = 2000;
 const MAX_STARTUP_DELAY_MS = 500;
 const POLL_MS = 10;
 const IN_PROGRESS = new Set(['waiting', 'connecting', 'pending']);
-const SYSTEMCTL_TIMEOUT_MS = 2_000;
 
 export type PeersContext = RouterContext &
   HostContext & {
@@ -437,14 +436,4 @@ export async function waitForInitialConnections(
   while (mesh.status().connections.some(({ state }) => IN_PROGRESS.has(state))) {
     if (await isLate()) return;
   }
-}
-
-/** Returns whether systemd is powering this host off, as opposed to rebooting it. */
-export function isPoweringOff(): Promise<boolean> {
-  const args = ['list-jobs', '--no-legend', '--no-pager'];
-  return new Promise((resolve) => {
-    execFile('systemctl', args, { timeout: SYSTEMCTL_TIMEOUT_MS }, (_error, stdout) =>
-      resolve(/\s(poweroff|halt)\.target\s+start\s/.test(stdout)),
-    );
-  });
 }

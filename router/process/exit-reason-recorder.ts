@@ -7,11 +7,7 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { describeBindError } from '../../lib/core/listen-address.js';
-import type { RouterConfig } from '../options/router-config.js';
-import { formatResetCommand } from '../state/check-state-files.js';
 
 const KILLED = 'the process was killed or crashed, or the host lost power';
 /**
@@ -92,27 +88,4 @@ export class ExitReasonRecorder {
       work();
     } catch {}
   }
-}
-
-// Turns startup errors into messages for the user.
-
-/**
- * Returns the error message for a failed start, with a hint for common causes such as another
- * running router.
- */
-export function describeStartFailure(error: unknown, config: RouterConfig): string {
-  const isDenied = /\b(EACCES|EPERM)\b/.test(errorText(error));
-  if (isDenied && process.getuid?.() !== 0) return `${errorText(error)}; run weaver as root`;
-  if (config.host.length > 0 && /EADDRNOTAVAIL/i.test(`${errorCode(error)} ${errorText(error)}`)) {
-    return `--host ${config.host.join(',')}: ${describeBindError('EADDRNOTAVAIL')}; see 'ip -br address'`;
-  }
-  if (!(error instanceof WeaveError)) return errorText(error);
-  if (error.code === 'state-newer') {
-    return `${error.message}: install that version again, or run '${formatResetCommand(config.dbPrefix)}' to discard it`;
-  }
-  const inUse = ['tcp-eaddrinuse', 'udp-port-in-use'].includes(error.code);
-  if (!inUse) return error.message;
-  const where =
-    config.socketPath === null ? '' : ` ('weave status' connects to it at ${config.socketPath})`;
-  return `${error.message}; is another router running on this host?${where}`;
 }

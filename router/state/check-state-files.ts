@@ -16,8 +16,7 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { resolve } from 'node:path';
-import { DEFAULT_DB_PREFIX, StateFileName } from '../../lib/api/host-resource-names.js';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { listStateFiles } from '../../lib/api/io/state-files.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { renameToBackup } from '../../lib/core/io/backup-file.js';
@@ -131,18 +130,4 @@ function findProblem(path: string): string | null {
   } catch (error) {
     return errorText(error);
   }
-}
-
-// Builds the command that a router suggests when its stored state keeps it from starting.
-
-const RESET = 'weave reset --force';
-
-/**
- * Returns a shell command that discards the stored state. Without a running router, `weave reset`
- * does not know a prefix that was given on the router's command line, so the files are listed.
- */
-export function formatResetCommand(dbPrefix: string): string {
-  if (dbPrefix === DEFAULT_DB_PREFIX) return RESET;
-  const paths = listStateFiles(dbPrefix).map((path) => resolve(path));
-  return RESET + sh` && rm -rf ${paths}`;
 }

@@ -7,16 +7,7 @@
  * state.json is missing, so the next start repeats the import.
  */
 
-import { createHash } from 'node:crypto';
-import {
-  closeSync,
-  createReadStream,
-  existsSync,
-  fstatSync,
-  openSync,
-  readFileSync,
-  statSync,
-} from 'node:fs';
+import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
 import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
 import {
   cidrToRange,
@@ -24,18 +15,15 @@ import {
   formatRangeAsCidr,
   isSameRange,
 } from '../../../ipam/space/address-range.js';
-import { LEGACY_DATABASE_FILES, StateFileName } from '../../../lib/api/host-resource-names.js';
+import { LEGACY_DATABASE_FILES } from '../../../lib/api/host-resource-names.js';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { type Cidr, formatCidr } from '../../../lib/core/ip.js';
 import type { Logger } from '../../../lib/core/log.js';
 import { toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
 import type { Random } from '../../../lib/core/random.js';
-import { sh } from '../../../lib/core/shell.js';
 import { tryLock } from '../../../lib/sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
-import { LEGACY_DATABASE_NEWER } from '../../problems.js';
 import { StateStore } from '../state-store.js';
 import { type LegacyRouterState, readLegacyRouterState } from './decode-state.js';
 
@@ -161,46 +149,4 @@ function readState(path: string): LegacyRouterState | null {
   } finally {
     closeSync(file);
   }
-}
-
-// Detects that Weave Net 2 has run on this host since the migration. Its database is imported only
-// once, so this router knows nothing of the addresses that were allocated during a rollback.
-
-/** The stored digest of a database that was already newer when this router first saw it. */
-const NEVER_IMPORTED = 'never imported';
-
-/**
- * Returns a warning if the Weave Net 2 database has changed since the import. The first call saves
- * the database's digest, because modification times mean nothing once the state is written again.
- * @param maySave Whether this process holds the state lock.
- */
-export async function checkLegacyDatabase(
-  dbPrefix: string,
-  store: StateStore,
-  maySave: boolean,
-): Promise<Problem | null> {
-  const path = findLegacyDatabase(dbPrefix);
-  if (path === undefined) return null;
-  const hash = createHash('sha256');
-  try {
-    for await (const chunk of createReadStream(path)) hash.update(chunk);
-  } catch (error) {
-    const message = `cannot check the Weave Net 2 database for changes: ${errorText(error)}`;
-    return createSkippedCheck('migration', message);
-  }
-  const digest = hash.digest('hex');
-  let imported = store.state.legacyDatabaseDigest;
-  if (imported === null) {
-    const stateMs = statSync(store.path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity;
-    imported = statSync(path).mtimeMs > stateMs ? NEVER_IMPORTED : digest;
-    if (maySave) store.update({ legacyDatabaseDigest: imported });
-    await store.flush();
-  }
-  if (imported === digest) return null;
-  const files = [StateFileName.router, StateFileName.addresses, StateFileName.addressJournal];
-  return LEGACY_DATABASE_NEWER.create(
-    'migration',
-    `Weave Net 2 has changed ${path} since this router's state was created, so the addresses and peers that it added are unknown here`,
-    sh`to import it again, which discards this host's routes and other saved state, run 'weave stop && rm -f ${files.map((name) => dbPrefix + name)} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,
-  );
 }

@@ -16,7 +16,7 @@ import { SysError } from '../../../lib/core/errors.js';
 import { HealthTracker } from '../../../lib/core/health-tracker.js';
 import { TICK_MS } from '../../../lib/core/io/periodic-task.js';
 import { systemRandom } from '../../../lib/sys/random.js';
-import { readLocalFile } from '../../../router/options/load-password.js';
+import { readLocalFile } from '../../../router/options/read-local-file.js';
 import { parseStartupAction } from '../../../router/options/router-config.js';
 import { createLogger } from '../../../router/process/create-logger.js';
 import { Router } from '../../../router/router.js';

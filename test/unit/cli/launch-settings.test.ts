@@ -8,7 +8,7 @@ import {
   stripLaunchSettings,
 } from '../../../cli/io/launch-daemon.js';
 import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
-import { mergeSettingsIntoYaml } from '../../../router/options/option-sources.js';
+import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.js';
 import { projectRoot } from '../../support/vectors.js';
 
 const setting = (option: string, value: string) => ({ option, value, field: `--${option}` });

@@ -13,10 +13,10 @@ import { RequestError } from '../../../../lib/core/errors.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
-  ApiServer,
   createApiHandler,
   selectRoutesForListener,
-} from '../../../../router/http/server.js';
+} from '../../../../router/http/request-handler.js';
+import { ApiServer } from '../../../../router/http/server.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { type InjectedRequest, inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';

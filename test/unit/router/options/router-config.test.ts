@@ -9,8 +9,8 @@ import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/host-resource-names.j
 import { decodeUtf8 } from '../../../../lib/core/bytes.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
+import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
 import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
-import { LEGACY_VARIABLES } from '../../../../router/options/option-sources.js';
 import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.js';
 import {
   type LoadedConfig,

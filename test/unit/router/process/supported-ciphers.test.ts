@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { hasAesGcmInstructions, readCpuFeatures } from '../../../../lib/sys/crypto/cpu-features.js';
 import { CHACHA, CIPHERS, selectCommonCipher } from '../../../../mesh/peer/negotiate-cipher.js';
-import { rankSupportedCiphers } from '../../../../router/router.js';
+import { rankSupportedCiphers } from '../../../../router/process/supported-ciphers.js';
 
 test('an unavailable AEGIS cipher is skipped, or causes an error if it is the only configured cipher', () => {
   assert.deepEqual(rankSupportedCiphers(CIPHERS, true, true), CIPHERS);

@@ -8,8 +8,9 @@ import { test } from 'node:test';
 import { DEFAULT_DB_PREFIX, StateFileName } from '../../../../lib/api/host-resource-names.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { describeStartFailure } from '../../../../router/process/exit-reason-recorder.js';
-import { checkStateFiles, formatResetCommand } from '../../../../router/state/check-state-files.js';
+import { describeStartFailure } from '../../../../router/process/describe-start-failure.js';
+import { checkStateFiles } from '../../../../router/state/check-state-files.js';
+import { formatResetCommand } from '../../../../router/state/format-reset-command.js';
 
 test('the reset command deletes the state under any --db-prefix, and nothing else', (t) => {
   assert.equal(formatResetCommand(DEFAULT_DB_PREFIX), 'weave reset --force');

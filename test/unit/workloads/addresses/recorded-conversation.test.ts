@@ -12,7 +12,10 @@ import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../../lib/sys/random.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
-import { createApiHandler, selectRoutesForListener } from '../../../../router/http/server.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';

@@ -5,7 +5,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
-import { createApiHandler, selectRoutesForListener } from '../../../../router/http/server.js';
+import {
+  createApiHandler,
+  selectRoutesForListener,
+} from '../../../../router/http/request-handler.js';
 import { FakeNames } from '../../../support/fakes/names.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';

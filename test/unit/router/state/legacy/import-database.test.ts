@@ -9,8 +9,8 @@ import { type TestContext, test } from 'node:test';
 import { type Cidr, parseCidr } from '../../../../../lib/core/ip.js';
 import { type Logger, silentLogger } from '../../../../../lib/core/log.js';
 import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
+import { checkLegacyDatabase } from '../../../../../router/state/legacy/check-database-after-import.js';
 import {
-  checkLegacyDatabase,
   importLegacyDatabase,
   readStoredRange,
 } from '../../../../../router/state/legacy/import-database.js';

@@ -1,12 +1,10 @@
-/** Tunes the memory use and the scheduling priority of the router's process. */
+/**
+ * Tunes V8 and malloc for a small memory footprint. The router applies these settings to its own
+ * process, so they do not depend on how it was started. `npm run bench -- memory` measures them.
+ */
 import { setFlagsFromString } from 'node:v8';
 import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
-import type { Logger } from '../../lib/core/log.js';
-import { setAutogroupNice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
 import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process-memory.js';
-
-// Tunes V8 and malloc for a small memory footprint. The router applies these settings to its own
-// process, so they do not depend on how it was started. `npm run bench -- memory` measures them.
 
 /**
  * The V8 flags, which apply to all threads. V8 reads these flags during each garbage collection.
@@ -50,26 +48,4 @@ export function applyMemorySettings(): void {
   process.on('worker', (worker) => worker.once('online', setV8Flags));
   limitMallocArenas(MALLOC_ARENAS);
   new PeriodicTask(RELEASE_INTERVAL_MS, releaseFreeMallocPages);
-}
-
-// Raises two scheduling priorities: that of the router's main (control) thread, and that of the
-// whole router process relative to other processes. The main thread does little work, but it
-// handles heartbeats and API calls, so busy forwarding threads must not starve it. On a loaded
-// host, the higher priority also makes startup four times faster.
-
-/**
- * The nice value of the control thread. It gives that thread three times the scheduler weight of a
- * data plane thread.
- */
-const CONTROL_NICE = -15;
-const SESSION_NICE = -10;
-
-/**
- * Raises the scheduling priority of the control thread and of the router process. This has no
- * effect without CAP_SYS_NICE.
- */
-export function raiseControlThreadPriority(log: Logger): void {
-  for (const code of [setThreadNice(CONTROL_NICE), setAutogroupNice(SESSION_NICE)]) {
-    if (code !== null) log.debug('failed to raise the priority of the control thread', { code });
-  }
 }
