@@ -4,8 +4,8 @@
  * Node.js binary has to be substituted.
  */
 import { join } from 'node:path';
-import { fetchNode } from '../deploy/package/build-node-programs.js';
 import { type Architecture, NODE_RUNTIME } from '../deploy/package/executables.js';
+import { fetchNode } from '../deploy/package/fetch-npm-package.js';
 import { ownRouter, type RouterKind } from '../test/support/lab/host.js';
 
 /** The download cache, which `npm run package` also uses. */

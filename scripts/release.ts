@@ -14,9 +14,9 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
+import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
 import {
   buildReleaseManifest,
-  buildRepository,
   extractReleaseNotes,
   packHelmChart,
   RELEASE_PUBLIC_KEY_FILE,

@@ -9,9 +9,10 @@ import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { copyRuntimeFiles, fetchNode } from './build-node-programs.js';
+import { copyRuntimeFiles } from './build-node-programs.js';
 import { stripNativeCode } from './elf-files.js';
 import { writeCodeCaches } from './executables.js';
+import { fetchNode } from './fetch-npm-package.js';
 import { writeSbomAndLicences } from './sbom-and-licences.js';
 
 const root = fileURLToPath(new URL('../../..', import.meta.url));

@@ -6,25 +6,21 @@
  *   lib/              Node, `dist` and the packages that it needs
  */
 
-import { execFileSync } from 'node:child_process';
-import { createHash } from 'node:crypto';
 import {
   chmodSync,
   copyFileSync,
   cpSync,
-  existsSync,
   mkdirSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
-  renameSync,
   rmSync,
   writeFileSync,
 } from 'node:fs';
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
-import { type Architecture, NODE_PROGRAMS, NODE_RUNTIME, writeCodeCaches } from './executables.js';
+import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.js';
+import { fetchNode, fetchPackage } from './fetch-npm-package.js';
 import { readLockedPackages, runtimePackages, writeSbomAndLicences } from './sbom-and-licences.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
@@ -155,44 +151,4 @@ export function buildNodePrograms(
   stripNativeCode(lib, architecture);
   if (architecture === arch()) writeCodeCaches(join(lib, 'node'), join(lib, 'dist'));
   writeSbomAndLicences(root, directory, architecture, node);
-}
-
-// Downloads packages from the npm registry, and checks them against pinned hashes.
-
-/** Returns the directory of the pinned Node.js, which has `bin/node` and `LICENSE`. */
-export function fetchNode(architecture: Architecture, cache: string): string {
-  const { version, integrity } = NODE_RUNTIME;
-  return fetchPackage(`node-linux-${architecture}@${version}`, integrity[architecture], cache);
-}
-
-/**
- * Downloads and unpacks an npm package unless it is cached, and returns its directory.
- * @param name The package name and version, as `NAME@VERSION`.
- * @param integrity The archive's hash, as `sha512-BASE64` like in a lock file.
- * @param cache The download cache directory.
- * @throws {Error} If the download fails or has another hash.
- */
-export function fetchPackage(name: string, integrity: string, cache: string): string {
-  const directory = join(cache, `${name}-${integrity.slice(0, 20)}`.replaceAll('/', '+'));
-  const content = join(directory, 'package');
-  if (existsSync(content)) return content;
-  mkdirSync(cache, { recursive: true });
-  const tempDir = mkdtempSync(join(cache, 'fetch-'));
-  try {
-    const pack = ['pack', name, '--loglevel=error', '--pack-destination', tempDir];
-    const file = join(tempDir, execFileSync('npm', pack, { encoding: 'utf8' }).trim());
-    const found = `sha512-${createHash('sha512').update(readFileSync(file)).digest('base64')}`;
-    if (found !== integrity)
-      throw new Error(`${name} has the hash ${found}, not ${integrity}; check npm's registry`);
-    execFileSync('tar', ['-xzf', file, '-C', tempDir]);
-    rmSync(file);
-    renameSync(tempDir, directory);
-  } catch (error) {
-    // Ignore the error if the package is in the cache after all. This happens when a concurrent
-    // build has fetched the same package first.
-    if (!existsSync(content)) throw error;
-  } finally {
-    rmSync(tempDir, { recursive: true, force: true });
-  }
-  return content;
 }

@@ -136,8 +136,7 @@ export function writeSystemFiles(root: string, tree: string, zshCompletionsDir: 
   }
 }
 
-// Lists the user documentation, which the packages install.
-
+/** Lists the user documentation, which the packages install. */
 function listDocumentPaths(root: string): string[] {
   return readdirSync(join(root, 'docs'), { encoding: 'utf8', recursive: true })
     .filter((name) => name.endsWith('.md') && !/^(weave-net-2|development)\//.test(name))

@@ -10,8 +10,9 @@ import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { assemblePrograms, fetchNode } from './build-node-programs.js';
+import { assemblePrograms } from './build-node-programs.js';
 import { type Architecture, writeCodeCaches } from './executables.js';
+import { fetchNode } from './fetch-npm-package.js';
 import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.js';
 import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.js';
 

@@ -4,7 +4,8 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { buildRepository, RELEASE_PUBLIC_KEY_FILE } from '../../deploy/package/release-files.js';
+import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
+import { RELEASE_PUBLIC_KEY_FILE } from '../../deploy/package/release-files.js';
 import { runSync } from './shell.js';
 import { projectRoot } from './vectors.js';
 

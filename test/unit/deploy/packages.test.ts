@@ -10,10 +10,8 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import {
-  buildDebianPackage,
-  listDebianLibraryDependencies,
-} from '../../../deploy/package/debian-package.js';
+import { listDebianLibraryDependencies } from '../../../deploy/package/debian-dependencies.js';
+import { buildDebianPackage } from '../../../deploy/package/debian-package.js';
 import { buildRpmPackage } from '../../../deploy/package/rpm-package.js';
 import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/sbom-and-licences.js';
 import { requireTool } from '../../support/requirements.js';

@@ -20,10 +20,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parse as parseYaml } from 'yaml';
-import { fetchPackage } from '../../../deploy/package/build-node-programs.js';
+import { buildRepository } from '../../../deploy/package/apt-dnf-repository.js';
+import { fetchPackage } from '../../../deploy/package/fetch-npm-package.js';
 import { toPackageManagerVersion } from '../../../deploy/package/package-contents.js';
 import {
-  buildRepository,
   extractReleaseNotes,
   packHelmChart,
   toAssetName,

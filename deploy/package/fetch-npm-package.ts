@@ -1,0 +1,44 @@
+/** Downloads packages from the npm registry, and checks them against pinned hashes. */
+import { execFileSync } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { type Architecture, NODE_RUNTIME } from './executables.js';
+
+/** Returns the directory of the pinned Node.js, which has `bin/node` and `LICENSE`. */
+export function fetchNode(architecture: Architecture, cache: string): string {
+  const { version, integrity } = NODE_RUNTIME;
+  return fetchPackage(`node-linux-${architecture}@${version}`, integrity[architecture], cache);
+}
+
+/**
+ * Downloads and unpacks an npm package unless it is cached, and returns its directory.
+ * @param name The package name and version, as `NAME@VERSION`.
+ * @param integrity The archive's hash, as `sha512-BASE64` like in a lock file.
+ * @param cache The download cache directory.
+ * @throws {Error} If the download fails or has another hash.
+ */
+export function fetchPackage(name: string, integrity: string, cache: string): string {
+  const directory = join(cache, `${name}-${integrity.slice(0, 20)}`.replaceAll('/', '+'));
+  const content = join(directory, 'package');
+  if (existsSync(content)) return content;
+  mkdirSync(cache, { recursive: true });
+  const tempDir = mkdtempSync(join(cache, 'fetch-'));
+  try {
+    const pack = ['pack', name, '--loglevel=error', '--pack-destination', tempDir];
+    const file = join(tempDir, execFileSync('npm', pack, { encoding: 'utf8' }).trim());
+    const found = `sha512-${createHash('sha512').update(readFileSync(file)).digest('base64')}`;
+    if (found !== integrity)
+      throw new Error(`${name} has the hash ${found}, not ${integrity}; check npm's registry`);
+    execFileSync('tar', ['-xzf', file, '-C', tempDir]);
+    rmSync(file);
+    renameSync(tempDir, directory);
+  } catch (error) {
+    // Ignore the error if the package is in the cache after all. This happens when a concurrent
+    // build has fetched the same package first.
+    if (!existsSync(content)) throw error;
+  } finally {
+    rmSync(tempDir, { recursive: true, force: true });
+  }
+  return content;
+}
