@@ -94,7 +94,7 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
   const output = [
     ...untrackVxlan('daddr'),
     // A redirect would make workloads keep using a LAN's gateway after it fails.
-    ...(hasLanRoutes(host) ? [`icmp type redirect oifname "${bridge}" ${drop('redirect')}`] : []),
+    ...(hasLanRoutes(host) ? [`icmp type redirect oifname "${bridge}" ${drop('icmp-redirect')}`] : []),
   ];
   return {
     // A reassembled packet has the Ethernet header of its first fragment and the interface of the

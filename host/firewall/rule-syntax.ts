@@ -17,7 +17,7 @@ type DropReason =
   | 'forged'
   /** The packet has evaded the bridge's filters, or cannot be classified. */
   | 'unfiltered'
-  | 'redirect'
+  | 'icmp-redirect'
   | 'dns-flood';
 
 export const drop = (reason: DropReason): string => `counter name "${reason}" drop`;

@@ -16,7 +16,7 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
-import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge.js';
+import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge-netfilter.js';
 import { createHostDeps } from '${distRoot}/host/linux/host-deps.js';
 import { testEnv } from '${distRoot}/test/support/env.js';
 const say = (text) => console.log(text);

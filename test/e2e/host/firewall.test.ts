@@ -670,7 +670,7 @@ test('the mesh ports are closed to every Docker bridge on a host that has many o
   await rig.up();
   const rules = await rig.rules();
   const open = names.filter(
-    (name) => !rules.includes(`iifname "${name}" oifname != "${name}" goto peers`),
+    (name) => !rules.includes(`iifname "${name}" oifname != "${name}" goto to-mesh-port`),
   );
   assert.deepEqual(open, []);
 });
