@@ -30,7 +30,10 @@ export type DestinationZone =
   | 'host-address'
   /** A port that DNAT publishes on an address that the source may reach. */
   | 'published-port'
-  /** The TCP and UDP ports of this host's router, or of another host's. */
+  /**
+   * The TCP and UDP ports of this host's router, or of another host's. They are closed only to the
+   * bridges of Docker and Podman, because VMs on other host-only bridges may run routers.
+   */
   | 'mesh-port'
   /** A container's address on a host-only bridge, other than Docker's gateway bridge. */
   | 'container'
@@ -40,10 +43,14 @@ export type DestinationZone =
   | 'offered-lan'
   /** A LAN that another host offers. */
   | 'remote-lan'
+  /** Public addresses, including this host's own, but not the rest of its subnets. */
   | 'internet'
-  /** No row opens this zone or the following ones. */
+  /**
+   * 127.0.0.0/8, and the ports that are published there. The firewall closes it to the overlay and
+   * to the bridges of Docker and Podman. Other interfaces rely on `route_localnet` being off.
+   */
   | 'loopback'
-  /** A workload in another overlay subnet than the source. */
+  /** A workload in an overlay subnet that the source is not in, and that is not exposed. */
   | 'other-subnet'
   /** A container's address on `docker_gwbridge`. */
   | 'gateway-container';
@@ -79,6 +86,7 @@ export const REACHABILITY: Readonly<
     'mesh-port': true,
     overlay: true,
     'overlay-address': true,
+    'other-subnet': true,
     'remote-lan': true,
   },
   underlay: {
