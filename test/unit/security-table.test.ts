@@ -1,8 +1,9 @@
-/** Checks that docs/concepts/security-details.md covers every message and record type. */
+/** Checks the tables of the security documents against the code. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { REACHABILITY, type ZoneFeature } from '../../host/firewall/zones.js';
 import { CONTROL_TAG } from '../../mesh/control-message.js';
 import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.js';
 import { projectRoot } from '../support/vectors.js';
@@ -30,4 +31,28 @@ test('the threat model gives the role that each record type requires', () => {
     const authority = RECORD_AUTHORITY[name as keyof typeof HOST_RECORD_TYPE];
     assert.match(findRow(`type ${type}:`)?.[1] ?? '', senders[authority], name);
   }
+});
+
+test('the security guide shows the same table of zones as the firewall', () => {
+  const [[, ...sources] = [], ...lines] = readRows(
+    'docs/concepts/security.md',
+    'Who may reach what',
+  );
+  const toZone = (text: string) => text.replace(' |', '').toLowerCase().replaceAll(' ', '-');
+  const cells: Record<string, true | ZoneFeature> = {
+    yes: true,
+    'exit node': 'exit-node',
+    '`weave expose`': 'expose',
+    Kubernetes: 'kubernetes',
+  };
+  const readColumn = (column: number) =>
+    lines.flatMap(([name = '', ...row]) => {
+      const cell = row[column]?.replace(' |', '') ?? '';
+      return cell === 'no' ? [] : [[toZone(/[\w ]+/.exec(name)?.[0] ?? ''), cells[cell]]];
+    });
+  const shown = sources.map((name, column) => [
+    toZone(name),
+    Object.fromEntries(readColumn(column)),
+  ]);
+  assert.deepEqual(Object.fromEntries(shown), REACHABILITY);
 });

@@ -61,7 +61,7 @@ interface Target {
 
 const FAMILIES = [4, 6] as const;
 const DEADLINE_MS = 5000;
-/** How many denied packets a machine sends in a row. More could overflow a queue, and hide a leak. */
+/** How many denied packets are sent in a row. More could overflow a queue, and hide a leak. */
 const BATCH_SIZE = 100;
 
 const listSources = (net: ZoneNetwork): Record<SourceZone, NonEmpty<Machine>> => ({
@@ -197,7 +197,7 @@ class ZoneWalk {
     this.#network.receive();
   }
 
-  /** Returns the denied packets that have arrived, each with the first configuration in which it did. */
+  /** Returns the denied packets that have arrived, and the first configuration for each. */
   listLeaks({ posesAsReply }: { posesAsReply: boolean }): string[] {
     const leaks = new Map<string, string>();
     for (const { probe, result, configuration } of this.#sent) {

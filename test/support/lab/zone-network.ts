@@ -153,7 +153,10 @@ export async function createZoneNetwork(lab: Lab) {
   lab.ip(switchNetns, [
     'link set neighbour master br0',
     ...addAddresses(UPLINK, 254, 'br0'),
-    ...addRoutes(UPLINK, 1),
+    ...[PUBLIC_LAN, lanPrefixes(1), lanPrefixes(2)].flatMap(({ ipv4, ipv6 }) => [
+      `route add ${ipv4}0/24 via ${uplink.addresses[4]}`,
+      `route add ${ipv6}/64 via ${uplink.addresses[6]}`,
+    ]),
     ...Object.values(INTERNET).map((address) => `addr add ${address} dev lo`),
   ]);
   const onDocker0 = addBridge(h1, 'docker0', 1);
