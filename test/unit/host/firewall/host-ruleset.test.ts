@@ -1,14 +1,17 @@
 /** Tests the generated nftables ruleset for the host. */
 import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/link-roles.js';
+import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.js';
 import {
   DOCKER_BRIDGES,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
 } from '../../../../host/firewall/ruleset-input.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { requireTool } from '../../../support/requirements.js';
 
 const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({
@@ -204,6 +207,18 @@ const BUSY_HOST: Partial<HostRulesetInput> = {
     isExitNode: true,
   },
 };
+
+test('nft accepts the table, and its own listing of it', (t) => {
+  if (!requireTool(t, 'nft')) return;
+  if (spawnSync('unshare', ['-Urn', 'nft', 'add table t']).status !== 0)
+    return t.skip('needs user namespaces');
+  // A user namespace may not rewrite headers.
+  const script = renderTablesScript([buildTable(BUSY_HOST)]).replace(/tcp option .*/g, 'counter');
+  const command = 'echo "$1" | nft -f -; (echo flush ruleset; nft list ruleset) | nft -f -';
+  const argv = ['-Urn', 'sh', '-ec', command, 'sh', script];
+  const { status, stderr } = spawnSync('unshare', argv, { encoding: 'utf8' });
+  assert.equal(status, 0, stderr);
+});
 
 test('every drop has a named counter', () => {
   const drops = listRules(BUSY_HOST).match(/.*\bdrop\b.*/g) ?? [];
