@@ -297,7 +297,7 @@ export class HostFirewall {
       lans.offeredLans.length > 0 ||
       lans.isExitNode === true ||
       exposures.some(({ masquerade }) => masquerade);
-    const hasLocalBridge = links.some(
+    const localBridges = links.filter(
       ({ name, kind, index, addresses }) =>
         kind === 'bridge' &&
         name !== bridge &&
@@ -316,6 +316,7 @@ export class HostFirewall {
       containerBridges: [...new Set([...DOCKER_BRIDGES, ...existingBridges])].filter(
         (name) => name !== bridge,
       ),
+      localBridges,
       lanBridgeIndexes,
       exposures,
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
@@ -330,7 +331,9 @@ export class HostFirewall {
       // and to the external clients that `weave expose --without-masquerade` admits.
       usesConntrack:
         usesNat ||
-        this.#context.exposures.list().some(({ automatic }) => !automatic || hasLocalBridge),
+        this.#context.exposures
+          .list()
+          .some(({ automatic }) => !automatic || localBridges.length > 0),
       hasConntrackLabels: this.#hasConntrackLabels,
       canUntrackVxlan:
         this.#thirdPartyChains.isInputOpen && links.some(({ name }) => name === VXLAN_DEVICE_NAME),

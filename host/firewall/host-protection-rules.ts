@@ -5,6 +5,7 @@
 import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
 import { ipBytes, isIpv6 } from '../../lib/core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
+import { matchReply } from './isolation-rules.js';
 import type { NftChains } from './nft-table-spec.js';
 import { drop, hook, matchNetworks } from './rule-syntax.js';
 import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
@@ -42,7 +43,7 @@ export function buildMeshPortChains(host: HostRulesetInput): NftChains {
     'to-remote-mesh-port': {
       rules: [
         // A client that connects to a workload may happen to use a mesh port as its source port.
-        ...(host.usesNat ? ['ct direction reply return'] : []),
+        ...(host.usesNat ? [`${matchReply(host)} return`] : []),
         // An exit node that listens on a port such as 443 must still forward HTTPS to the Internet.
         ...(lans.isExitNode === true && meshPort !== DEFAULT_MESH_PORT
           ? [`${notToNeighbours}ip daddr != ${NON_PUBLIC_SET} return`]

@@ -5,7 +5,7 @@
  *
  *   before-defrag   -450   drops what no later chain could recognise
  *   after-defrag    -390   records which MAC addresses are members'
- *   after-dnat       200   checks the address on which a port is published
+ *   after-dnat       200   flags foreign sources, and checks the address on which a port is published
  *   input            110   ┐ apply the zones' rows
  *   forward          -10   ┘
  *
@@ -15,6 +15,7 @@
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.js';
+import { renderForeignSource } from './foreign-source-flags.js';
 import {
   buildMeshPortChains,
   buildTrustedSubnetChains,
@@ -26,12 +27,7 @@ import {
   buildSubnetChains,
   renderRoutedLanForgeryRules,
 } from './isolation-rules.js';
-import {
-  buildMemberChains,
-  MEMBER_MARK,
-  MEMBER_SETS,
-  renderForeignSource,
-} from './member-rules.js';
+import { buildMemberChains, MEMBER_MARK, MEMBER_SETS } from './member-rules.js';
 import {
   BRIDGED_PAIRS_SETS,
   buildNatChains,
@@ -53,12 +49,16 @@ export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
 
 export function buildHostTable(host: HostRulesetInput): NftTableSpec {
   const dnsPort = host.dnsRedirect?.port ?? host.dnsPort;
-  const optional = { ...buildSubnetChains(host), ...(host.usesNat && buildNatChains(host)) };
+  const optional = {
+    ...buildMemberChains(host),
+    ...buildSubnetChains(host),
+    ...(host.usesNat && buildNatChains(host)),
+  };
   const chains = {
     ...buildEarlyChains(host),
+    ...buildAfterDnatChain(host, 'overlay-after-dnat' in optional),
     ...buildInputChains(host, dnsPort),
     ...buildForwardChains(host, optional),
-    ...buildMemberChains(host),
     ...buildIsolationChains(host),
     ...buildMeshPortChains(host),
     ...buildTrustedSubnetChains(host),
@@ -94,7 +94,9 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
   const output = [
     ...untrackVxlan('daddr'),
     // A redirect would make workloads keep using a LAN's gateway after it fails.
-    ...(hasLanRoutes(host) ? [`icmp type redirect oifname "${bridge}" ${drop('icmp-redirect')}`] : []),
+    ...(hasLanRoutes(host)
+      ? [`icmp type redirect oifname "${bridge}" ${drop('icmp-redirect')}`]
+      : []),
   ];
   return {
     // A reassembled packet has the Ethernet header of its first fragment and the interface of the
@@ -126,6 +128,16 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
     },
     ...(output.length > 0 && { output: { hook: hook('output', -300), rules: output } }),
   };
+}
+
+/** With br_netfilter, this chain also sees bridged frames, which DNAT may divert to the host. */
+function buildAfterDnatChain(host: HostRulesetInput, checksOverlay: boolean): NftChains {
+  if (!checksOverlay && !(host.usesConntrack && host.localBridges.length > 0)) return {};
+  const rules = [
+    `iifname "${host.bridge}" ${checksOverlay ? 'goto overlay-after-dnat' : 'accept'}`,
+    `ct state new ${fromLocalBridge(host)} goto flag-container-source`,
+  ];
+  return { 'after-dnat': { hook: hook('prerouting', 200), rules } };
 }
 
 function buildInputChains(host: HostRulesetInput, dnsPort: number | null): NftChains {
@@ -165,7 +177,7 @@ function buildForwardChains(host: HostRulesetInput, optional: NftChains): NftCha
   const toGateway = `oifname "${DOCKER_GATEWAY_BRIDGE}" jump to-gateway-container`;
   const toMeshPorts = jumpForMeshPorts(host, 'to-remote-mesh-port');
   const keepPodSource = renderKeepPodSourceRules(host);
-  const { isSuspectReply } = renderForeignSource(host);
+  const { isSuspectReply } = renderForeignSource(host, 'overlay');
   return {
     // This runs before other programs' chains, which accept the packets that `local-transit` marks.
     forward: {

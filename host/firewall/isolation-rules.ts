@@ -10,6 +10,7 @@
  */
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import type { Cidr } from '../../lib/core/ip.js';
+import { renderForeignSource } from './foreign-source-flags.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import {
   drop,
@@ -66,6 +67,10 @@ const matchUnpublished = ({ usesConntrack }: HostRulesetInput): string =>
 const ifTracked = ({ usesConntrack }: HostRulesetInput, ...rules: string[]): string[] =>
   usesConntrack ? rules : [];
 
+/** Matches replies, unless a container has sent the request from an address that is not its own. */
+export const matchReply = (host: HostRulesetInput): string =>
+  renderForeignSource(host, 'container').isGenuineReply;
+
 /**
  * Returns the rules that drop a routed LAN's packets between overlay addresses. They must run
  * before conntrack, so that a forged packet cannot change the state of a connection.
@@ -94,8 +99,9 @@ export function buildIsolationChains(host: HostRulesetInput): NftChains {
     },
     'container-to-overlay': {
       rules: [
-        ...ifTracked(host, 'ct state established,related return'),
-        ...allow(host, 'container', { 'published-port': ifTracked(host, 'ct status dnat') }),
+        ...allow(host, 'container', {
+          'published-port': ifTracked(host, 'ct status dnat ct direction original'),
+        }),
         // The overlay and the remote LANs may use public addresses.
         ...[...subnets, ...matchNetworks('daddr', host.lans.remoteLans ?? [])].map(
           (match) => `${match} ${drop('outsider-denied')}`,
@@ -107,14 +113,25 @@ export function buildIsolationChains(host: HostRulesetInput): NftChains {
     'container-to-elsewhere': { rules: renderFromContainerRules(host) },
     // A container that can use a workload's address can forge a request, and then send "replies".
     'overlay-sources': { rules: dropOverlaySources(host) },
+    // Such a source is not dropped, because a container or VM may be a router.
+    'flag-container-source': {
+      rules: ifTracked(
+        host,
+        ...host.localBridges.flatMap(({ name, addresses }) =>
+          matchNetworks('saddr', addresses).map((from) => `iifname "${name}" ${from} return`),
+        ),
+        renderForeignSource(host, 'container').setFlag,
+      ),
+    },
     // Docker has a similar rule, but does not restore it after a firewall reload. A workload's
     // "reply" to a connection that is not masqueraded answers a request that it has forged.
     'to-gateway-container': {
       rules: ifTracked(
         host,
-        `iifname != "${host.bridge}" ct direction reply return`,
+        `iifname != "${host.bridge}" ${matchReply(host)} return`,
         `iifname != "${host.bridge}" ct state related return`,
-        'ct status dnat return comment "published-port"',
+        'ct status dnat ct direction original return comment "published-port"',
+        `ct status dnat ${matchReply(host)} return`,
         'ct direction reply ct status snat return',
         drop('gateway-container'),
       ),
@@ -141,12 +158,12 @@ function renderToOverlayRules(host: HostRulesetInput, subnets: readonly string[]
       (to) =>
         `${to} iifname ${formatContainerBridges(host)} ${matchUnpublished(host)}jump overlay-sources`,
     ),
-    ...ifTracked(host, 'ct direction reply return', 'ct state related return'),
+    ...ifTracked(host, `${matchReply(host)} return`, 'ct state related return'),
     ...allow(host, 'underlay', {
       'published-port': ifTracked(
         host,
-        `ct status dnat meta mark & ${REDIRECTED_DNS_MARK} == 0`,
-        'ct status dnat th dport != 53',
+        `ct status dnat ct direction original meta mark & ${REDIRECTED_DNS_MARK} == 0`,
+        'ct status dnat ct direction original th dport != 53',
       ),
     }),
     // Workloads that are not masqueraded reach other hosts' published ports over the underlay, so
@@ -173,7 +190,7 @@ function renderFromContainerRules(host: HostRulesetInput): string[] {
     // Containers of all networks share this bridge. Docker's own rule between them exempts replies,
     // which can be forged.
     `iifname ${gateway} oifname ${gateway} ${matchUnpublished(host)}${drop('gateway-container')}`,
-    ...ifTracked(host, 'ct direction reply return'),
+    ...ifTracked(host, `${matchReply(host)} return`),
     `iifname ${bridges} oifname ${bridges} ${matchUnpublished(host)}jump overlay-sources`,
     // Drop VXLAN packets from containers. Once masqueraded, they would look to other hosts as if
     // this host's router had sent them. Traffic between local bridges is exempt, because VMs on

@@ -11,8 +11,9 @@
  *   forward and input  Apply the member's rows of zones.ts to packets from recorded addresses.
  */
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { renderForeignSource } from './foreign-source-flags.js';
 import { dynamicSet, type NftChains } from './nft-table-spec.js';
-import { drop, hook, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule-syntax.js';
+import { drop, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule-syntax.js';
 import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import { allow, isAllowed } from './zones.js';
 
@@ -20,27 +21,6 @@ export const MEMBER_MARK = '0x574e5452';
 export const MEMBER_SETS = { members: dynamicSet('ether_addr', '2s') };
 /** The destinations that belong to the bridge itself, whichever subnets it has. */
 export const ON_LINK_NETWORKS = [MULTICAST_NETWORK, '255.255.255.255', 'ff00::/8', 'fe80::/10'];
-
-/** A bit number in the conntrack label. features/rules uses the next ones. */
-const FOREIGN_SOURCE_LABEL = 117;
-const FOREIGN_SOURCE_MARK = 0x80;
-
-/**
- * Returns expressions that flag a connection that began on the bridge with a source address from
- * elsewhere. An attacker can forge such a request in a victim's name, and then send "replies". The
- * flag is a conntrack label if possible, because `CONNMARK --save-mark` overwrites the whole mark.
- */
-export function renderForeignSource({ hasConntrackLabels }: HostRulesetInput) {
-  const [key, bit] = hasConntrackLabels
-    ? ['ct label', FOREIGN_SOURCE_LABEL]
-    : ['ct mark', FOREIGN_SOURCE_MARK];
-  return {
-    setFlag: hasConntrackLabels ? `ct label set ${bit}` : `ct mark set ct mark | ${bit}`,
-    isGenuineReply: `ct direction reply ${key} & ${bit} != ${bit}`,
-    // If a forged request is masqueraded, its "replies" go to an overlay address, unrecorded.
-    isSuspectReply: `ct status snat ct direction reply ${key} & ${bit} == ${bit}`,
-  };
-}
 
 /** Returns expressions for this host's overlay subnets and for the LANs that it offers. */
 export const matchServedZones = (field: 'saddr' | 'daddr', host: HostRulesetInput) => ({
@@ -56,7 +36,7 @@ const INTERNET = [`ip daddr != ${NON_PUBLIC_SET}`, 'ip6 daddr 2000::/3'];
 
 /** Returns the chains `record-member`, `member-to-elsewhere` and `overlay-to-address`. */
 export function buildMemberChains(host: HostRulesetInput): NftChains {
-  const { isGenuineReply } = renderForeignSource(host);
+  const { isGenuineReply } = renderForeignSource(host, 'overlay');
   // Even a public subnet does not count as the Internet if it is connected to this host.
   const attached = matchNetworks('daddr', host.lans.attachedNetworks ?? []);
   const denied = drop('member-denied');
@@ -92,7 +72,7 @@ export function buildMemberChains(host: HostRulesetInput): NftChains {
  */
 function buildHostAddressChains(host: HostRulesetInput): NftChains {
   if (isAllowed(host, 'member', 'host-address')) return { 'overlay-to-address': { rules: [] } };
-  const { setFlag, isGenuineReply, isSuspectReply } = renderForeignSource(host);
+  const { setFlag, isGenuineReply, isSuspectReply } = renderForeignSource(host, 'overlay');
   const { overlay, ...lans } = matchServedZones('daddr', host);
   const rules = [
     // Frames to other MAC addresses can reach the host too, but their senders are not recorded.
@@ -115,16 +95,13 @@ function buildHostAddressChains(host: HostRulesetInput): NftChains {
         ...rules,
       ],
     },
-    // With br_netfilter, this also sees bridged frames, which DNAT diverts to the host.
-    'after-dnat': {
-      hook: hook('prerouting', 200),
+    'overlay-after-dnat': {
       rules: [
-        `iifname != "${host.bridge}" accept`,
-        'ct state new jump flag-foreign-source',
+        'ct state new jump flag-overlay-source',
         'ct status dnat ct direction original goto overlay-to-published-port',
       ],
     },
-    'flag-foreign-source': { rules: [...servedSources.map((match) => `${match} return`), setFlag] },
+    'flag-overlay-source': { rules: [...servedSources.map((match) => `${match} return`), setFlag] },
     'overlay-to-published-port': {
       rules: rules.map((rule) => rule.replace(/ip6? daddr/g, 'ct original $&')),
     },

@@ -106,6 +106,8 @@ export interface HostRulesetInput {
   readonly bridgeAddresses: readonly Cidr[];
   /** The bridges of the Docker and Podman networks that currently exist, and `DOCKER_BRIDGES`. */
   readonly containerBridges: readonly string[];
+  /** The host-only bridges, such as `docker0`, that have an address. */
+  readonly localBridges: readonly { readonly name: string; readonly addresses: readonly Cidr[] }[];
   /** The interface indexes of the bridges that lead to a physical network. */
   readonly lanBridgeIndexes: readonly number[];
   /** Whether NAT is in use on the host, whether by the router or by another program. */

@@ -33,6 +33,7 @@ function buildTable(input: Partial<HostRulesetInput>) {
     exposures: [],
     otherAddresses: [],
     containerBridges: DOCKER_BRIDGES,
+    localBridges: [],
     lanBridgeIndexes: [],
     neighbours: [],
     unmasqueradedRanges: null,
