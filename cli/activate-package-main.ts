@@ -7,9 +7,9 @@ import { spawnSync } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
+import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { RouterClient } from '../lib/api/router-client.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { listCandidateApiAddresses } from '../lib/api/transport.js';
 import { readPackageVersion } from '../lib/core/io/package-file.js';
 
 /** Longer than the checks of a take-over can last; see router/upgrade/. */

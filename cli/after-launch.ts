@@ -1,15 +1,12 @@
-/** The checks and messages with which `weave launch` and `weave join` finish. */
+/** What `weave launch` and `weave join` wait for once the router has started. */
 
-import { FirewallProbeEndpoints } from '../lib/api/probe-endpoints.js';
-import { ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
+import { RouterUnreachableError } from '../lib/api/transport.js';
 import { areaOf } from '../lib/core/problem.js';
-import { sh } from '../lib/core/shell.js';
 import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
 import { isEstablished, listConnections } from '../lib/health/list-connections.js';
 import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
 import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
-import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.js';
 
 const POLL_MS = 200;
 
@@ -72,83 +69,5 @@ export async function waitForOverlayAddress({ router, host }: CommandContext): P
       throw new CliCommandError(text, EXIT_CODES.timeout);
     }
     await host.sleep(POLL_MS);
-  }
-}
-
-// Builds the message that `weave launch` and `weave join` print on success. It shows this host's
-// overlay address and suggests another host to ping.
-
-const TIMEOUT_MS = 10_000;
-/**
- * How long to wait for the DNS records of other hosts. They normally arrive as soon as the first
- * peer connection is established.
- */
-const OTHERS_TIMEOUT_MS = 3_000;
-
-/**
- * Waits until this host has an overlay address, and returns a message that tells the user the
- * address. Returns null if the host is not configured to get an address automatically.
- */
-export async function waitAndDescribeOverlayAddress({
-  router,
-  host,
-}: Pick<CommandContext, 'router' | 'host'>): Promise<string | null> {
-  const startedMs = host.nowMs();
-  for (;;) {
-    const { Router: mesh, WeaveNet: extras, DNS: dns } = await router.report();
-    const { address = null, isPending = false } = extras?.ownAddress ?? {};
-    if (address === null && !isPending) {
-      return extras?.ownAddress?.error?.replace(/^this/, 'This') ?? null;
-    }
-    const hosts = extras?.hosts ?? [];
-    const localHost = hosts.find(({ peer }) => peer === mesh.Name);
-    const other = hosts.find((entry) => entry !== localHost);
-    const waitedMs = host.nowMs() - startedMs;
-    const isAlone = (mesh.Connections ?? []).every(({ State }) => State !== 'established');
-    const knowsOthers = other !== undefined || isAlone || waitedMs > OTHERS_TIMEOUT_MS;
-    const isOver = waitedMs > TIMEOUT_MS;
-    if (address !== null && (localHost !== undefined || dns == null) && knowsOthers) {
-      const name = localHost === undefined ? '' : `, ${dnsName(localHost)}`;
-      const text = `This host is ${address}${name}.`;
-      if (other === undefined) return text;
-      // Suggest pinging the other host by name only if the name resolves on this host. Otherwise
-      // fall back to its IP address.
-      if ((await host.resolveIpv4(dnsName(other))) === other.address) {
-        return `${text} Try: ${sh`ping ${dnsName(other)}`}`;
-      }
-      if (isOver) {
-        return `${text} The names of other hosts do not resolve to their overlay addresses here. Try: ${sh`ping ${other.address}`}`;
-      }
-    }
-    if (isOver) {
-      return address === null
-        ? "This host has no overlay address yet; 'weave status' will show it once it is assigned."
-        : `This host is ${address}.`;
-    }
-    await host.sleep(POLL_MS);
-  }
-}
-
-const dnsName = ({ hostname: name }: { readonly hostname: string }): string =>
-  name.replace(/\.$/, '');
-
-// Warns the user who is about to add hosts if this host's firewall would turn them away.
-
-/** @param port The port on which the router accepts other hosts. */
-export async function warnIfUnjoinable(
-  port: number,
-  { router, host, printNote }: CommandContext,
-): Promise<void> {
-  const probes = buildJoinProbes(port, host.inspector.underlayCidr());
-  if (probes.length === 0) return;
-  try {
-    const packets = probes.map(({ packet }) => packet);
-    const { verdicts } = await router.call(FirewallProbeEndpoints.probe, { packets });
-    for (const problem of diagnoseFirewallDrops(probes, verdicts, host.inspector)) {
-      printNote(formatProblemLines(problem, 'Warning').join('\n'));
-    }
-  } catch (error) {
-    // The kernel cannot trace packets, which `weave doctor` reports.
-    if (!(error instanceof ApiResponseError)) throw error;
   }
 }

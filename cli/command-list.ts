@@ -1,12 +1,15 @@
 /** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
 import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { allow } from './commands/allow.js';
-import { attach, detach, expose, hide, setup } from './commands/attach.js';
+import { attach, detach } from './commands/attach.js';
 import { bugreport } from './commands/bugreport.js';
 import { compose } from './commands/compose.js';
 import { connect, forget } from './commands/connect.js';
 import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.js';
+import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.js';
 import { doctor } from './commands/doctor.js';
+import { events } from './commands/events.js';
+import { expose, hide } from './commands/expose.js';
 import { ipam, prime, rmpeer } from './commands/ipam.js';
 import { join, joinToken } from './commands/join.js';
 import { launch } from './commands/launch.js';
@@ -14,12 +17,14 @@ import { password, remove, rename } from './commands/members.js';
 import { npc } from './commands/npc.js';
 import { ping } from './commands/ping.js';
 import { ps } from './commands/ps.js';
-import { bridgeType, dockerBridgeIp, events, report, version } from './commands/report.js';
+import { report } from './commands/report.js';
 import { route } from './commands/route.js';
+import { setup } from './commands/setup.js';
 import { status } from './commands/status.js';
 import { reset, stop } from './commands/stop.js';
 import { top } from './commands/top.js';
 import { trace } from './commands/trace.js';
+import { version } from './commands/version.js';
 
 export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Router', [launch, stop, reset, status, top, events, doctor, report, bugreport, version]],

@@ -1,6 +1,6 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../lib/api/transport.js';
+import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
 import { setPodState } from '../lib/core/node-advice.js';
 import { createHostActions } from './io/create-host-actions.js';

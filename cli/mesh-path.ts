@@ -6,21 +6,11 @@
  */
 
 import type { LinkSummary } from '../lib/api/network-overview.js';
-import { PING_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
-import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.js';
-import { joinLabels } from '../lib/core/untrusted-text.js';
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
-import {
-  formatHostLabel,
-  type Replica,
-  type ResolvedEndpoint,
-} from '../lib/health/find-endpoint.js';
+import { formatHostLabel } from '../lib/health/find-endpoint.js';
 import { summarizeLink } from '../lib/health/host-health.js';
 import { listConnections } from '../lib/health/list-connections.js';
-import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 
 /** One hop between two adjacent hosts. */
 interface PathHop {
@@ -161,59 +151,4 @@ export function describeLink(details: LinkDetails | null): string {
     ...(mtu === null ? [] : [`MTU ${mtu}`]),
     ...(loss === null ? [] : [ms === null ? 'no reply to probes' : `${ms} ms`, `${loss} % loss`]),
   ].join(', ');
-}
-
-// Detects the addresses that `weave ping` and `weave trace` cannot probe.
-
-const PROBE_COUNT = 2;
-
-/**
- * Refuses an address outside the overlay, such as one on the Internet. The router probes with ARP,
- * so the silence of such an address says nothing about the path to it.
- * @throws {CliCommandError} If no known subnet or workload has the address, and nothing answers.
- */
-export async function assertOnOverlay(
-  { address, peer, label }: ResolvedEndpoint,
-  { IPAM, DNS, WeaveNet }: RouterStatusReport,
-  { router }: CommandContext,
-): Promise<void> {
-  if (address === null || peer !== null || !IPAM) return;
-  const ip = parseIp(address);
-  const contains = (cidr: string): boolean => cidrContains(parseCidr(cidr), ip);
-  const isWorkload = DNS?.Entries?.some(
-    ({ Address, ContainerID }) => Address === address && ContainerID !== EXTERNAL_ADDRESS_ID,
-  );
-  if (isWorkload || isIpv6(ip) || contains(IPAM.Range)) return;
-  const { attachments } = await router.call(WorkloadEndpoints.attachments, {});
-  if (attachments.some(({ cidrs }) => cidrs.some(contains))) return;
-  // Another host may have attached a workload in a subnet that this host does not know.
-  for (let probe = 0; probe < PROBE_COUNT; probe++) {
-    if ((await router.call(PING_ENDPOINT, { address })).milliseconds !== null) return;
-  }
-  const exit = WeaveNet?.exitNodes?.summary;
-  throw new CliCommandError(
-    `cannot probe ${label}: it is outside the overlay's subnets, and no workload answers for it; test it with 'ping' instead${exit ? `. On this host, ${exit}` : ''}`,
-    EXIT_CODES.badInput,
-  );
-}
-
-// Says which workload `weave ping` and `weave trace` test when several have the given name.
-
-const MAX_NAMED_REPLICAS = 5;
-
-/** Returns lines of text, or an empty string if the name has only one workload. */
-export function describeReplicas(
-  { replicas }: ResolvedEndpoint,
-  report: RouterStatusReport,
-): string {
-  if (replicas === undefined) return '';
-  const { name, tested, others } = replicas;
-  const describe = ({ name, peer, state }: Replica): string =>
-    `${name} on ${formatHostLabel(peer, report)}${state === 'running' ? '' : `, ${state}`}`;
-  // Container names do not identify a replica, because Compose repeats them on each host.
-  const choices = others.map((other) => `${other.address} (${describe(other)})`);
-  return (
-    `${name} has ${others.length + 1} replicas; testing ${describe(tested)}\n` +
-    `  To test another, use its address: ${joinLabels(choices, MAX_NAMED_REPLICAS)}\n`
-  );
 }

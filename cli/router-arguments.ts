@@ -1,5 +1,4 @@
 /** Reads and edits the arguments that `launch` and `join` pass on to the router's own parser. */
-import { isAbsolute, join } from 'node:path';
 
 /**
  * Returns the last value of a router option in an argument list, or null if the option is absent.
@@ -24,20 +23,3 @@ export const removeOptionFromArgs = (name: string, args: readonly string[]): str
 
 const isOption = (name: string, arg: string): boolean =>
   arg === `--${name}` || arg.startsWith(`--${name}=`);
-
-// Converts relative paths in the options of `weave launch` to absolute paths, because the router
-// process runs in a different working directory.
-
-const PATH_OPTION = /^--(?:config|password-file|db-prefix)(=|$)/;
-
-/** Resolves the values of path options against the user's working directory. */
-export function makePathOptionsAbsolute(options: readonly string[], cwd: string): string[] {
-  const absolute = (path: string): string =>
-    path === '' || isAbsolute(path) ? path : join(cwd, path);
-  return options.map((arg, i) => {
-    const [name = '', separator] = PATH_OPTION.exec(arg) ?? [];
-    if (separator === '=') return name + absolute(arg.slice(name.length));
-    const isValue = PATH_OPTION.exec(options[i - 1] ?? '')?.[1] === '';
-    return isValue ? absolute(arg) : arg;
-  });
-}

@@ -3,10 +3,10 @@
  * Source: docs/weave-net-2/cli.md 2.
  */
 
-import { hostname, networkInterfaces } from 'node:os';
 import { RouterClient } from '../lib/api/router-client.js';
 import type { RouterApiTransport } from '../lib/api/transport.js';
 import { escapeTerminalOutput } from '../lib/core/untrusted-text.js';
+import { assertLocalDockerHost } from './assert-local-docker-host.js';
 import {
   CliCommandError,
   type CommandContext,
@@ -22,13 +22,8 @@ import {
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
 } from './command-list.js';
-import {
-  COMPLETION_REQUEST,
-  completion,
-  formatHelp,
-  formatOverview,
-  listCompletions,
-} from './help.js';
+import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
+import { formatHelp, formatOverview } from './help.js';
 import type { HostActions } from './host-actions.js';
 import { findOptionValue } from './router-arguments.js';
 import { withProgramPath } from './source-checkout-program-path.js';
@@ -171,23 +166,4 @@ function createContext(
 function launchedEndpoint([name, ...words]: readonly string[]): string | null {
   const value = name === 'launch' ? findOptionValue('http-addr', words) : null;
   return value === '' ? null : value;
-}
-
-// Refuses commands that are meant for another host. Weave Net 2 acted on the host that DOCKER_HOST
-// names, so an old script could otherwise stop or reset the wrong router.
-
-/** Throws a `CliCommandError` if the value of DOCKER_HOST names a host other than this one. */
-function assertLocalDockerHost(dockerHost = ''): void {
-  // Docker reads an address without a scheme as TCP.
-  const [, ipv6, host = ipv6] =
-    /^(?:(?:tcp|ssh):\/\/|(?!\w+:\/\/))(?:.*@)?(?:\[(.+)\]|([^:/]+))/.exec(dockerHost) ?? [];
-  if (host === undefined || /^127\.[\d.]+$/.test(host)) return;
-  const addresses = Object.values(networkInterfaces()).flatMap((list = []) =>
-    list.map(({ address }) => address),
-  );
-  if (['localhost', '0.0.0.0', hostname(), ...addresses].includes(host)) return;
-  throw new CliCommandError(
-    `DOCKER_HOST points to ${host}, but weave only controls the host that it runs on; run the command there, or run 'unset DOCKER_HOST' to act on this host`,
-    EXIT_CODES.badInput,
-  );
 }

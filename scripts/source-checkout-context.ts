@@ -6,8 +6,8 @@ import { createHostActions } from '../cli/io/create-host-actions.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { PACKAGE_HOME } from '../lib/api/io/service-unit.js';
+import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { RouterClient } from '../lib/api/router-client.js';
-import { listCandidateApiAddresses } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 
 /** Makes suggested commands use the clone's script, unless `weave` is installed. */

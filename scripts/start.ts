@@ -14,11 +14,12 @@ import {
 } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
-import { waitAndDescribeOverlayAddress, waitForFirstPeerConnection } from '../cli/after-launch.js';
+import { waitForFirstPeerConnection } from '../cli/after-launch.js';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
 import { inviteNextHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { installFromSource } from '../deploy/package/source-installation.js';

@@ -3,8 +3,8 @@
 import type { TextChangeReply } from '../../lib/api/router-client.js';
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { formatProblem } from '../../lib/core/problem.js';
-import { awaitAddressAllocation } from '../address-arguments.js';
 import { flag, list } from '../argument-types.js';
+import { awaitAddressAllocation } from '../await-address-allocation.js';
 import {
   CliCommandError,
   defineChangeCommand,

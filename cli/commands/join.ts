@@ -26,11 +26,7 @@ import {
 } from '../../lib/core/peer-target-address.js';
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
-import {
-  waitAndDescribeOverlayAddress,
-  waitForOverlayAddress,
-  warnIfUnjoinable,
-} from '../after-launch.js';
+import { waitForOverlayAddress } from '../after-launch.js';
 import { flag, list, local, optional, required, value } from '../argument-types.js';
 import {
   assertRoot,
@@ -41,6 +37,7 @@ import {
   joinLines,
   printResult,
 } from '../command-interface.js';
+import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { formatTokenTable } from '../format-membership.js';
 import {
   isPairOfAdmins,
@@ -53,6 +50,7 @@ import {
   removeOptionFromArgs,
   withTwoDashes,
 } from '../router-arguments.js';
+import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
 import { type JoinPlan, joinNetwork } from './join-network.js';
 import { findHost } from './members.js';
 

@@ -17,6 +17,7 @@ import {
 import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/host-health.js';
 import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
+import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
   CliCommandError,
@@ -25,13 +26,8 @@ import {
   EXIT_CODES,
   printResult,
 } from '../command-interface.js';
-import {
-  assertOnOverlay,
-  describeLink,
-  describeReplicas,
-  findMeshRoute,
-  getLinkDetails,
-} from '../mesh-path.js';
+import { describeReplicas } from '../describe-replicas.js';
+import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;

@@ -36,6 +36,7 @@ import {
 import { appendHostProblem } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
+import { assertOnOverlay } from '../assert-on-overlay.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
@@ -43,19 +44,13 @@ import {
   EXIT_CODES,
   printResult,
 } from '../command-interface.js';
+import { describeReplicas } from '../describe-replicas.js';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
   type TracedFlow,
 } from '../doctor/firewall-checks.js';
-import {
-  assertOnOverlay,
-  buildPathHops,
-  describeLink,
-  describeRelays,
-  describeReplicas,
-  findMeshRoute,
-} from '../mesh-path.js';
+import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
 
 const DEFAULT_PORT = 443;
 

@@ -2,13 +2,13 @@
  * Finds and removes the resources that a router left behind, for use when no router is running.
  * Source: docs/weave-net-2/cli.md 4 "reset", docs/weave-net-2/host-network.md.
  */
+
 import { spawnSync } from 'node:child_process';
-import { existsSync, readFileSync } from 'node:fs';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
-import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
 import { listStateFiles, removeStateFiles } from '../../lib/api/io/state-files.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { CliCommandError } from '../command-interface.js';
+import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router
@@ -42,21 +42,4 @@ export function cleanUpHost(): string[] {
   const { lines, fault } = run('--remove');
   const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
   return [...lines, ...problems, ...listDbPrefixes().flatMap(removeStateFiles)];
-}
-
-// Finds the state files of a router that is not running.
-
-/**
- * Returns the `db-prefix` from the host's config file, where `weave launch` saves it, or else the
- * default. Mistakes elsewhere in the file are ignored, because they may be why the router is down.
- */
-export function readConfiguredDbPrefix(): string {
-  if (!existsSync(DEFAULT_CONFIG_PATH)) return DEFAULT_DB_PREFIX;
-  return findDbPrefix(readFileSync(DEFAULT_CONFIG_PATH, 'utf8'));
-}
-
-export function findDbPrefix(configText: string): string {
-  const prefix = readConfigValue(parseConfigDocument(configText), 'db-prefix') || DEFAULT_DB_PREFIX;
-  // The router's working directory is the root. A trailing slash is part of the prefix.
-  return prefix.startsWith('/') ? prefix : `/${prefix}`;
 }

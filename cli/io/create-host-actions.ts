@@ -15,15 +15,15 @@ import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
 import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
 import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../../lib/core/io/router-requirements.js';
+import { makePathOptionsAbsolute } from '../absolute-path-options.js';
 import { CliCommandError, EXIT_CODES } from '../command-interface.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { makePathOptionsAbsolute } from '../router-arguments.js';
 import { cleanUpHost, findLeftoverResources } from './clean-up-host.js';
 import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.js';
 import {
-  buildDaemonEnvironment,
   isLoggingTo,
   removeLaunchSettings,
   retirePasswordFiles,
@@ -31,8 +31,8 @@ import {
   saveSettingsAndStartRouter,
   usesHostConfigFile,
   waitForStartingService,
-  withLaunchLock,
 } from './launch-daemon.js';
+import { withLaunchLock } from './launch-lock.js';
 import { confirm, readJoinToken } from './prompts.js';
 import { askToJoin } from './request-join.js';
 import { detectUnderlayAddresses } from './underlay-address.js';

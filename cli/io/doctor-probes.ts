@@ -9,15 +9,16 @@ import {
   StateFileName,
 } from '../../lib/api/host-resource-names.js';
 import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/http-transport.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/slow-link-connect-options.js';
 import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
 import { readTextIfExists } from '../../lib/core/io/tolerant-read.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import type { ConnectionError } from '../../lib/health/connection-problems.js';
 import type { HostInspector } from '../host-actions.js';
-import { readConfiguredDbPrefix } from './clean-up-host.js';
-import { detectUnderlayCidr, findIpv4DefaultRouteDevice } from './underlay-address.js';
+import { readConfiguredDbPrefix } from './configured-db-prefix.js';
+import { findIpv4DefaultRouteDevice } from './default-route.js';
+import { detectUnderlayCidr } from './underlay-address.js';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;

@@ -4,8 +4,8 @@
  * file.
  * Source: docs/weave-net-2/cli.md 4 "launch".
  */
+
 import { spawn, spawnSync } from 'node:child_process';
-import { once } from 'node:events';
 import {
   closeSync,
   existsSync,
@@ -20,14 +20,11 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { createServer } from 'node:net';
 import { dirname, resolve } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
-  findOptionHiddenFromService,
 } from '../../lib/api/host-resource-names.js';
 import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
 import {
@@ -36,7 +33,7 @@ import {
   SERVICE_UNIT as UNIT,
 } from '../../lib/api/io/service-unit.js';
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 import { editFile } from '../../lib/core/io/edit-file.js';
 import { CliCommandError, EXIT_CODES } from '../command-interface.js';
 import type {
@@ -45,6 +42,8 @@ import type {
   LaunchRequest,
   RetiredPasswordFile,
 } from '../host-actions.js';
+import { buildDaemonEnvironment } from './daemon-environment.js';
+import { checkPathsAccessibleToService, stripLaunchSettings } from './launch-settings.js';
 import { assertPasswordIsSingleLine, retirePasswordFile, savePassword } from './password-file.js';
 
 /** Number of bytes from the end of the log to show if startup fails. */
@@ -328,70 +327,3 @@ export function retirePasswordFiles(): RetiredPasswordFile[] {
 }
 
 const hasContent = (path: string): boolean => !!statSync(path, { throwIfNoEntry: false })?.size;
-
-// Builds the environment for the router process that `weave launch` starts.
-
-/**
- * Returns the environment for the router process. The network password is passed in the
- * environment, which only root and the process itself can read. The router clears the variable on
- * startup.
- */
-export function buildDaemonEnvironment(request: LaunchRequest): NodeJS.ProcessEnv {
-  const { WEAVE_PASSWORD: _given, ...env } = process.env;
-  return request.password === null ? env : { ...env, WEAVE_PASSWORD: request.password };
-}
-
-// Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
-// a later `weave launch` starts the router with the same settings.
-
-/**
- * Throws a `CliCommandError` if an option refers to a path that the systemd service cannot access.
- */
-export function checkPathsAccessibleToService(options: readonly string[]): void {
-  const error = findOptionHiddenFromService(options);
-  if (error !== null) throw new CliCommandError(error, EXIT_CODES.badInput);
-}
-
-/**
- * Matches the trailing comment that marks a config file line as written by `weave launch`. The
- * comment is added in router/options/option-sources.ts.
- */
-const MARK = /# set by weave launch$/;
-
-/**
- * Removes the lines that `weave launch` wrote to the config file. Returns null if nothing remains.
- */
-export function stripLaunchSettings(configText: string): string | null {
-  const left = configText.split('\n').filter((line) => !MARK.test(line));
-  return left.every((line) => line.trim() === '') ? null : left.join('\n');
-}
-
-// Keeps two `weave launch` or `weave join` commands from changing the host at the same time. The
-// lock is an abstract Unix socket, which belongs to the network namespace, leaves no file behind,
-// and is released when its process dies. Source: unix(7).
-
-const NAME = 'weave-launch';
-const POLL_MS = 100;
-/** Longer than a join that is followed by a slow take-over. */
-const TIMEOUT_MS = 240_000;
-
-export async function withLaunchLock<T>(work: () => Promise<T>): Promise<T> {
-  const server = createServer((socket) => socket.destroy());
-  for (const deadlineMs = performance.now() + TIMEOUT_MS; ; await sleep(POLL_MS)) {
-    try {
-      await once(server.listen(`\0${NAME}`), 'listening');
-      break;
-    } catch (error) {
-      if (errorCode(error) !== 'EADDRINUSE') throw error;
-    }
-    if (performance.now() > deadlineMs) {
-      const text = `another 'weave launch' or 'weave join' has not finished; find it with 'ss -xlp | grep ${NAME}'`;
-      throw new CliCommandError(text, EXIT_CODES.timeout);
-    }
-  }
-  try {
-    return await work();
-  } finally {
-    server.close();
-  }
-}

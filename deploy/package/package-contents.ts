@@ -13,7 +13,7 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { generateCompletionScript } from '../../cli/help.js';
+import { generateCompletionScript } from '../../cli/completion.js';
 import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';

@@ -231,17 +231,12 @@ export const formatDeniedTraffic = ({
 }: AllowRulesReport['denied'][number]): string =>
   `${text} (${packets} ${packets === 1 ? 'packet' : 'packets'})`;
 
-// Defines the `GET /routes/check` endpoint. For each route to a remote LAN, the endpoint checks the
-// kernel's routing decision and sends pings along the route.
-
+/** Checks the kernel's routing decision for each route to a remote LAN, and pings along it. */
 export const ROUTE_CHECK_ENDPOINT = defineGetEndpoint<RouteCheckReply>('/routes/check');
 
 interface RouteCheckReply {
   readonly checks: readonly Problem[];
 }
-
-// Defines the API endpoints for `weave route use`, which selects an exit node for this host's
-// Internet traffic. They are implemented in features/gateway/exit-node/.
 
 /** The argument of `weave route use` that stops using an exit node. */
 export const NO_EXIT_NODE = 'none';
@@ -258,6 +253,7 @@ export interface ExitNodeReply {
   readonly summary: string;
 }
 
+/** The endpoints of `weave route use`, which selects an exit node for Internet traffic. */
 export const ExitNodeEndpoints = {
   /** Chooses this host's exit node. */
   use: definePostEndpoint<ExitNodeRequest, ExitNodeReply>('/exit-node'),

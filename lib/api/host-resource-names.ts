@@ -1,12 +1,9 @@
 /**
  * Names of the interfaces, tables and files that the router creates on its host. `weave reset
  * --force` uses them to clean up when no router is running.
- * Source: docs/weave-net-2/host-network.md 3.
+ * This file has no imports, so that the CLI starts quickly.
+ * Source: docs/weave-net-2/host-network.md 3, docs/weave-net-2/http-api.md 1.
  */
-
-// Default listen addresses and file paths of the router. This file has no imports, so that the CLI
-// starts quickly.
-// Source: docs/weave-net-2/http-api.md 1.
 
 export const DEFAULT_HTTP_ADDRESS = '127.0.0.1:6784';
 export const DEFAULT_STATUS_ADDRESS = '127.0.0.1:6782';
@@ -178,10 +175,10 @@ export interface RouterExitRecord {
  */
 export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;
 
-// Names of the CNI files installed on a host. The kubelet considers the network ready as soon as
-// the conflist exists, so the conflist is written last.
-// Source: CNI specification 1.0.0 section 1; docs/weave-net-2/kubernetes.md 2.
-
+/**
+ * The CNI configuration. The kubelet considers the network ready as soon as this file exists, so it
+ * is written last. Source: CNI specification 1.0.0 section 1; docs/weave-net-2/kubernetes.md 2.
+ */
 export const CONFLIST_FILE = '10-weave.conflist';
 /**
  * CNI config file written by Weave Net before 1.9. It would take precedence over the conflist,

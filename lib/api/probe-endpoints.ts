@@ -7,12 +7,13 @@ import {
   type QueryValues,
 } from '../core/http/json-endpoint.js';
 
-// `GET /ping` sends one probe to a neighbouring router or to an overlay address.
-
 const QUERY = ['peer', 'address', 'bytes'] as const;
 export type PingQuery = QueryValues<(typeof QUERY)[number]>;
 
-/** API endpoint that sends one probe and waits up to 1.5 seconds for the reply. */
+/**
+ * Sends one probe to a neighbouring router or to an overlay address, and waits up to 1.5 seconds
+ * for the reply.
+ */
 export const PING_ENDPOINT = defineGetEndpoint<PingReply, keyof PingQuery>('/ping', {
   query: QUERY,
 });
@@ -40,9 +41,9 @@ export type PingTarget =
 export const MIN_PING_BYTES = 46;
 export const MAX_PING_BYTES = 65_000;
 
-// `GET /liveness` makes the router test whether the hosts that it lists are still alive.
-
 /**
+ * Makes the router test whether the hosts that it lists are still alive.
+ *
  * Returns once every host has replied or is known to be unreachable, so that the next report is up
  * to date. That takes one round trip in a healthy network, and at most five seconds. With
  * `delivery=true`, it also checks that frames pass from bridge to bridge, for up to ten seconds.
@@ -61,8 +62,6 @@ export interface LivenessReply {
   /** The nicknames of the hosts to which a requested delivery check gave no result. */
   readonly unchecked?: readonly string[];
 }
-
-// `POST /packet-filter` sends probe packets to find out whether the host's firewall drops them.
 
 export const FirewallProbeEndpoints = {
   /**

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { createHostActions } from '../../cli/io/create-host-actions.js';
 import { runCli } from '../../cli/run.js';
 import { createHttpTransport } from '../../lib/api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../../lib/api/transport.js';
+import { listCandidateApiAddresses } from '../../lib/api/router-address.js';
 
 const CONFIG_DIRECTORY = '/etc/weave';
 const TERMINAL_ROWS = 24;

@@ -5,13 +5,15 @@
 import { render } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { Card, Command, CopyButton, ToggleHost, useRetainedFocus } from './controls.js';
-import { HostDetails, HostTable } from './host-table.js';
+import { Card, Command, CopyButton, ToggleHost } from './controls.js';
+import { useRetainedFocus } from './hooks.js';
+import { HostDetails } from './host-details.js';
+import { HostTable } from './host-table.js';
 import { MAX_HOSTS_ON_NETWORK_MAP, NetworkMap } from './network-map.js';
 import { RttMatrix } from './rtt-matrix.js';
+import { createSearch, type Search } from './search.js';
 import { Facts, Headline, ProblemList } from './summary.js';
 import {
-  createSearch,
   DockerNetworkTable,
   DropTable,
   EventTable,
@@ -19,7 +21,6 @@ import {
   MulticastTable,
   RouteTable,
   RuleTable,
-  type Search,
   WorkloadTable,
 } from './tables.js';
 import { hostId, type NetworkStatus, useNetwork } from './use-network-status.js';

@@ -1,6 +1,5 @@
 /** The table of hosts, in which the hosts that need attention come first. */
 
-import { type ComponentChildren, Fragment } from 'preact';
 import { HEALTH_LEVELS, type HostStatusSummary } from '../../../lib/api/network-overview.js';
 import {
   formatBitRate,
@@ -9,15 +8,9 @@ import {
 } from '../../../lib/api/overview-format.js';
 import { formatDuration } from '../../../lib/core/duration.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
-import { HistoryCharts, Sparkline } from './history-charts.js';
+import { Sparkline } from './history-charts.js';
 import { Table, type TableCardProps } from './tables.js';
-import {
-  formatHostCount,
-  hasRecovered,
-  hostId,
-  type NetworkStatus,
-  versionOf,
-} from './use-network-status.js';
+import { hasRecovered, hostId, type NetworkStatus, versionOf } from './use-network-status.js';
 
 export function HostTable({ network, search }: TableCardProps) {
   const hosts = network.hosts
@@ -118,57 +111,3 @@ const formatUptime = (seconds: number): string =>
   formatDuration(1000 * seconds)
     .split(' ', 2)
     .join(' ');
-
-// The details of the selected host.
-
-const MAX_WORKLOADS = 25;
-
-export function HostDetails({
-  network,
-  host,
-}: {
-  network: NetworkStatus;
-  host: HostStatusSummary;
-}) {
-  const { name, address, dnsName, path, uptimeSeconds } = host;
-  const hour = network.history.hosts[name ?? ''];
-  const rate = network.rates.get(name);
-  const index = network.hosts.indexOf(host);
-  const workloads = network.workloads
-    .filter((workload) => workload.host === index)
-    .slice(0, MAX_WORKLOADS)
-    .map((workload) => workload.name);
-  const mtu = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
-  const properties: Record<string, ComponentChildren> = {
-    Problem: host.problem || null,
-    Address: address && <CopyButton>{address}</CopyButton>,
-    'DNS name': dnsName && <CopyButton>{dnsName}</CopyButton>,
-    'Peer name': name && <CopyButton>{name}</CopyButton>,
-    Key: host.fingerprint,
-    Role: host.role,
-    Version: versionOf(host),
-    Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
-    Underlay: path && <CopyButton>{path.underlay}</CopyButton>,
-    Traffic: rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
-    Path: path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${mtu}`,
-    Connections: formatHostCount(host.linkCount),
-    'Addresses in use': host.addressesInUse,
-    Workloads: workloads.join(', ') || 'no named workloads',
-  };
-  return (
-    <section id="details" aria-label="Selected host">
-      <h2>{host.nickname}</h2>
-      <dl>
-        {Object.entries(properties)
-          .filter(([, value]) => value != null)
-          .map(([term, value]) => (
-            <Fragment key={term}>
-              <dt>{term}</dt>
-              <dd>{value}</dd>
-            </Fragment>
-          ))}
-      </dl>
-      {hour && <HistoryCharts hour={hour} />}
-    </section>
-  );
-}

@@ -1,14 +1,14 @@
 /**
  * Draws the network map: hosts on a circle, and connections as lines whose width shows the traffic.
+ * The local host is at the top, and the labels are outside the circle.
  */
 import { useContext, useRef } from 'preact/hooks';
 import { type HostStatusSummary, OverviewLinkState } from '../../../lib/api/network-overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
-import { StatusMarker, ToggleHost, useWidth } from './controls.js';
+import { StatusMarker, ToggleHost } from './controls.js';
+import { useWidth } from './hooks.js';
+import { measureText, truncateToWidth } from './text-width.js';
 import { hostId, type NetworkStatus } from './use-network-status.js';
-
-// Computes the layout of the map. Hosts are placed on a circle with the local host at the top, and
-// their labels are outside the circle.
 
 interface Point {
   /** Coordinates in pixels, relative to the centre of the circle. */
@@ -59,28 +59,6 @@ function computeMapLayout(count: number, widthPx: number, labelWidthPx: number):
 }
 
 const round = (value: number): number => Math.round(10 * value) / 10;
-
-// Measures and truncates the labels of the map and the matrix.
-
-const context = document.createElement('canvas').getContext('2d');
-
-function measureText(text: string, font: string): number {
-  if (context === null) return 8 * text.length;
-  context.font = font;
-  return context.measureText(text).width;
-}
-
-/**
- * Truncates text to fit a width in pixels. The middle is removed, because host names often differ
- * only at the end.
- */
-export function truncateToWidth(text: string, pixels: number, font: string): string {
-  let short = text;
-  for (let kept = text.length >> 1; kept > 0 && measureText(short, font) > pixels; kept--) {
-    short = `${text.slice(0, kept)}…${text.slice(-kept)}`;
-  }
-  return short;
-}
 
 /**
  * Controls the curvature of connection lines. Smaller values bend the lines further towards the

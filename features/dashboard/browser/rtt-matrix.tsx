@@ -8,8 +8,10 @@ import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { OverviewLinkState } from '../../../lib/api/network-overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
 import { sh } from '../../../lib/core/shell.js';
-import { Command, type Palette, usePalette, useWidth } from './controls.js';
-import { type DiagramProps, truncateToWidth } from './network-map.js';
+import { Command } from './controls.js';
+import { type Palette, usePalette, useWidth } from './hooks.js';
+import type { DiagramProps } from './network-map.js';
+import { truncateToWidth } from './text-width.js';
 import { hostId, type NetworkStatus } from './use-network-status.js';
 
 /**

@@ -1,12 +1,8 @@
 /** The top of the dashboard: the headline, the network's key figures and the list of problems. */
 import { useLayoutEffect } from 'preact/hooks';
 import type { HostStatusSummary, OverviewProblem } from '../../../lib/api/network-overview.js';
-import {
-  formatHostList,
-  formatLatency,
-  splitAtQuotedCommands,
-  splitFixAtCommands,
-} from '../../../lib/api/overview-format.js';
+import { formatHostList, formatLatency } from '../../../lib/api/overview-format.js';
+import { splitAtQuotedCommands, splitFixAtCommands } from '../../../lib/api/split-at-commands.js';
 import { Command, HostButton, StatusIcon } from './controls.js';
 import {
   countVersions,

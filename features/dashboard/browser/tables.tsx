@@ -1,15 +1,12 @@
 /** The tables of workloads, networks, rules, routes, flows, multicast groups, drops and events. */
+
 import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
-import type {
-  HealthLevel,
-  NetworkOverview,
-  WorkloadState,
-  WorkloadSummary,
-} from '../../../lib/api/network-overview.js';
+import type { HealthLevel, WorkloadState } from '../../../lib/api/network-overview.js';
 import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.js';
 import { joinLabels } from '../../../lib/core/untrusted-text.js';
 import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
+import { type Search, searchTermsOf } from './search.js';
 import type { NetworkStatus } from './use-network-status.js';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
@@ -298,39 +295,3 @@ const EventTime = ({ date }: { date: Date }) => (
       : date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })}
   </td>
 );
-
-// Matches the text in the search box against hosts and table rows.
-
-export interface Search {
-  /** Returns whether any of the texts contains the query, ignoring case. */
-  readonly matches: (...texts: readonly (string | null | undefined)[]) => boolean;
-  /**
-   * The indexes of the hosts that match or have a matching workload. If the search box is empty, it
-   * contains every host.
-   */
-  readonly matchingHosts: ReadonlySet<number>;
-  readonly isEmpty: boolean;
-}
-
-const searchTermsOf = ({ name, project, addresses, dnsNames, networks }: WorkloadSummary) => [
-  name,
-  project,
-  ...addresses,
-  ...dnsNames,
-  ...networks,
-];
-
-export function createSearch({ hosts, workloads }: NetworkOverview, query: string): Search {
-  const wanted = query.trim().toLowerCase();
-  const matches: Search['matches'] = (...texts) =>
-    texts.some((text) => text?.toLowerCase().includes(wanted));
-  const matchingHosts = new Set<number>();
-  for (const workload of workloads) {
-    const { host } = workload;
-    if (host !== null && matches(...searchTermsOf(workload))) matchingHosts.add(host);
-  }
-  for (const [index, { nickname, name, address, dnsName, path }] of hosts.entries()) {
-    if (matches(nickname, name, address, dnsName, path?.underlay)) matchingHosts.add(index);
-  }
-  return { matches, matchingHosts, isEmpty: wanted === '' };
-}

@@ -2,24 +2,24 @@
  * Sends HTTP requests to a daemon over a Unix socket or loopback TCP.
  * Source: docs/weave-net-2/http-api.md 1.
  */
+
 import { request as httpRequest } from 'node:http';
 import { errorCode } from '../../core/errors.js';
 import { CHANGED_HEADER } from '../../core/http/json-endpoint.js';
-import { readSocketsOrNone, SocketState } from '../../core/io/socket-table.js';
+import { type ApiAddress, formatApiAddress } from '../router-address.js';
 import {
   API_CONNECT_TIMEOUT_MS,
   API_RESPONSE_TIMEOUT_MS,
-  type ApiAddress,
   type ApiRequest,
   type ApiResponse,
   classifyRequestFailure,
-  formatApiAddress,
   type KeyValuePairs,
   MAX_API_RESPONSE_BYTES,
   type RequestFailureReason,
   type RouterApiTransport,
   RouterUnreachableError,
 } from '../transport.js';
+import { isTcpListenerTrusted } from './tcp-listener-trust.js';
 
 /** Creates a transport that tries each endpoint in order until one accepts the connection. */
 export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApiTransport {
@@ -150,26 +150,3 @@ function encodeBody(request: ApiRequest): { body: string; type: string | null } 
   const body = encodeForm(request.form);
   return { body, type: 'application/x-www-form-urlencoded' };
 }
-
-// Checks which user is listening on the control API's TCP port. While the router is down, any local
-// user could bind that port. If root then runs a `weave` command, that user could send it a forged
-// response. Such a response could make the command write the password to another file, or inject
-// code into the output of `weave dns-args`.
-
-/**
- * Reports whether a TCP port has at least one listening socket, and all such sockets belong to root
- * or the current user. The result is false if the socket tables cannot be read.
- */
-export function isTcpListenerTrusted(port: number): boolean {
-  const listeners = readSocketsOrNone('tcp').filter(
-    ({ state, localPort }) => state === SocketState.listening && localPort === port,
-  );
-  return (
-    listeners.length > 0 && listeners.every(({ uid }) => uid === 0 || uid === process.getuid?.())
-  );
-}
-
-// Options for `net.connect` when a hostname resolves to several addresses. By default, Node.js
-// tries each address for only 250 ms, which is too short for distant hosts.
-
-export const SLOW_LINK_CONNECT_OPTIONS = { autoSelectFamilyAttemptTimeout: 3_000 } as const;

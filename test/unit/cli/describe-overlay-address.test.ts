@@ -5,7 +5,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { waitAndDescribeOverlayAddress, waitForOverlayAddress } from '../../../cli/after-launch.js';
+import { waitForOverlayAddress } from '../../../cli/after-launch.js';
+import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { fake } from '../../support/context.js';
 

@@ -8,8 +8,13 @@ import {
   diagnoseFirewallDrops,
   type FirewallProbeInputs,
 } from '../../../cli/doctor/firewall-checks.js';
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
+<<<<<<< HEAD
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/firewall-probe-endpoints.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+=======
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
+>>>>>>> 658830f7a (fixup! cli, api, dashboard: give each file one subject)
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 

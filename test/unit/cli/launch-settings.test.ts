@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import {
   checkPathsAccessibleToService,
   stripLaunchSettings,
-} from '../../../cli/io/launch-daemon.js';
+} from '../../../cli/io/launch-settings.js';
 import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
 import { mergeSettingsIntoYaml } from '../../../router/options/option-sources.js';
 import { projectRoot } from '../../support/vectors.js';

@@ -9,13 +9,13 @@ import { test } from 'node:test';
 import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import { RouterClient } from '../../../lib/api/router-client.js';
 import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-  RouterUnreachableError,
-} from '../../../lib/api/transport.js';
+} from '../../../lib/api/router-address.js';
+import { RouterClient } from '../../../lib/api/router-client.js';
+import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';

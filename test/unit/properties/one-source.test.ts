@@ -7,8 +7,9 @@ import assert from 'node:assert/strict';
 import { resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parseLaunchRequest } from '../../../cli/commands/launch.js';
-import { findDbPrefix } from '../../../cli/io/clean-up-host.js';
-import { stripLaunchSettings, usesHostConfigFile } from '../../../cli/io/launch-daemon.js';
+import { findDbPrefix } from '../../../cli/io/configured-db-prefix.js';
+import { usesHostConfigFile } from '../../../cli/io/launch-daemon.js';
+import { stripLaunchSettings } from '../../../cli/io/launch-settings.js';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_PASSWORD_PATH,

@@ -441,7 +441,8 @@ const WAITS: Readonly<Record<string, Wait>> = {
 const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it has a deadline, which is fixed when the wait begins': [
     'cli/commands/launch.ts waitForReload',
-    'cli/after-launch.ts waitAndDescribeOverlayAddress waitForOverlayAddress',
+    'cli/describe-overlay-address.ts waitAndDescribeOverlayAddress',
+    'cli/after-launch.ts waitForOverlayAddress',
     'cli/after-launch.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',

@@ -26,7 +26,7 @@ import {
 import type { Random } from '../../../core/random.js';
 import { computeRateLimitKey } from '../../../core/rate-limits.js';
 import { sh } from '../../../core/shell.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/http-transport.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
 import {
   JoinExchange,
   type JoiningIdentity,

@@ -5,7 +5,7 @@ import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-} from '../../../../lib/api/transport.js';
+} from '../../../../lib/api/router-address.js';
 
 test("the router's API address comes from the socket option, the environment or the defaults", () => {
   const unix = (path: string) => ({ kind: 'unix', path });

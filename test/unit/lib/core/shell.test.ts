@@ -1,7 +1,7 @@
 /** Tests the quoting of suggested commands against real shells. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { splitAtQuotedCommands } from '../../../../lib/api/overview-format.js';
+import { splitAtQuotedCommands } from '../../../../lib/api/split-at-commands.js';
 import { sh } from '../../../../lib/core/shell.js';
 import { escapeUnprintable } from '../../../../lib/core/untrusted-text.js';
 import { fc } from '../../../support/fast-check.js';

@@ -4,7 +4,7 @@ import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
-import { isTcpListenerTrusted } from '../../../../../lib/api/io/http-transport.js';
+import { isTcpListenerTrusted } from '../../../../../lib/api/io/tcp-listener-trust.js';
 import {
   parseSocketTable,
   readSockets,

@@ -1,0 +1,60 @@
+/** The details of the selected host. */
+import { type ComponentChildren, Fragment } from 'preact';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
+import { formatBitRate } from '../../../lib/api/overview-format.js';
+import { formatDuration } from '../../../lib/core/duration.js';
+import { CopyButton } from './controls.js';
+import { HistoryCharts } from './history-charts.js';
+import { formatHostCount, type NetworkStatus, versionOf } from './use-network-status.js';
+
+const MAX_WORKLOADS = 25;
+
+export function HostDetails({
+  network,
+  host,
+}: {
+  network: NetworkStatus;
+  host: HostStatusSummary;
+}) {
+  const { name, address, dnsName, path, uptimeSeconds } = host;
+  const hour = network.history.hosts[name ?? ''];
+  const rate = network.rates.get(name);
+  const index = network.hosts.indexOf(host);
+  const workloads = network.workloads
+    .filter((workload) => workload.host === index)
+    .slice(0, MAX_WORKLOADS)
+    .map((workload) => workload.name);
+  const mtu = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
+  const properties: Record<string, ComponentChildren> = {
+    Problem: host.problem || null,
+    Address: address && <CopyButton>{address}</CopyButton>,
+    'DNS name': dnsName && <CopyButton>{dnsName}</CopyButton>,
+    'Peer name': name && <CopyButton>{name}</CopyButton>,
+    Key: host.fingerprint,
+    Role: host.role,
+    Version: versionOf(host),
+    Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
+    Underlay: path && <CopyButton>{path.underlay}</CopyButton>,
+    Traffic: rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
+    Path: path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${mtu}`,
+    Connections: formatHostCount(host.linkCount),
+    'Addresses in use': host.addressesInUse,
+    Workloads: workloads.join(', ') || 'no named workloads',
+  };
+  return (
+    <section id="details" aria-label="Selected host">
+      <h2>{host.nickname}</h2>
+      <dl>
+        {Object.entries(properties)
+          .filter(([, value]) => value != null)
+          .map(([term, value]) => (
+            <Fragment key={term}>
+              <dt>{term}</dt>
+              <dd>{value}</dd>
+            </Fragment>
+          ))}
+      </dl>
+      {hour && <HistoryCharts hour={hour} />}
+    </section>
+  );
+}
