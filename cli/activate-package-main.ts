@@ -37,9 +37,9 @@ async function upgradeService(): Promise<boolean> {
     const report = await fetchReport();
     // No router responds for a moment during the take-over.
     if (report === null) continue;
-    if (report.Version !== version) {
-      if (report.WeaveNet?.installation?.isReplacing !== true) return false;
-    } else if (showUnit('MainPID') === `${report.WeaveNet?.pid}`) return true;
+    if (report.version !== version) {
+      if (report.installation?.isReplacing !== true) return false;
+    } else if (showUnit('MainPID') === `${report.pid}`) return true;
   }
   return false;
 }
@@ -58,17 +58,17 @@ async function activate(): Promise<boolean> {
   if (unit === null || unit.state === 'foreign') return true;
   const report = await fetchReport();
   const state = showUnit('ActiveState');
-  const isService = report !== null && showUnit('MainPID') === `${report.WeaveNet?.pid}`;
+  const isService = report !== null && showUnit('MainPID') === `${report.pid}`;
   const mayReplace =
     unit.state !== 'masked' &&
     !unit.overridesPackage &&
-    (report === null || isService || report.WeaveNet?.installation?.isAdoptable === true);
+    (report === null || isService || report.installation?.isAdoptable === true);
   if (!mayReplace) {
-    if (report !== null && (!isService || report.Version !== version))
+    if (report !== null && (!isService || report.version !== version))
       console.log("Warning: the running router was not replaced; run 'weave doctor' to see why.");
     return true;
   }
-  if (isService && report.Version !== version) return await upgradeService();
+  if (isService && report.version !== version) return await upgradeService();
   // Unlike a restart, a reload checks the configuration while the router is still running.
   if (isService)
     return process.argv[2] !== '--restart' || (systemctl('reload') && systemctl('restart'));
@@ -86,7 +86,7 @@ if (!(await activate())) {
   const errors = ['--identifier=weave', '--priority=err', '--lines=5', '--output=cat', since];
   spawnSync('journalctl', [...errors, '--quiet', '--no-pager'], { stdio: ['ignore', 2, 2] });
   const report = await fetchReport();
-  const running = report === null ? 'No router responds' : `${report.Version} is still running`;
+  const running = report === null ? 'No router responds' : `${report.version} is still running`;
   console.error(
     `Weave Net ${version} is installed, but failed to start. ${running}.\n` +
       "Run 'weave doctor', correct the cause, and install it again.",

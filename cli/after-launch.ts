@@ -2,9 +2,8 @@
 
 import { RouterUnreachableError } from '../lib/api/transport.js';
 import { areaOf } from '../lib/core/problem.js';
-import { isConnectionOverTcp } from '../lib/health/connection-problems.js';
+import { isConnectionOverTcp, isEstablished } from '../lib/health/connection-problems.js';
 import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
-import { isEstablished, listConnections } from '../lib/health/list-connections.js';
 import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
 import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 
@@ -27,13 +26,13 @@ export async function waitForFirstPeerConnection(
       if (error instanceof RouterUnreachableError && !isLate) return null;
       throw error;
     });
-    const established = report && listConnections(report).find(isEstablished);
+    const established = report?.connections.find(isEstablished);
     if (report && established) {
       const name = established.nickname || established.address;
       const how = isConnectionOverTcp(established) ? ', over TCP because UDP is blocked' : '';
-      const plain = isUnencryptedConnection(established.attributes, report.Router.Encryption);
+      const plain = isUnencryptedConnection(established.attributes, report.encryption);
       printNote(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}${how}.`);
-      const renumbered = report.WeaveNet?.ipam?.renumbered ?? [];
+      const renumbered = report.ipam?.renumbered ?? [];
       if (renumbered.length > 0) {
         printNote(
           'These workloads were given new addresses, because their old addresses were in use on other hosts:',
@@ -62,7 +61,7 @@ const ADDRESS_TIMEOUT_MS = 30_000;
  */
 export async function waitForOverlayAddress({ router, host }: CommandContext): Promise<void> {
   const deadlineMs = host.nowMs() + ADDRESS_TIMEOUT_MS;
-  while ((await router.report()).WeaveNet?.ownAddress?.isPending) {
+  while ((await router.report()).ownAddress?.isPending) {
     if (host.nowMs() > deadlineMs) {
       const text =
         "this host has joined the network, but has no overlay address yet; run 'weave ipam check' to find out why";

@@ -16,23 +16,26 @@ const PROBE_COUNT = 2;
  */
 export async function assertOnOverlay(
   { address, peer, label }: ResolvedEndpoint,
-  { IPAM, DNS, WeaveNet }: RouterStatusReport,
+  { ipam, dns, exitNodes }: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<void> {
-  if (address === null || peer !== null || !IPAM) return;
+  if (address === null || peer !== null || !ipam) return;
   const ip = parseIp(address);
   const contains = (cidr: string): boolean => cidrContains(parseCidr(cidr), ip);
-  const isWorkload = DNS?.Entries?.some(
-    ({ Address, ContainerID }) => Address === address && ContainerID !== EXTERNAL_ADDRESS_ID,
+  const isWorkload = dns?.entries.some(
+    (entry) =>
+      entry.address === address &&
+      entry.tombstone === 0 &&
+      entry.containerId !== EXTERNAL_ADDRESS_ID,
   );
-  if (isWorkload || isIpv6(ip) || contains(IPAM.Range)) return;
+  if (isWorkload || isIpv6(ip) || contains(ipam.range)) return;
   const { attachments } = await router.call(WorkloadEndpoints.attachments, {});
   if (attachments.some(({ cidrs }) => cidrs.some(contains))) return;
   // Another host may have attached a workload in a subnet that this host does not know.
   for (let probe = 0; probe < PROBE_COUNT; probe++) {
     if ((await router.call(PING_ENDPOINT, { address })).milliseconds !== null) return;
   }
-  const exit = WeaveNet?.exitNodes?.summary;
+  const exit = exitNodes?.summary;
   throw new CliCommandError(
     `cannot probe ${label}: it is outside the overlay's subnets, and no workload answers for it; test it with 'ping' instead${exit ? `. On this host, ${exit}` : ''}`,
     EXIT_CODES.badInput,

@@ -23,19 +23,19 @@ export async function waitAndDescribeOverlayAddress({
 }: Pick<CommandContext, 'router' | 'host'>): Promise<string | null> {
   const startedMs = host.nowMs();
   for (;;) {
-    const { Router: mesh, WeaveNet: extras, DNS: dns } = await router.report();
-    const { address = null, isPending = false } = extras?.ownAddress ?? {};
+    const report = await router.report();
+    const { address = null, isPending = false } = report.ownAddress ?? {};
     if (address === null && !isPending) {
-      return extras?.ownAddress?.error?.replace(/^this/, 'This') ?? null;
+      return report.ownAddress?.error?.replace(/^this/, 'This') ?? null;
     }
-    const hosts = extras?.hosts ?? [];
-    const localHost = hosts.find(({ peer }) => peer === mesh.Name);
+    const hosts = report.hosts ?? [];
+    const localHost = hosts.find(({ peer }) => peer === report.localPeer);
     const other = hosts.find((entry) => entry !== localHost);
     const waitedMs = host.nowMs() - startedMs;
-    const isAlone = (mesh.Connections ?? []).every(({ State }) => State !== 'established');
+    const isAlone = report.connections.every(({ state }) => state !== 'established');
     const knowsOthers = other !== undefined || isAlone || waitedMs > OTHERS_TIMEOUT_MS;
     const isOver = waitedMs > TIMEOUT_MS;
-    if (address !== null && (localHost !== undefined || dns == null) && knowsOthers) {
+    if (address !== null && (localHost !== undefined || report.dns == null) && knowsOthers) {
       const name = localHost === undefined ? '' : `, ${dnsName(localHost)}`;
       const text = `This host is ${address}${name}.`;
       if (other === undefined) return text;

@@ -10,7 +10,6 @@ import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-rep
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
 import { formatHostLabel } from '../lib/health/find-endpoint.js';
 import { summarizeLink } from '../lib/health/host-health.js';
-import { listConnections } from '../lib/health/list-connections.js';
 
 /** One hop between two adjacent hosts. */
 interface PathHop {
@@ -41,15 +40,15 @@ const THROUGH_NAT: LinkDetails = {
 export function findMeshRoute(
   from: string,
   to: string,
-  { Router: router }: RouterStatusReport,
+  report: RouterStatusReport,
 ): string[] | null {
-  const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
+  const peers = new Map(report.peers.map((peer) => [peer.name, peer]));
   const hops = [from];
   for (let at = from; at !== to; ) {
     // For the hop from this host, use the local routing table. For all other hops, compute the next
     // hop from the topology.
     const local =
-      at === router.Name ? router.UnicastRoutes?.find(({ Dest }) => Dest === to)?.Via : null;
+      at === report.localPeer ? report.unicastRoutes.find(({ dest }) => dest === to)?.via : null;
     const next = local ?? nextHop(at, to, peers);
     if (next === null || hops.includes(next)) return null;
     hops.push(next);
@@ -61,9 +60,9 @@ export function findMeshRoute(
 /** Returns a peer's neighbours. A connection only counts if both ends report it as established. */
 function listNeighbours(name: string, peers: ReadonlyMap<string, PeerStatusReport>): string[] {
   const works = (from: string, to: string): boolean =>
-    peers.get(from)?.Connections?.some((link) => link.Name === to && link.Established) === true;
-  return (peers.get(name)?.Connections ?? [])
-    .map(({ Name }) => Name)
+    peers.get(from)?.connections.some((link) => link.peer === to && link.established) === true;
+  return (peers.get(name)?.connections ?? [])
+    .map(({ peer }) => peer)
     .filter((other) => works(name, other) && works(other, name))
     .sort();
 }
@@ -94,7 +93,7 @@ function nextHop(
 }
 
 export function buildPathHops(hops: readonly string[], report: RouterStatusReport): PathHop[] {
-  const { Name: local } = report.Router;
+  const { localPeer: local } = report;
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
     const other = from === local ? to : to === local ? from : null;
@@ -104,15 +103,14 @@ export function buildPathHops(hops: readonly string[], report: RouterStatusRepor
 
 /** Returns the details of the local link to a neighbour, or null if none is established. */
 export function getLinkDetails(neighbour: string, report: RouterStatusReport): LinkDetails | null {
-  const { Router } = report;
-  const connection = listConnections(report).find(
+  const connection = report.connections.find(
     ({ peer, state }) => peer === neighbour && state === 'established',
   );
-  const route = Router.UnicastRoutes?.find(({ Dest }) => Dest === neighbour);
-  if (connection === undefined) return route?.Via === neighbour ? THROUGH_NAT : null;
+  const route = report.unicastRoutes.find(({ dest }) => dest === neighbour);
+  if (connection === undefined) return route?.via === neighbour ? THROUGH_NAT : null;
   if (connection.attributes === null) return null;
   return {
-    ...summarizeLink(connection, Router.Encryption),
+    ...summarizeLink(connection, report.encryption),
     ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),
   };
 }
@@ -128,13 +126,13 @@ export function getLinkDetails(neighbour: string, report: RouterStatusReport): L
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));
   if (relays.length === 0) return null;
-  const members = report.WeaveNet?.members ?? null;
+  const { members } = report;
   const ends = [hops[0], hops.at(-1)] as [string, string];
   const keyless = ends.find((end) => members?.hosts.every(({ peer }) => peer !== end) ?? true);
   const by = `relayed by ${relays.join(' and ')}`;
   if (keyless === undefined)
     return `${by}, encrypted end to end to ${formatHostLabel(ends[1], report)}`;
-  const reason = members === null ? '' : `: ${formatHostLabel(keyless, report)} has no host key`;
+  const reason = members ? `: ${formatHostLabel(keyless, report)} has no host key` : '';
   return `${by}, which can read the traffic${reason}`;
 }
 

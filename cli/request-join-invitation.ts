@@ -58,10 +58,10 @@ export async function inviteNextHost(context: CommandContext): Promise<string> {
     return `${intro} (the token is secret, single-use and valid for an hour):\n\n    ${command}\n`;
   };
   const there = `run this as root ${context.host.isPackaged ? '' : 'in a clone '}on that host`;
-  const { Router, WeaveNet } = await context.router.report();
+  const report = await context.router.report();
   // The rotation that `weave join` suggests would revoke a token.
-  if (isPairOfAdmins(WeaveNet?.members)) return "To add another host, run 'weave join-token'.";
-  if (WeaveNet?.members?.hosts.length !== 1)
+  if (isPairOfAdmins(report.members)) return "To add another host, run 'weave join-token'.";
+  if (report.members?.hosts.length !== 1)
     return await invite(`To add another host, ${there}`, false);
   if (!isBehindNat(context)) {
     const admin = await invite(
@@ -74,7 +74,7 @@ export async function inviteNextHost(context: CommandContext): Promise<string> {
   const worker = await invite(`To add a worker, such as a rented server, ${there}`, false);
   const intro =
     "If this host is the rented server, run this at home instead, with the server's public address, to add an admin";
-  return `${worker}\n${await invite(intro, true, withPort(PLACEHOLDER, Router.Port))}`;
+  return `${worker}\n${await invite(intro, true, withPort(PLACEHOLDER, report.port))}`;
 }
 
 /** Returns whether the network consists of two admins, as it does after a server's invitation. */
@@ -101,30 +101,27 @@ export function formatPublicAddress(port: number, context: CommandContext): stri
  * Lists this host's addresses. Behind NAT, it adds a public address at which a member has dialled
  * this host, and the public members that this host has dialled.
  */
-export function formatJoinAddresses(
-  { Router }: RouterStatusReport,
-  context: CommandContext,
-): string {
-  const own = context.host.underlayAddresses().map((address) => withPort(address, Router.Port));
-  const observed = (Router.Peers ?? [])
-    .flatMap(({ Connections }) => Connections ?? [])
-    .flatMap(({ Name, Outbound, Address }) => (Outbound && Name === Router.Name ? Address : []))
+export function formatJoinAddresses(report: RouterStatusReport, context: CommandContext): string {
+  const own = context.host.underlayAddresses().map((address) => withPort(address, report.port));
+  const observed = report.peers
+    .flatMap(({ connections }) => connections)
+    .flatMap(({ peer, outbound, address }) =>
+      outbound && peer === report.localPeer ? address : [],
+    )
     .filter((address) => parseEndpoint(address) !== null && !isPrivateTarget(address))
     .slice(0, 1);
-  const dialled = (Router.Connections ?? [])
-    .filter(({ Outbound, State }) => Outbound && State === 'established')
-    .map(({ Address }) => Address);
+  const dialled = report.connections
+    .filter(({ outbound, state }) => outbound && state === 'established')
+    .map(({ address }) => address);
   // The targets from LAN discovery contain a space, and are not addresses.
   const forwarders = (
-    Router.Encryption && isBehindNat(context)
-      ? [...observed, ...dialled, ...(Router.Targets ?? [])]
-      : []
+    report.encryption && isBehindNat(context) ? [...observed, ...dialled, ...report.targets] : []
   )
     .filter((target) => !isPrivateTarget(target) && !target.includes(' '))
-    .map((target) => withPort(parseTargetHost(target), parseTargetPort(target) ?? Router.Port));
+    .map((target) => withPort(parseTargetHost(target), parseTargetPort(target) ?? report.port));
   return (
     [...new Set([...own, ...forwarders])].slice(0, own.length + MAX_FORWARDERS).join(',') ||
-    withPort(PLACEHOLDER, Router.Port)
+    withPort(PLACEHOLDER, report.port)
   );
 }
 

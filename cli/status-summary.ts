@@ -101,16 +101,17 @@ export function formatProblemList({ problems, hosts }: NetworkOverview, limit: n
   return problems.length > limit ? [...lines, "… and more problems; run 'weave doctor'"] : lines;
 }
 
-function settingLines({ Version, Router, IPAM, DNS, WeaveNet }: RouterStatusReport): string[] {
-  const range = [IPAM?.Range, WeaveNet?.ipam?.summary].filter(Boolean).join(', ');
+function settingLines(report: RouterStatusReport): string[] {
+  const { version, ipam, dns, members } = report;
+  const range = [ipam?.range, ipam?.summary].filter(Boolean).join(', ');
   return [
-    `Version:     ${Version}`,
-    `Encryption:  ${Router.Encryption ? 'enabled' : 'disabled'}`,
-    ...(WeaveNet?.members ? [`Role:        ${formatLocalRole(WeaveNet.members)}`] : []),
+    `Version:     ${version}`,
+    `Encryption:  ${report.encryption ? 'enabled' : 'disabled'}`,
+    ...(members ? [`Role:        ${formatLocalRole(members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
-    `DNS:         ${DNS == null ? 'disabled' : DNS.Domain.replace(/\.$/, '')}`,
-    ...(WeaveNet?.openAddresses ?? []).map((cidr) => `Exposed:     ${formatOpenSubnet(cidr)}`),
-    ...[WeaveNet?.lanRoutes ?? [], WeaveNet?.exitNodes?.summary ?? []]
+    `DNS:         ${dns == null ? 'disabled' : dns.domain.replace(/\.$/, '')}`,
+    ...(report.openAddresses ?? []).map((cidr) => `Exposed:     ${formatOpenSubnet(cidr)}`),
+    ...[report.lanRoutes ?? [], report.exitNodes?.summary ?? []]
       .flat()
       .map((route) => `Route:       ${route}`),
   ];

@@ -94,12 +94,12 @@ export function registerHostMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_port_frames_dropped_total',
     help: 'Workload frames dropped on ingress to the bridge, by port and reason.',
     labelNames: ['port', 'reason'],
-    read: ({ WeaveNet: extras }) =>
-      (extras?.ports?.dropped ?? []).map(({ port, reason, frames }) => [{ port, reason }, frames]),
+    read: (report) =>
+      (report.ports?.dropped ?? []).map(({ port, reason, frames }) => [{ port, reason }, frames]),
   });
   metrics.addGauge({
     name: 'weave_pods_closed',
     help: 'Pods isolated until their network policies are applied.',
-    read: ({ WeaveNet: extras }) => extras?.ports?.isolated ?? 0,
+    read: (report) => report.ports?.isolated ?? 0,
   });
 }

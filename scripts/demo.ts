@@ -115,7 +115,7 @@ async function startRouter(host: Host, password: string): Promise<void> {
   const deadlineMs = performance.now() + CONNECT_TIMEOUT_MS;
   while (child.exitCode === null && performance.now() < deadlineMs) {
     const report = await router.report().catch(() => null);
-    if (report?.Router.Connections?.some(({ State }) => State === 'established')) return;
+    if (report?.connections.some(({ state }) => state === 'established')) return;
     await sleep(100);
   }
   const what = child.exitCode === null ? 'did not connect' : 'exited';

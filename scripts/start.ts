@@ -86,7 +86,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 /** Returns the dashboard URL, or the reason why there is no dashboard. */
 async function describeDashboard(routerArgs: readonly string[]): Promise<string> {
-  const failure = (await context.router.report()).WeaveNet?.problems.find(
+  const failure = (await context.router.report()).problems?.find(
     ({ code, subject }) => code === 'listener-failed' && subject === 'router/status-addr',
   );
   if (failure !== undefined) return formatProblem(failure);
@@ -94,7 +94,7 @@ async function describeDashboard(routerArgs: readonly string[]): Promise<string>
 }
 
 async function joinInstructions(): Promise<string> {
-  const members = (await context.router.report()).WeaveNet?.members;
+  const { members } = await context.router.report();
   if (members?.role === 'worker') {
     return "This host is a worker. To add a host, run 'npm start -- join-token' on an admin.";
   }
@@ -125,7 +125,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
 }
 
 async function reportConnection(): Promise<void> {
-  const { Targets: targets } = (await context.router.report()).Router;
+  const { targets } = await context.router.report();
   if (targets === null || targets.length === 0) return;
   const problem = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
   if (problem !== null)

@@ -110,7 +110,7 @@ function removeRemainingFiles(): void {
 
 /** Asks before a purge harms containers or other hosts. A script gets only the warnings. */
 async function confirmPurge(): Promise<void> {
-  const { members, docker } = (await context.router.report()).WeaveNet ?? {};
+  const { members, docker } = await context.router.report();
   const admins = members?.hosts.filter(({ role }) => role === 'admin') ?? [];
   const losses: string[] = [];
   if (members?.role === 'admin' && admins.length === 1 && members.hosts.length > 1) {

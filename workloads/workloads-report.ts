@@ -5,11 +5,11 @@ import type { ContainerReport } from '../lib/api/status-report.js';
 import { parseCidr } from '../lib/core/ip.js';
 import { formatPeerName } from '../lib/core/peer-name.js';
 import { escapeUnprintable } from '../lib/core/untrusted-text.js';
-import { buildExtendedIpamReport, buildIpamReport } from './addresses/ipam-report.js';
+import { buildIpamReport } from './addresses/ipam-report.js';
 import type { ListedContainer } from './containers/container-directory.js';
 import type { FeatureContext } from './context.js';
 import type { HostAddressAssigner } from './host-address-assigner.js';
-import { buildDnsReport, buildExtendedDnsReport } from './names/dns-report.js';
+import { buildDnsReport } from './names/dns-report.js';
 import type { DhcpService } from './vms/dhcp-service.js';
 import { findVmPortProblems } from './vms/vm-port-check.js';
 
@@ -26,12 +26,11 @@ export function buildWorkloadsReport(
   const [exposed] = host.exposures();
   return {
     problems: vms === null ? [] : findVmPortProblems({ ...context, vms, dhcp }),
-    IPAM: ipam === null ? undefined : buildIpamReport(ipam.status),
-    DNS: dns === null ? undefined : buildDnsReport(dns),
+
     dhcp: dhcp?.state ?? null,
     ...(externalPorts.length > 0 && { externalPorts }),
-    dns: dns && buildExtendedDnsReport(dns),
-    ipam: ipam && buildExtendedIpamReport(ipam),
+    dns: dns && buildDnsReport(dns),
+    ipam: ipam && buildIpamReport(ipam),
     hosts: (names?.hosts ?? []).map(({ peer, hostname, address }) => ({
       peer: formatPeerName(peer),
       hostname: escapeUnprintable(hostname),

@@ -1,5 +1,5 @@
 /** Checks that the router under test has a complete and correct view of the simulated network. */
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { ServedReport } from '../../test/support/served-report.js';
 import { listNamesOf, RULES } from './simulated-member.js';
 
 /**
@@ -8,7 +8,7 @@ import { listNamesOf, RULES } from './simulated-member.js';
  * @param members The indexes of the current members.
  */
 export function listDifferences(
-  report: RouterStatusReport,
+  report: ServedReport,
   ruleset: string,
   members: readonly number[],
 ): string[] {

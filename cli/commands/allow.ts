@@ -52,7 +52,7 @@ type AllowOutcome = ChangeOutcome<(typeof RESULT_FIELDS)[number]>;
 
 /** Returns the result fields for the current rules, as if no change had been requested. */
 function describeRules(report: RouterStatusReport) {
-  const section = report.WeaveNet?.rules;
+  const section = report.rules;
   return {
     added: [],
     removed: [],
@@ -267,7 +267,7 @@ export async function fetchReportAfterChange(
   const { router, host } = context;
   let report = await router.report();
   if (!changed) return report;
-  if ((report.Router.Peers ?? []).length >= 2) {
+  if (report.peers.length >= 2) {
     await host.sleep(PROPAGATION_DELAY_MS);
     report = await router.report();
   }
@@ -291,7 +291,7 @@ async function warnIfUnconfirmed(
 function enforcementGaps(report: RouterStatusReport): string[] {
   return [
     ...findRulesAcrossSubnets(report).flatMap((problem) => formatProblemLines(problem, 'Warning')),
-    ...listed('Not enforced on', report.WeaveNet?.rules?.unenforced ?? []),
+    ...listed('Not enforced on', report.rules?.unenforced ?? []),
     ...listed(
       'These hosts are unreachable and will keep the previous rules until they reconnect',
       listOutOfSyncHosts(report).map(({ nickname }) => nickname),
@@ -336,12 +336,12 @@ async function listRules(context: CommandContext): Promise<AllowOutcome> {
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
     ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
-    ...(report.WeaveNet?.rules?.nameWarnings ?? []).map((text) => `Warning: ${text}`),
+    ...(report.rules?.nameWarnings ?? []).map((text) => `Warning: ${text}`),
     ...formatUnmatched(unmatched),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
     ...indented(refused.map(formatDeniedTraffic)),
   ];
-  if (!report.Router.Encryption)
+  if (!report.encryption)
     context.printNote('Access rules need a network password, and this network has none.');
   return { changed: false, text: joinLines(lines), fields };
 }

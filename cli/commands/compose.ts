@@ -43,7 +43,7 @@ export const compose = defineChangeCommand({
   resultFields: ['networks', 'next'],
   async handler({ context, NETWORK: named, f = [], p, 'env-file': envFiles = [] }) {
     // Without the plugin, the printed command would stop the project and fail to start it.
-    if (!(await context.router.report()).Plugin)
+    if (!(await context.router.report()).plugin)
       throw new CliCommandError("the router's Docker plugin is not running", EXIT_CODES.absent);
     const project = readProject(f, envFiles, p);
     const keys = Object.keys(project.networks);

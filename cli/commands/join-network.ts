@@ -147,9 +147,9 @@ async function confirmEphemeral(plan: JoinPlan, context: CommandContext): Promis
   if (token === null) return;
   const { standing } = await fetchRunningSettings(context);
   if (compareTokenWithMembership(token, standing) !== 'permanent') return;
-  const { Name } = (await context.router.report()).Router;
+  const { localPeer } = await context.router.report();
   throw new CliCommandError(
-    sh`this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${Name}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
+    sh`this host is still a permanent worker, because a token cannot make an existing member ephemeral. To make it ephemeral, run 'weave remove --keep-token ${localPeer}' on an admin, which releases its addresses; then repeat this command. To keep it permanent, use a token without --ephemeral`,
   );
 }
 
@@ -173,12 +173,10 @@ async function isInUnencryptedNetwork(
 ): Promise<boolean> {
   const token = parseJoinToken(plan.token);
   if (token === null || !isForUnencryptedNetwork(token)) return false;
-  const { Encryption, Targets, Connections } = (await router.report()).Router;
-  const established = (Connections ?? []).filter(({ State }) => State === 'established');
-  const known = [...(Targets ?? []), ...established.map(({ Address }) => Address)].map(
-    parseTargetHost,
-  );
-  return !Encryption && plan.addresses.some((address) => known.includes(parseTargetHost(address)));
+  const { encryption, targets, connections } = await router.report();
+  const established = connections.filter(({ state }) => state === 'established');
+  const known = [...targets, ...established.map(({ address }) => address)].map(parseTargetHost);
+  return !encryption && plan.addresses.some((address) => known.includes(parseTargetHost(address)));
 }
 
 /**

@@ -199,7 +199,7 @@ export const joinToken = defineChangeCommand({
         `The hosts are ephemeral: each one is removed when it is powered off or reset, or after it has been absent for ${timeout}.`,
       );
     }
-    await warnIfUnjoinable((await context.router.report()).Router.Port, { ...context, printNote });
+    await warnIfUnjoinable((await context.router.report()).port, { ...context, printNote });
     if (replaces !== undefined && !context.isJsonOutput) {
       printNote(
         `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked.`,
@@ -224,7 +224,7 @@ function parseRemoveAfter(text: string): number {
 
 async function findReplacedHost(query: string, { router }: CommandContext): Promise<string> {
   const report = await router.report();
-  if (report.WeaveNet?.members) {
+  if (report.members) {
     const advice =
       "to reuse its name, join without --replace, then use 'weave rename' if the new host gets a suffix";
     return findHost(query, report, advice);
@@ -275,13 +275,13 @@ export const join = defineChangeCommand({
     const env = { ...context.env, WEAVE_PASSWORD: undefined };
     const { admittedAt, hasLaunched } = await joinNetwork(plan, { ...context, env });
     const changed = admittedAt !== null || hasLaunched;
-    const { Router: router, WeaveNet: extras } = await context.router.report();
-    const connected = (router.Connections ?? []).some(({ State }) => State === 'established');
+    const report = await context.router.report();
+    const connected = report.connections.some(({ state }) => state === 'established');
     if (connected) await waitForOverlayAddress(context);
     const notes = changed ? [] : ['This host has already joined the network; nothing was changed.'];
     if (admittedAt !== null) {
-      notes.push(...explainNameSuffix(router));
-      if (isPairOfAdmins(extras?.members) && !context.isJsonOutput) {
+      notes.push(...explainNameSuffix(report));
+      if (isPairOfAdmins(report.members) && !context.isJsonOutput) {
         notes.push(
           'Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes\n',
         );
@@ -291,9 +291,9 @@ export const join = defineChangeCommand({
       if (thisHost !== null) notes.push(thisHost);
     }
     const fields = {
-      role: extras?.members?.role ?? null,
-      name: router.Name,
-      nickname: router.NickName,
+      role: report.members?.role ?? null,
+      name: report.localPeer,
+      nickname: report.nickname,
       connected,
     };
     return { changed, text: '', fields, notes };
@@ -337,10 +337,13 @@ async function parseJoinArguments(
 }
 
 /** Tells the user if the admin added a suffix to this host's name, and how to remove it. */
-function explainNameSuffix(router: RouterStatusReport['Router']): string[] {
-  const { Name: peer, NickName: name, Encryption: hasPassword } = router;
-  const suffix = `-${nameSuffixOf(peer)}`;
-  if (!hasPassword || !name.endsWith(suffix)) return [];
+function explainNameSuffix({
+  localPeer,
+  nickname: name,
+  encryption,
+}: RouterStatusReport): string[] {
+  const suffix = `-${nameSuffixOf(localPeer)}`;
+  if (!encryption || !name.endsWith(suffix)) return [];
   const requested = name.slice(0, -suffix.length);
   return [
     `This host is named ${name}, because the name ${requested} is in use or reserved. It does not get the access that rules grant to ${requested}. If it replaces a host of that name, make sure that the old host is removed, then run '${sh`weave rename ${name} ${requested}`}' on an admin.`,

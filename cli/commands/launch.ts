@@ -168,9 +168,9 @@ async function describeNextSteps(
     throw error;
   });
   if (report === null) return null;
-  const { Port: port, Targets: targets } = report.Router;
+  const { port, targets } = report;
   if (isAwaitingFirstPeer(report)) await warnIfUnjoinable(port, context);
-  const isWorker = report.WeaveNet?.members?.role === 'worker';
+  const isWorker = report.members?.role === 'worker';
   const joinCommand = isWorker
     ? null
     : formatJoinCommand(formatJoinAddresses(report, context), context);
@@ -188,7 +188,7 @@ async function describeNextSteps(
   if (fault !== null)
     context.printNote(`The router is running, but has not connected to any peer yet.\n${fault}`);
   else if (!isWorker) await showJoinLine(context);
-  if (!hasPeers && !report.Router.Encryption) {
+  if (!hasPeers && !report.encryption) {
     context.printNote(
       'Warning: this network has no password, so its traffic is not encrypted and any host that can reach this one can join. To set a password, see docs/guides/membership.md.',
     );
@@ -256,7 +256,7 @@ export async function launchRouter(
  * any of its settings. See router/upgrade/installation-problems.ts.
  */
 async function isStaleRouter({ router }: CommandContext): Promise<boolean> {
-  const problems = (await router.report()).WeaveNet?.problems ?? [];
+  const problems = (await router.report()).problems ?? [];
   return problems.some(
     ({ code, fix }) =>
       ['version-differs', 'upgrade-failed', 'outside-service'].includes(code) &&
@@ -328,7 +328,7 @@ async function connectGivenPeers(
   { keepsOthers = false } = {},
 ): Promise<boolean> {
   if (peers.length === 0) return false;
-  const targets = (await context.router.report()).Router.Targets ?? [];
+  const { targets } = await context.router.report();
   const hasOthers = targets.some((target) => !peers.includes(target));
   if (peers.every((peer) => targets.includes(peer)) && (keepsOthers || !hasOthers)) return false;
   try {

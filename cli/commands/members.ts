@@ -110,7 +110,7 @@ export const rename = defineChangeCommand({
   resultFields: ['peer', 'formerNameInRules'],
   async handler({ context, HOST: host, NAME: name, force = false }) {
     const report = await context.router.report();
-    const members = report.WeaveNet?.members;
+    const members = report.members;
     const renamed = members?.hosts.find(({ nickname }) => nickname === name)?.peer;
     // If the command is repeated, no host has the former name any more. In a network without
     // members, the router's error explains how to rename a host.
@@ -206,7 +206,7 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
   const { peer, revoked } = matchHost(query, report);
   const gone = revoked.filter(({ hasReturned }) => !hasReturned).map((host) => host.peer);
   if (peer === null && gone.length > 0) return gone;
-  const hasExpiries = report.WeaveNet?.members?.removed.some(({ reason }) => reason === 'expired');
+  const hasExpiries = report.members?.removed.some(({ reason }) => reason === 'expired');
   if (peer === null && revoked.length === 0 && hasExpiries) {
     throw new CliCommandError(
       `no host ${quoteNickname(query)} in this network; 'weave status members' lists them. If it is an ephemeral host that expired a while ago, its token still works: find the token with 'weave join-token list', and run 'weave join-token revoke ID'`,
@@ -216,8 +216,8 @@ function findHostsToRemove(query: string, report: RouterStatusReport): string[] 
 }
 
 /** Returns the current host that matches `query`, if any, and the revoked keys that match it. */
-function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
-  const members = extras?.members ?? null;
+function matchHost(query: string, report: RouterStatusReport) {
+  const members = report.members ?? null;
   if (members === null) {
     throw new CliCommandError(
       'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
@@ -232,7 +232,7 @@ function matchHost(query: string, { WeaveNet: extras }: RouterStatusReport) {
   const isIdentified = ({ peer, fingerprint }: { peer: string; fingerprint: string | null }) =>
     peer === query || fingerprint === query;
   const addressed = new Set(
-    (extras?.hosts ?? [])
+    (report.hosts ?? [])
       .filter(({ address, hostname }) => [address, hostname.replace(/\.$/, '')].includes(query))
       .map(({ peer }) => peer),
   );

@@ -187,7 +187,7 @@ class PingSession {
       if (!isJsonOutput)
         stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
-    const isPodNetwork = this.#report.WeaveNet?.podNetwork != null;
+    const isPodNetwork = this.#report.podNetwork != null;
     const verdict = summariseSweep(results, mtu, workloadMtu, isPodNetwork);
     printResult(this.#context, `${verdict}\n`, { peer, mtu, sizes: results, verdict });
     return results.some(({ answers }) => answers > 0) ? EXIT_CODES.ok : EXIT_CODES.failed;
@@ -236,7 +236,7 @@ class PingSession {
    * @throws {CliCommandError} If the peer is unreachable or is this host.
    */
   #nextHop(peer: string | null): string {
-    const { Name: localPeer } = this.#report.Router;
+    const { localPeer } = this.#report;
     if (peer === localPeer) {
       throw new CliCommandError(
         `cannot ping ${this.#target.label}, because it is the local host`,
@@ -261,7 +261,7 @@ class PingSession {
   }
 
   #describeLocation(peer: string): string {
-    const { Name: localPeer } = this.#report.Router;
+    const { localPeer } = this.#report;
     const { address, label } = this.#target;
     const name = formatHostLabel(peer, this.#report);
     const what = address === null ? name : `${label} is on ${name}`;
@@ -284,10 +284,10 @@ class PingSession {
   async #explainNoReply(peer: string | null): Promise<string> {
     const { address } = this.#target;
     if (address === null) return await this.#diagnoseHost('no reply from the host', peer);
-    const registered = this.#report.DNS?.Entries?.find(
-      ({ Address, Tombstone }) => Address === address && Tombstone === 0,
+    const registered = this.#report.dns?.entries.find(
+      (entry) => entry.address === address && entry.tombstone === 0,
     );
-    const ownerPeer = peer ?? registered?.Origin ?? null;
+    const ownerPeer = peer ?? registered?.origin ?? null;
     if (ownerPeer === null) {
       await checkLiveness(this.#context);
       const absent = listAbsentHosts(await this.#context.router.report());
@@ -296,10 +296,10 @@ class PingSession {
         : `cannot check whether ${address} is in use, because ${describeAbsentHosts(absent)}; see 'weave status'`;
     }
     const name = formatHostLabel(ownerPeer, this.#report);
-    if (ownerPeer === this.#report.Router.Name) {
+    if (ownerPeer === this.#report.localPeer) {
       return `${address} is assigned on this host; run 'weave ps' to check that the workload is still running`;
     }
-    const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
+    const next = findMeshRoute(this.#report.localPeer, ownerPeer, this.#report)?.[1];
     if (next === undefined)
       return await this.#diagnoseHost(
         `${address} is on ${name}, but the host is ${this.#absenceOf(ownerPeer)}`,

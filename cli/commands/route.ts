@@ -149,7 +149,7 @@ async function listRoutes(context: CommandContext): Promise<void> {
   const routes = await router.call(LanRouteEndpoints.list, {});
   const report = await router.report();
   const checks = await checkRoutes(router, report);
-  const exitNodes = report.WeaveNet?.exitNodes?.offers ?? [];
+  const exitNodes = report.exitNodes?.offers ?? [];
   const lines = routes.flatMap(routeLines);
   for (const { name, nickname } of exitNodes) {
     lines.push(

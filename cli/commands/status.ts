@@ -2,7 +2,6 @@
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterClient } from '../../lib/api/router-client.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
-import { listConnections } from '../../lib/health/list-connections.js';
 import { flag } from '../argument-types.js';
 import { checkLiveness } from '../check-peer-liveness.js';
 import {
@@ -118,7 +117,7 @@ async function fetchViewAsJson(view: string | null, router: RouterClient): Promi
   // The JSON response alone is ambiguous: it is `null` both for a disabled feature and for an empty
   // list.
   await router.statusView(view);
-  if (view === 'connections') return JSON.stringify(listConnections(await router.report()));
+  if (view === 'connections') return JSON.stringify((await router.report()).connections);
   const text = await part(REPORT_FIELD_BY_STATUS_VIEW.get(view) as string);
   return text === 'null' ? '[]' : text;
 }

@@ -57,7 +57,7 @@ export const reset = defineChangeCommand({
     const problems: string[] = [];
     let changed = router !== null;
     if (router !== null) {
-      if (!force && (await context.router.report()).WeaveNet?.podNetwork)
+      if (!force && (await context.router.report()).podNetwork)
         throw new CliCommandError(SERVES_PODS);
       await warnAboutJoinTokens(context);
       // Transfer this host's IP address ranges to another peer first, while the connections are
@@ -66,8 +66,7 @@ export const reset = defineChangeCommand({
       await context.host.sleep(LEAVE_DELAY_MS);
       const report = await context.router.report();
       const keepsRanges =
-        getMembershipState(report) === 'cut off' &&
-        !isRevokedStatus(report.WeaveNet?.members?.status);
+        getMembershipState(report) === 'cut off' && !isRevokedStatus(report.members?.status);
       const { dbPrefix, problems: routerProblems } = await context.router.reset();
       problems.push(...routerProblems);
       await stopRouter(router, context);
@@ -146,7 +145,7 @@ function hasLeftovers({ host }: CommandContext): boolean {
  * in order to start or stop those containers.
  */
 async function warnAboutContainers(context: CommandContext): Promise<void> {
-  const containers = (await context.router.report()).WeaveNet?.docker?.containers ?? [];
+  const containers = (await context.router.report()).docker?.containers ?? [];
   if (containers.length === 0) return;
   const are = containers.length === 1 ? 'is' : 'are';
   context.printNote(

@@ -74,7 +74,7 @@ export const trace = defineCommand({
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
     ]);
-    const hasRoutes = report.WeaveNet?.lanRoutes !== undefined;
+    const hasRoutes = report.lanRoutes !== undefined;
     const routes = hasRoutes ? await router.call(LanRouteEndpoints.list, {}) : [];
     const network = { report, attachments, routes };
     const inCluster = await explainInCluster({ from, to, port }, report, context);
@@ -132,7 +132,7 @@ async function explainInCluster(
   report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<PolicyExplanationReply | null> {
-  if (report.WeaveNet?.podNetwork == null) return null;
+  if (report.podNetwork == null) return null;
   try {
     return await router.call(PolicyEndpoints.explain, query);
   } catch (error) {
@@ -260,7 +260,7 @@ async function locate(
   const routes = findRoutesTo(found, advertised);
   const route = routes.find(({ activeGateway }) => activeGateway !== null);
   if (route !== undefined) return { ...found, peer: route.activeGateway };
-  if (isIpv6(address) || (found.peer !== null && found.peer !== report.Router.Name)) return found;
+  if (isIpv6(address) || (found.peer !== null && found.peer !== report.localPeer)) return found;
   if (routes.length === 0) await assertOnOverlay(found, report, context);
   const { peer, milliseconds } = await router.call(PING_ENDPOINT, { address: found.address });
   return { ...found, peer: milliseconds === null ? null : (found.peer ?? peer) };
@@ -283,7 +283,7 @@ async function probeFirewall(
   const protocol = ({ TCP: 'tcp', UDP: 'udp', SCTP: null } as const)[port.protocol];
   if (protocol === null || port.number === null) return [];
   const packet = { ...ends, protocol, port: port.number };
-  const trial = buildTraceProbe(packet, report.Router.Name, attachments);
+  const trial = buildTraceProbe(packet, report.localPeer, attachments);
   if (trial === null) return [];
   try {
     const { verdicts } = await router.call(FirewallProbeEndpoints.probe, {
@@ -319,14 +319,14 @@ async function explainPolicies(
   const stale = listOutOfSyncHosts(report).find(
     ({ name }) => name === source.peer || name === destination.peer,
   );
-  if (stale !== undefined && report.WeaveNet?.podNetwork == null)
+  if (stale !== undefined && report.podNetwork == null)
     return notChecked(`${stale.nickname} has only a direct path, and uses its last known rules`);
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
-  const hasRules = report.WeaveNet?.rules !== undefined;
+  const hasRules = report.rules !== undefined;
   const isBetweenHosts = source.address === null && destination.address === null;
   try {
-    if (hasRules && (isBetweenHosts || report.WeaveNet?.podNetwork == null)) {
+    if (hasRules && (isBetweenHosts || report.podNetwork == null)) {
       const byRules = await router.call(AllowRuleEndpoints.explain, {
         from,
         to,

@@ -143,26 +143,26 @@ function describeHealthyHosts(report: RouterStatusReport): Problem[] {
  * Reports that other sites connect to only one host, although a second host shares its private
  * network. 192.168.0.0/16 is taken to be a home, whose hosts share one public address.
  */
-function describeSinglePublicHost({ Router }: RouterStatusReport): Problem[] {
-  const links = (Router.Peers ?? []).flatMap((from) =>
-    (from.Connections ?? []).flatMap((to) => {
-      const ip = parseEndpoint(to.Address)?.ip;
+function describeSinglePublicHost(report: RouterStatusReport): Problem[] {
+  const links = report.peers.flatMap((from) =>
+    from.connections.flatMap((to) => {
+      const ip = parseEndpoint(to.address)?.ip;
       return ip === undefined ? [] : { from, to, isPublic: !isPrivateAddress(ip) };
     }),
   );
-  const dialled = links.filter(({ to, isPublic }) => isPublic && to.Outbound);
+  const dialled = links.filter(({ to, isPublic }) => isPublic && to.outbound);
   const [first] = dialled;
-  if (first === undefined || dialled.some(({ to }) => to.Name !== first.to.Name)) return [];
-  const outside = new Set(dialled.map(({ from }) => from.Name));
+  if (first === undefined || dialled.some(({ to }) => to.peer !== first.to.peer)) return [];
+  const outside = new Set(dialled.map(({ from }) => from.name));
   const spare = links.find(
-    ({ from, to, isPublic }) => !isPublic && to.Name === first.to.Name && !outside.has(from.Name),
+    ({ from, to, isPublic }) => !isPublic && to.peer === first.to.peer && !outside.has(from.name),
   );
-  if (spare === undefined || spare.to.Address.startsWith('192.168.')) return [];
+  if (spare === undefined || spare.to.address.startsWith('192.168.')) return [];
   return [
     SINGLE_PUBLIC_HOST.create(
       'redundancy',
-      `the network depends on one host, ${first.to.NickName}, because no other is reached at a public address`,
-      `if ${spare.from.NickName} has one, open the router's TCP and UDP port there, run 'read address && weave connect $address' on ${first.from.NickName}, and type the address`,
+      `the network depends on one host, ${first.to.nickname}, because no other is reached at a public address`,
+      `if ${spare.from.nickname} has one, open the router's TCP and UDP port there, run 'read address && weave connect $address' on ${first.from.nickname}, and type the address`,
     ),
   ];
 }
@@ -199,7 +199,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async router(sources, report) {
     const reason = await sources.notReadyReason();
     if (reason === null)
-      return [createPassedCheck('router', `the router on ${report.Router.NickName} is ready`)];
+      return [createPassedCheck('router', `the router on ${report.nickname} is ready`)];
     // The router lists the cause, unless only this probe has revealed it.
     return problemsOf(report)[0]?.severity === 'fault' ? [] : [explainNotReady(reason)];
   },
@@ -220,23 +220,23 @@ const CHECKS: Readonly<Record<string, Check>> = {
   async addresses(_sources, report) {
     // The list omits the allocator's problems while this host is cut off from the others.
     const problems = problemsOf(report);
-    const pending = [report.IPAM?.PendingAllocates ?? [], report.IPAM?.PendingClaims ?? []].flat();
+    const pending = [report.ipam?.pendingAllocates ?? [], report.ipam?.pendingClaims ?? []].flat();
     const isInDoubt =
       pending.length > 0 ||
       isCutOff(report) ||
       problems.some((problem) => areaOf(problem) === 'addresses');
-    return report.IPAM == null || isInDoubt
+    return report.ipam == null || isInDoubt
       ? []
       : [createPassedCheck('addresses', 'no pending requests, no conflicts')];
   },
-  async 'VM ports'(sources, { WeaveNet: extras }) {
-    return extras?.externalPorts === undefined ? [] : await sources.vmPorts();
+  async 'VM ports'(sources, report) {
+    return report.externalPorts === undefined ? [] : await sources.vmPorts();
   },
-  async names(sources, { DNS: dns }) {
+  async names(sources, { dns }) {
     if (dns == null) return [];
     try {
-      await sources.queryDns(`doctor.${dns.Domain}`);
-      const text = `the DNS server at ${dns.Address} responds`;
+      await sources.queryDns(`doctor.${dns.domain}`);
+      const text = `the DNS server at ${dns.address} responds`;
       if (sources.usesSystemdResolved()) return [createPassedCheck('names', text)];
       return [
         createPassedCheck(
@@ -275,7 +275,7 @@ async function probeFirewall(
     report,
     attachments,
     listeningPorts: (family) =>
-      sources.listeningPorts(family).filter((port) => port !== report.Router.Port),
+      sources.listeningPorts(family).filter((port) => port !== report.port),
     isGateway,
     underlayCidr: sources.underlayCidr(),
   });
@@ -286,7 +286,7 @@ async function probeFirewall(
   );
   // A Kubernetes node is meant to close the ports that its cluster does not need. A warning for
   // each of them would bury the real problems.
-  const isNode = report.WeaveNet?.podNetwork != null;
+  const isNode = report.podNetwork != null;
   const closedPorts = new Set<string>();
   const results = diagnoseFirewallDrops(probes, verdicts, sources).flatMap((problem) => {
     const { subject, message, fix } = problem;
@@ -324,11 +324,11 @@ async function checkPeer(
   // such an address. Routers do not accept peer connections on overlay addresses, so the test would
   // fail even if the host is healthy.
   // A short name that does not resolve on the LAN may be the name of a member.
-  const memberName = `${address.toLowerCase()}.${report?.DNS?.Domain}`;
-  const named = report?.WeaveNet?.hosts?.find(
+  const memberName = `${address.toLowerCase()}.${report?.dns?.domain}`;
+  const named = report?.hosts?.find(
     (host) => host.address === address || host.hostname === memberName,
   );
-  const port = getTargetPortOrDefault(target, report?.Router.Port ?? sources.configuredPort());
+  const port = getTargetPortOrDefault(target, report?.port ?? sources.configuredPort());
   const hosts = report === null ? [] : assessHostHealth(report);
   const member = hosts.find((host) =>
     named === undefined
@@ -356,8 +356,8 @@ async function checkPeer(
     return [
       explainConnectionError(error, subject, { host: target.host, port, membership: 'connected' }),
     ];
-  const isConnected = (report?.Router.Connections ?? []).some(
-    ({ Address, State }) => ips.includes(parseTargetHost(Address)) && State === 'established',
+  const isConnected = (report?.connections ?? []).some(
+    (each) => ips.includes(parseTargetHost(each.address)) && each.state === 'established',
   );
   return [
     isConnected || report === null || ips.length === 0
@@ -431,7 +431,7 @@ export async function runDoctorChecks(
 
 /** Lists the rules that are idle without being a problem, and the denied traffic. */
 function describeRules(report: RouterStatusReport): Problem[] {
-  const { unmatched = [], denied = [] } = report.WeaveNet?.rules ?? {};
+  const { unmatched = [], denied = [] } = report.rules ?? {};
   const idle = unmatched
     .filter((end) => !mayLeaveTargetOpen(end))
     .map(({ rule, side, reason, fix }) => {
@@ -453,7 +453,7 @@ async function checkRuleTargets(
   sources: DoctorDataSources,
   report: RouterStatusReport,
 ): Promise<Problem[]> {
-  if (report.WeaveNet?.rules === undefined) return [];
+  if (report.rules === undefined) return [];
   const results = await sources.probeRuleTargets();
   const withOutcome = (wanted: RuleTargetProbeResult['outcome']) =>
     results.filter(({ outcome }) => outcome === wanted);

@@ -54,8 +54,8 @@ export async function checkRoutes(
   report: RouterStatusReport,
 ): Promise<Problem[]> {
   const [lans, exitNode] = await Promise.all([
-    report.WeaveNet?.lanRoutes ? router.call(ROUTE_CHECK_ENDPOINT, {}) : null,
-    report.WeaveNet?.exitNodes?.summary ? router.call(ExitNodeEndpoints.check, {}) : null,
+    report.lanRoutes ? router.call(ROUTE_CHECK_ENDPOINT, {}) : null,
+    report.exitNodes?.summary ? router.call(ExitNodeEndpoints.check, {}) : null,
   ]);
   return [...(lans?.checks ?? []), ...(exitNode?.checks ?? [])];
 }

@@ -6,7 +6,7 @@
 
 import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
@@ -37,7 +37,6 @@ import {
 } from '../../lib/health/connection-problems.js';
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
-import { type Connection, listConnections } from '../../lib/health/list-connections.js';
 import type { HostInspector } from '../host-actions.js';
 import { FIREWALL_RESTRICTS } from './problems.js';
 
@@ -104,7 +103,7 @@ export const JOIN_AREA = 'firewall';
 
 export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[] {
   const { report, underlayCidr = null } = inputs;
-  const joinProbes = buildJoinProbes(report.Router.Port, underlayCidr);
+  const joinProbes = buildJoinProbes(report.port, underlayCidr);
   return [
     // Once there are peers, their connections show whether UDP gets through.
     ...(isAwaitingFirstPeer(report) ? joinProbes : joinProbes.slice(0, 1)),
@@ -196,29 +195,29 @@ function findUnusedAddress(cidr: string, inUse: readonly string[]): string | nul
 }
 
 function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
-  const { Port } = report.Router;
-  const connections = listConnections(report);
+  const { port: localPort, connections } = report;
+
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = connections.filter(isAffected).flatMap((connection) => {
       const ip = parseEndpoint(connection.address)?.ip;
-      return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, Port) };
+      return ip === undefined ? [] : { ip, port: getPeerUdpPort(connection, localPort) };
     });
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
   };
   return [
     ...hostsWhere(isPeerUnresponsive).flatMap(({ ip: host, port }) =>
       (['tcp', 'udp'] as const).flatMap((protocol) => {
-        const fromPort = protocol === 'udp' ? Port : CLIENT_PORT;
+        const fromPort = protocol === 'udp' ? localPort : CLIENT_PORT;
         return [
           outboundProbe({ protocol, from: null, fromPort, to: host, toPort: port }),
-          inboundProbe({ protocol, from: host, fromPort: port, to: null, toPort: Port }),
+          inboundProbe({ protocol, from: host, fromPort: port, to: null, toPort: localPort }),
         ];
       }),
     ),
     ...hostsWhere(isConnectionOverTcp)
       .flatMap(({ ip: host, port }) => [
-        outboundProbe({ protocol: 'udp', from: null, fromPort: Port, to: host, toPort: port }),
-        inboundProbe({ protocol: 'udp', from: host, fromPort: port, to: null, toPort: Port }),
+        outboundProbe({ protocol: 'udp', from: null, fromPort: localPort, to: host, toPort: port }),
+        inboundProbe({ protocol: 'udp', from: host, fromPort: port, to: null, toPort: localPort }),
       ])
       // Traffic still flows over TCP, so a rule that blocks UDP is only a warning.
       .map(({ packet, traffic, replyTraffic }) => ({
@@ -227,7 +226,7 @@ function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
         replyTraffic: replyTraffic && { ...replyTraffic, mayBeBlockedOnPurpose: true },
       })),
     ...hostsWhere(isFastdpHeartbeatMissing).map(({ ip: host }) => {
-      const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
+      const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: localPort + 1 };
       return inboundProbe(
         { protocol: 'udp', ...ends },
         {
@@ -237,7 +236,7 @@ function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
         },
       );
     }),
-    ...connections.flatMap((connection) => blockedLanes(connection, Port)).slice(0, MAX_HOSTS),
+    ...connections.flatMap((connection) => blockedLanes(connection, localPort)).slice(0, MAX_HOSTS),
   ];
 }
 
@@ -246,7 +245,7 @@ function underlayProbes(report: RouterStatusReport): FirewallProbe[] {
  * an additional data plane thread with its own UDP port.
  */
 function blockedLanes(
-  { state, address, attributes }: Connection,
+  { state, address, attributes }: ConnectionStatusReport,
   meshPort: number,
 ): FirewallProbe[] {
   const [, lane] = /^lane(\d)/.exec(`${attributes?.['blocked']}`) ?? [];

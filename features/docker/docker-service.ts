@@ -8,7 +8,7 @@
 
 import { basename } from 'node:path/posix';
 import type { ReportSection } from '../../lib/api/router-feature.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { PluginReport } from '../../lib/api/status-report.js';
 import { errorFields } from '../../lib/core/errors.js';
 import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
@@ -183,7 +183,7 @@ export class DockerService implements WorkloadListener {
     const used = leases.list().filter(({ isReleased }) => !isReleased);
     const names = new Set(used.flatMap(({ container }) => container?.name ?? []));
     return {
-      Plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
+      plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
       docker: {
         containers: [...names].sort(),
         networks: this.#coordinator.directory.report(),
@@ -312,21 +312,14 @@ export class DockerService implements WorkloadListener {
   }
 }
 
-/** Builds the `Plugin` section of the report. Source: docs/weave-net-2/http-api.md 8. */
-function buildPluginReport({
-  globalSocket,
-  meshSocket,
-}: DockerConfig['docker']): RouterStatusReport['Plugin'] {
+/** Builds the `plugin` section of the report. Source: docs/weave-net-2/http-api.md 8. */
+function buildPluginReport({ globalSocket, meshSocket }: DockerConfig['docker']): PluginReport {
   // Docker names a driver after its socket file.
   const driver = (path: string | null): string => basename(path ?? '', '.sock');
   return {
-    Config: {
-      Socket: globalSocket ?? '',
-      MeshSocket: meshSocket ?? '',
-      Enable: true,
-      EnableV2: false,
-    },
-    DriverName: driver(globalSocket),
-    MeshDriverName: driver(meshSocket),
+    socket: globalSocket ?? '',
+    meshSocket: meshSocket ?? '',
+    driverName: driver(globalSocket),
+    meshDriverName: driver(meshSocket),
   };
 }

@@ -295,7 +295,7 @@ function findPolicyChanges(
  */
 export const findNetworkRejectionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainNetworkRejection(
-    connections.map(({ state, lastError }) => ({ state, code: lastError?.code ?? null })),
+    connections.map(({ state, lastError }) => ({ state, errorCode: lastError?.code ?? null })),
   );
 
 /**

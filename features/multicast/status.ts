@@ -84,7 +84,7 @@ export function registerMulticastMetrics(metrics: ReportMetrics<RouterStatusRepo
   metrics.addGauge({
     name: 'weave_multicast_flooded_hosts',
     help: 'Number of hosts that receive all multicast groups.',
-    read: (report) => report.WeaveNet?.multicast?.floodedHosts.length ?? 0,
+    read: (report) => report.multicast?.floodedHosts.length ?? 0,
   });
   metrics.addCounter({
     name: 'weave_multicast_frames_total',
@@ -109,7 +109,7 @@ export function registerMulticastMetrics(metrics: ReportMetrics<RouterStatusRepo
 type GroupSenderReport = GroupReport['senders'][number];
 
 function groupsOf(report: RouterStatusReport): MulticastStatusReport['groups'] {
-  return report.WeaveNet?.multicast?.groups ?? [];
+  return report.multicast?.groups ?? [];
 }
 
 function perStream(read: (sender: GroupSenderReport) => number) {

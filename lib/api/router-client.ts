@@ -6,6 +6,7 @@
 import type { JsonEndpoint } from '../core/http/json-endpoint.js';
 import { ApiPath, fillPathPlaceholders } from './http-paths.js';
 import { POLICIES_DISABLED_MESSAGE } from './network-policy-endpoints.js';
+import { fromServedReport } from './report-layout.js';
 import type { RouterStatusReport } from './status-report.js';
 import {
   API_WRITE_REQUEST_TIMEOUT_MS,
@@ -124,11 +125,11 @@ export class RouterClient {
   }
 
   /**
-   * Fetches the report. Integers above 2^53, such as `UID`, lose precision. Use `reportText` if
+   * Fetches the report. Integers above 2^53, such as `uid`, lose precision. Use `reportText` if
    * exact values are needed.
    */
   async report(): Promise<RouterStatusReport> {
-    return parseReply(await this.reportText()) as RouterStatusReport;
+    return fromServedReport(parseReply(await this.reportText()));
   }
 
   async reportText(): Promise<string> {

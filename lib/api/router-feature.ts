@@ -8,7 +8,7 @@
 import type { Route } from '../core/http/io/route-helpers.js';
 import type { ReportMetrics } from '../core/metrics.js';
 import type { NetworkEvent } from './network-overview.js';
-import type { ExtendedStatusReport, RouterStatusReport } from './status-report.js';
+import type { RouterStatusReport } from './status-report.js';
 
 export interface RouterFeature {
   /** The HTTP routes of the feature. They are read once, when the API server starts. */
@@ -32,9 +32,4 @@ export interface RouterFeature {
  * for `problems`, `counters` and `diagnostics`, which are merged. A problem that should also be
  * logged goes to `Env.health` instead.
  */
-export interface ReportSection
-  extends Partial<ExtendedStatusReport>,
-    Pick<RouterStatusReport, 'IPAM' | 'DNS' | 'Plugin'> {
-  /** Debugging data, keyed by name. It appears in `Router.OverlayDiagnostics.sleeve`. */
-  readonly diagnostics?: Readonly<Record<string, unknown>>;
-}
+export type ReportSection = Partial<RouterStatusReport>;

@@ -1,7 +1,7 @@
 /**
- * Types for the router's report, `GET /report`. Capitalised keys are those of Weave Net 2, and
- * must not change. Everything else is under `WeaveNet`, with the names that its owner uses.
- * Source: docs/weave-net-2/http-api.md 8.
+ * Types for the router's report. A field has the name that its owner uses, and an empty list is
+ * `[]`. `report-layout.ts` converts the report to and from the document of `GET /report`. A field
+ * that Weave Net 2 did not have is optional, because the CLI also reads its routers' reports.
  */
 
 import type { ComposeReplica, ContainerHealth } from '../core/containers.js';
@@ -16,180 +16,161 @@ import type {
 } from '../core/protocol-status.js';
 import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.js';
 
-/** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
-export type NullableList<T> = readonly T[] | null;
-
 /** An owner's status, with its peer name as text. */
 type Reported<Status> = Omit<Status, 'peer'> & { readonly peer: string };
 
-export interface PeerConnectionReport {
-  readonly Name: string;
-  readonly NickName: string;
-  readonly Address: string;
-  readonly Outbound: boolean;
-  readonly Established: boolean;
-}
-
 export interface PeerStatusReport {
-  readonly Name: string;
-  readonly NickName: string;
+  readonly name: string;
+  readonly nickname: string;
   /**
    * A random 64-bit ID that changes whenever the peer's router restarts. It may be too large for a
    * JavaScript number.
    */
-  readonly UID: bigint | number;
-  readonly ShortID: number;
-  readonly Version: bigint | number;
-  readonly Connections: NullableList<PeerConnectionReport>;
+  readonly uid: bigint | number;
+  readonly shortId: number;
+  readonly version: bigint | number;
+  readonly connections: readonly {
+    readonly peer: string;
+    readonly nickname: string;
+    readonly address: string;
+    readonly outbound: boolean;
+    readonly established: boolean;
+  }[];
 }
 
 export interface ConnectionStatusReport {
-  readonly Address: string;
-  readonly Outbound: boolean;
-  readonly State: string;
-  readonly Info: string;
+  readonly address: string;
+  readonly outbound: boolean;
+  readonly state: string;
+  /** The description of the connection, or of its failure, in `weave status connections`. */
+  readonly info: string;
   /**
    * Attributes of the connection's transport (sleeve or fastdp), including its `name`. Null until a
    * transport has been negotiated.
    */
-  readonly Attrs: Readonly<Record<string, string | number | boolean>> | null;
+  readonly attributes: Readonly<Record<string, string | number | boolean>> | null;
+  readonly overlay?: string | null;
+  readonly overlayReason?: string | null;
+  /**
+   * The reason why fastdp (the kernel fast path) is not in use. Null if fastdp is in use, or if
+   * the connection carries no traffic.
+   */
+  readonly fastdpError?: string | null;
+  /** Present if fastdp is not in use because its heartbeats do not get through. */
+  readonly isFastdpSilent?: true;
+  readonly errorCode?: string | null;
+  readonly protocolVersion?: number | null;
+  /**
+   * Peer name of the remote router. If the connection is down, this is the peer that was last
+   * seen at this address. Null if unknown.
+   */
+  readonly peer?: string | null;
+  /** Nickname of the remote peer, or empty if unknown. */
+  readonly nickname?: string;
+  /** RTT and loss, or null if they have not been measured yet. */
+  readonly roundTrip?: RoundTripStats | null;
+  /** Absent until frames have been measured, which is impossible with a Weave Net 2 peer. */
+  readonly frameLoss?: FrameLossStats;
 }
 
-export interface MacTableEntryReport {
-  readonly Mac: string;
-  readonly Name: string;
-  readonly NickName: string;
-  readonly LastSeen: string;
-}
-
-export interface MeshRouterReport {
-  readonly Protocol: string;
-  readonly ProtocolMinVersion: number;
-  readonly ProtocolMaxVersion: number;
-  readonly Encryption: boolean;
-  readonly PeerDiscovery: boolean;
-  readonly Name: string;
-  readonly NickName: string;
-  readonly Port: number;
-  readonly Peers: NullableList<PeerStatusReport>;
-  readonly UnicastRoutes: NullableList<{ readonly Dest: string; readonly Via: string }>;
-  readonly BroadcastRoutes: NullableList<{
-    readonly Source: string;
-    readonly Via: NullableList<string>;
-  }>;
-  readonly Connections: NullableList<ConnectionStatusReport>;
-  readonly TerminationCount: number;
-  readonly Targets: NullableList<string>;
-  readonly OverlayDiagnostics: Readonly<Record<string, unknown>>;
-  readonly TrustedSubnets: NullableList<string>;
-  readonly Interface: string;
-  readonly CaptureStats: Readonly<Record<string, number>>;
-  readonly MACs: NullableList<MacTableEntryReport>;
-}
-
-interface IpamRingEntryReport {
-  readonly Token: string;
-  readonly Size: number;
-  readonly Peer: string;
-  readonly Nickname: string;
-  readonly IsKnownPeer: boolean;
-  readonly Version: number;
-}
-
-export interface IpamStatusReport {
-  readonly Paxos: {
-    readonly Elector: boolean;
-    readonly KnownNodes: number;
-    readonly Quorum: number;
-  } | null;
-  readonly Range: string;
-  readonly RangeNumIPs: number;
-  readonly ActiveIPs: number;
-  readonly DefaultSubnet: string;
-  readonly Entries: NullableList<IpamRingEntryReport>;
-  readonly PendingClaims: NullableList<{
-    readonly Ident: string;
-    readonly CIDR: { readonly Addr: string; readonly PrefixLen: number };
-  }>;
-  readonly PendingAllocates: NullableList<string>;
-}
-
-interface DnsEntryReport {
-  readonly Hostname: string;
-  readonly Origin: string;
-  readonly ContainerID: string;
-  readonly Address: string;
-  readonly Version: number;
-  /** Unix time at which the entry was deleted, or 0 if it is live. */
-  readonly Tombstone: number;
+interface DnsRecordReport {
+  readonly hostname: string;
+  readonly address: string;
+  readonly origin: string;
+  readonly containerId: string;
 }
 
 export interface DnsStatusReport {
-  readonly Domain: string;
-  readonly Upstream: NullableList<string>;
-  readonly Address: string;
-  readonly TTL: number;
-  readonly Entries: NullableList<DnsEntryReport>;
-}
-
-/**
- * The DNS statistics that Weave Net 3 adds to the status report. Empty lists are `[]`, never null.
- */
-export interface ExtendedDnsReport {
+  readonly domain: string;
+  readonly upstreams: readonly string[];
+  readonly address: string;
+  readonly ttlSeconds: number;
+  readonly entries: readonly (DnsRecordReport & {
+    readonly version: number;
+    /** Unix time at which the entry was deleted, or 0 if it is live. */
+    readonly tombstone: number;
+  })[];
   /** The addresses that the DNS server listens on. */
-  readonly addresses: readonly string[];
-  readonly liveEntries: number;
-  readonly tombstones: number;
+  readonly addresses?: readonly string[];
+  readonly liveEntries?: number;
+  readonly tombstones?: number;
   /** The names that hosts had when they disappeared. They do not resolve. */
-  readonly lastSeen?: readonly {
-    readonly hostname: string;
-    readonly address: string;
-    readonly origin: string;
-    readonly containerId: string;
-  }[];
-  readonly queries: readonly {
+  readonly lastSeen?: readonly DnsRecordReport[];
+  readonly queries?: readonly {
     readonly type: string;
     readonly rcode: string;
     readonly count: number;
   }[];
-  readonly forwarded: number;
-  readonly drops: Readonly<Record<string, number>>;
-  readonly upstreamFailures: Readonly<Record<string, number>>;
+  readonly forwarded?: number;
+  readonly drops?: Readonly<Record<string, number>>;
+  readonly upstreamFailures?: Readonly<Record<string, number>>;
   /** Event counters of the DNS record table, keyed by event name. */
-  readonly events: Readonly<Record<string, number>>;
+  readonly events?: Readonly<Record<string, number>>;
 }
 
-/** The IP address allocation (IPAM) status that Weave Net 3 adds to the status report. */
-export interface ExtendedIpamReport {
+/** The state of IP address allocation (IPAM). */
+export interface IpamStatusReport {
+  /** The vote on the first division of the range, or null if none is in progress. */
+  readonly vote: {
+    readonly elector: boolean;
+    readonly knownNodes: number;
+    readonly quorum: number;
+  } | null;
+  readonly range: string;
+  readonly rangeAddresses: number;
+  readonly activeAddresses: number;
+  readonly defaultSubnet: string;
+  /** The entries of the ring. */
+  readonly entries: readonly {
+    readonly token: string;
+    readonly size: number;
+    readonly peer: string;
+    readonly nickname: string;
+    readonly known: boolean;
+    readonly version: number;
+  }[];
+  readonly pendingClaims: readonly {
+    readonly ident: string;
+    readonly cidr: { readonly address: string; readonly prefixLength: number };
+  }[];
+  readonly pendingAllocates: readonly string[];
   /** One-line IPAM status, as shown by `weave status`. */
-  readonly summary: string;
+  readonly summary?: string;
   /**
    * The IPv6 range from which workloads get addresses, or null if workloads on this host get no
    * IPv6 addresses.
    */
-  readonly ipv6Range: string | null;
+  readonly ipv6Range?: string | null;
   /** Peers that own address ranges, starting with the local peer. */
-  readonly owners: readonly Reported<RangeOwnerStatus>[];
+  readonly owners?: readonly Reported<RangeOwnerStatus>[];
   /** Number of ranges whose ownership is disputed between peers. */
-  readonly conflicts: number;
+  readonly conflicts?: number;
   /** Number of addresses that are in use on this host but belong to another peer's range. */
-  readonly stranded: number;
+  readonly stranded?: number;
   /** Number of addresses that are in use both on this host and on another peer. */
-  readonly duplicates: number;
+  readonly duplicates?: number;
   /**
    * The workloads that were given a new IP address in the last few minutes because of an address
    * conflict. Each entry has the form `NAME: OLD_ADDRESS -> NEW_ADDRESS`.
    */
-  readonly renumbered: readonly string[];
+  readonly renumbered?: readonly string[];
   /**
    * Explains why this host is not allocating addresses even though some may be free. Null if
    * allocation is not paused.
    */
-  readonly pauseReason: string | null;
-  readonly saves: number;
-  readonly saveFailures: number;
+  readonly pauseReason?: string | null;
+  readonly saves?: number;
+  readonly saveFailures?: number;
   /** IPAM event counters, keyed by a stable name. */
-  readonly counters: Readonly<Record<string, number>>;
+  readonly counters?: Readonly<Record<string, number>>;
+}
+
+/** The Docker network plugin. The sockets are known only within the router. */
+export interface PluginReport {
+  readonly socket?: string;
+  readonly meshSocket?: string;
+  readonly driverName: string;
+  readonly meshDriverName?: string;
 }
 
 /**
@@ -372,40 +353,41 @@ export interface MulticastStatusReport {
   }[];
 }
 
-/**
- * The `WeaveNet` section of the status report, which holds all fields that Weave Net 2 did not
- * have. Empty lists are `[]`, never null.
- */
-export interface ExtendedStatusReport {
+export interface RouterStatusReport {
+  /** Whether the router has started. `/readyz` also requires connectivity. */
+  readonly isReady: boolean;
+  readonly version: string;
+  readonly protocolMinVersion: number;
+  readonly protocolMaxVersion: number;
+  readonly encryption: boolean;
+  readonly discovery: boolean;
+  /** This router's peer name. */
+  readonly localPeer: string;
+  readonly nickname: string;
+  readonly port: number;
+  readonly peers: readonly PeerStatusReport[];
+  /** The next hop to each reachable peer. That of the local peer is the all-zero peer name. */
+  readonly unicastRoutes: readonly { readonly dest: string; readonly via: string }[];
+  /** Computes the broadcast routes, about n² for n peers. It exists only within the router. */
+  listBroadcastRoutes?(): { source: string; via: string[] }[];
+  readonly connections: readonly ConnectionStatusReport[];
+  readonly terminationCount: number;
+  readonly targets: readonly string[];
+  /** Debugging data, keyed by transport. */
+  readonly diagnostics: Readonly<Record<string, unknown>>;
+  readonly trustedSubnets: readonly string[];
+  readonly interface: string;
+  readonly macs: readonly {
+    readonly mac: string;
+    readonly peer: string;
+    readonly nickname: string;
+    readonly lastSeen: string;
+  }[];
+  readonly plugin?: PluginReport | undefined;
   /** Everything that the router knows to be wrong, most severe first. */
-  readonly problems: readonly Problem[];
+  readonly problems?: readonly Problem[];
   /** This host's addresses, in CIDR notation, whose subnets `weave expose` has opened. */
   readonly openAddresses?: readonly string[];
-  readonly connections: readonly {
-    readonly address: string;
-    readonly overlay: string | null;
-    readonly overlayReason: string | null;
-    /**
-     * The reason why fastdp (the kernel fast path) is not in use. Null if fastdp is in use, or if
-     * the connection carries no traffic.
-     */
-    readonly fastdpError: string | null;
-    /** Present if fastdp is not in use because its heartbeats do not get through. */
-    readonly isFastdpSilent?: true;
-    readonly errorCode: string | null;
-    readonly protocolVersion: number | null;
-    /**
-     * Peer name of the remote router. If the connection is down, this is the peer that was last
-     * seen at this address. Null if unknown.
-     */
-    readonly peer: string | null;
-    /** Nickname of the remote peer, or empty if unknown. */
-    readonly nickname: string;
-    /** RTT and loss, or null if they have not been measured yet. */
-    readonly roundTrip: RoundTripStats | null;
-    /** Absent until frames have been measured, which is impossible with a Weave Net 2 peer. */
-    readonly frameLoss?: FrameLossStats;
-  }[];
   /** The entries of `--force-tcp`. Absent if there are none. */
   readonly forceTcp?: readonly string[];
   /** Peers that are reached through a relay because no direct link could be established. */
@@ -428,7 +410,7 @@ export interface ExtendedStatusReport {
     readonly bootId?: string | null;
   }[];
   /** Control plane event counters, keyed by a stable name. */
-  readonly counters: Readonly<Record<string, number>>;
+  readonly counters?: Readonly<Record<string, number>>;
   /**
    * The busiest traffic flows to and from this host, estimated by sampling. Null unless the router
    * was started with `--sample-flows`.
@@ -454,9 +436,9 @@ export interface ExtendedStatusReport {
   readonly exitNodes?: ExitNodeReport;
   readonly multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
-  readonly apiRejections: Readonly<Record<string, number>>;
+  readonly apiRejections?: Readonly<Record<string, number>>;
   /** Data plane statistics, or null if the data plane is not responding. */
-  readonly dataPlane: DataPlaneReport | null;
+  readonly dataPlane?: DataPlaneReport | null;
   /** State of fastdp, which forwards the traffic of unencrypted connections in the kernel. */
   readonly fastdp?: {
     readonly enabled: boolean;
@@ -465,10 +447,10 @@ export interface ExtendedStatusReport {
     /** Counts of dropped incoming VXLAN frames, keyed by reason. */
     readonly refused: Readonly<Record<string, number>>;
   } | null;
-  /** DNS statistics, or null if DNS is disabled. */
-  readonly dns?: ExtendedDnsReport | null;
+  /** DNS state, or null if DNS is disabled. */
+  readonly dns?: DnsStatusReport | null;
   /** IPAM state, or null if IPAM is disabled. */
-  readonly ipam?: ExtendedIpamReport | null;
+  readonly ipam?: IpamStatusReport | null;
   /** Docker state, or null if the router is not watching a container engine. */
   readonly docker?: DockerStatusReport | null;
   /** Hosts that have an overlay address and a DNS name, including this host. */
@@ -494,7 +476,7 @@ export interface ExtendedStatusReport {
      */
     readonly error: string | null;
   };
-  readonly pid: number;
+  readonly pid?: number;
   /** How the router is installed. It is absent on Kubernetes. */
   readonly installation?: InstallationReport;
 }
@@ -545,33 +527,6 @@ export interface InstallationReport {
   readonly isReplacing: boolean;
   /** Whether the router runs outside `weave.service`, which would use the same settings. */
   readonly isAdoptable: boolean;
-}
-
-/**
- * The reply to `GET /report`. The sections of disabled services are omitted from the JSON, and are
- * nil in Go templates.
- */
-export interface RouterStatusReport {
-  /** Whether the router has started, as in Weave Net 2. `/readyz` also requires connectivity. */
-  readonly Ready: boolean;
-  readonly Version: string;
-  readonly VersionCheck: {
-    readonly Enabled: boolean;
-    readonly Success: boolean;
-    readonly NewVersion: string;
-    readonly NextCheckAt: string;
-  };
-  readonly Router: MeshRouterReport;
-  readonly IPAM?: IpamStatusReport | undefined;
-  readonly DNS?: DnsStatusReport | undefined;
-  readonly Plugin?:
-    | {
-        readonly Config: Readonly<Record<string, unknown>>;
-        readonly DriverName: string;
-        readonly MeshDriverName?: string;
-      }
-    | undefined;
-  readonly WeaveNet?: ExtendedStatusReport | undefined;
 }
 
 /** The `exitNodes` section of the report. It is absent if no exit node is offered or chosen. */

@@ -16,6 +16,7 @@ import {
 } from '../api/network-overview.js';
 import { buildMulticastStatusRows } from '../api/overview-format.js';
 import type {
+  ConnectionStatusReport,
   DataPlaneReport,
   PeerStatusReport,
   RouterStatusReport,
@@ -34,8 +35,13 @@ import {
   listRemovals,
   summarizeLink,
 } from './host-health.js';
-import type { Connection } from './list-connections.js';
-import { listDockerNetworks, listWorkloads, type Workload } from './list-workloads.js';
+
+import {
+  listDockerNetworks,
+  listLiveRecords,
+  listWorkloads,
+  type Workload,
+} from './list-workloads.js';
 import { mayLeaveTargetOpen, problemsOf, summarizeHealth } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
@@ -51,10 +57,9 @@ export function buildDashboardOverview(
   attachments: readonly WorkloadAttachmentInfo[],
   events: NetworkOverview['events'] = [],
 ): NetworkOverview {
-  const extras = report.WeaveNet;
   const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
-  const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
+  const { links, counts } = linksOf(report.peers, indexOf);
   const workloads = listWorkloads(report, attachments);
   const names = new Map(
     workloads.flatMap(({ name, addresses, state }) =>
@@ -74,7 +79,7 @@ export function buildDashboardOverview(
     return index >= 0 ? index : (bySubject.get(problem.subject) ?? 0);
   };
   return {
-    version: report.Version,
+    version: report.version,
     summary: summarizeHealth(classified, problems),
     problems: problems
       .slice(0, MAX_PROBLEMS)
@@ -89,12 +94,12 @@ export function buildDashboardOverview(
     })),
     dockerNetworks: listDockerNetworks(report, classified),
     rules: summarizeRules(report),
-    denied: extras?.rules?.denied ?? [],
+    denied: report.rules?.denied ?? [],
     routes: summarizeRoutes(report),
-    groups: buildMulticastStatusRows(extras?.multicast),
+    groups: buildMulticastStatusRows(report.multicast),
     drops: dropsOf(report),
     flows:
-      extras?.flows?.map((flow) => ({
+      report.flows?.map((flow) => ({
         ...flow,
         from: names.get(flow.from) ?? flow.from,
         to: names.get(flow.to) ?? flow.to,
@@ -133,21 +138,21 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
   const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
   );
-  const behindNat = (report.WeaveNet?.relayedPeers ?? []).map(({ peer }) => peer);
-  const bootIds = new Map(report.WeaveNet?.routers?.map(({ peer, bootId }) => [peer, bootId]));
+  const behindNat = (report.relayedPeers ?? []).map(({ peer }) => peer);
+  const bootIds = new Map(report.routers?.map(({ peer, bootId }) => [peer, bootId]));
   return {
-    version: report.Version,
+    version: report.version,
     hosts: hostsOf(report, classified, [], [], new Map()),
     runs: new Map(
-      report.Router.Peers?.map(({ Name, UID }) => [
-        Name,
-        { uid: `${UID}`, bootId: bootIds.get(Name) ?? null },
+      report.peers.map(({ name, uid }) => [
+        name,
+        { uid: `${uid}`, bootId: bootIds.get(name) ?? null },
       ]),
     ),
     removedPeers: new Set(listRemovals(report).map(({ peer }) => peer)),
     problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
     workloads:
-      (report.DNS?.Entries?.length ?? 0) > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
+      (report.dns?.entries.length ?? 0) > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
   };
 }
@@ -159,17 +164,14 @@ function hostsOf(
   attachments: readonly WorkloadAttachmentInfo[],
   named: ReturnType<typeof namedHosts>,
 ): HostStatusSummary[] {
-  const { IPAM: ipam, WeaveNet: extras } = report;
   const [cidr] =
     attachments.find(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)?.cidrs ?? [];
-  const holders = extras?.members?.hosts.filter(({ status }) => status !== 'shadowed');
+  const holders = report.members?.hosts.filter(({ status }) => status !== 'shadowed');
   const members = new Map(holders?.map((holder) => [holder.peer, holder]));
-  const legacy = new Set(extras?.members?.legacyPeers.map(({ peer }) => peer));
-  const owners = new Map((extras?.ipam?.owners ?? []).map((owner) => [owner.peer, owner]));
-  const routers = new Map(extras?.routers?.map((router) => [router.peer, router]));
-  const traffic = new Map(
-    (extras?.dataPlane?.traffic ?? []).map((totals) => [totals.peer, totals]),
-  );
+  const legacy = new Set(report.members?.legacyPeers.map(({ peer }) => peer));
+  const owners = new Map(report.ipam?.owners?.map((owner) => [owner.peer, owner]));
+  const routers = new Map(report.routers?.map((router) => [router.peer, router]));
+  const traffic = new Map(report.dataPlane?.traffic.map((totals) => [totals.peer, totals]));
   return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
@@ -190,17 +192,16 @@ function hostsOf(
       isLegacy,
       version: router?.version ?? null,
       uptimeSeconds: router?.uptimeSeconds ?? null,
-      addressesInUse: state === 'self' ? (ipam?.ActiveIPs ?? null) : used,
+      addressesInUse: state === 'self' ? (report.ipam?.activeAddresses ?? null) : used,
       linkCount: linkCounts[index] ?? 0,
-      path: connection && pathOf(connection, report.Router.Encryption, traffic.get(name ?? '')),
+      path: connection && pathOf(connection, report.encryption, traffic.get(name ?? '')),
     };
   });
 }
 
 function removedHosts(report: RouterStatusReport): string[] {
-  const members = report.WeaveNet?.members ?? null;
-  if (members === null) return [];
-  const labelOf = createMemberLabeler(members);
+  if (!report.members) return [];
+  const labelOf = createMemberLabeler(report.members);
   return listRemovals(report)
     .filter(({ reason }) => reason !== 'expired')
     .slice(-MAX_REMOVED)
@@ -211,20 +212,18 @@ function removedHosts(report: RouterStatusReport): string[] {
  * Returns each host's DNS name and address, by peer name. A Weave Net 2 host has a DNS name only if
  * one was set with `weave expose -h`.
  */
-function namedHosts({ DNS: dns, WeaveNet: extras }: RouterStatusReport) {
-  const exposed = (dns?.Entries ?? [])
-    .filter(
-      ({ ContainerID, Tombstone }) => ContainerID === EXPOSE_PSEUDO_CONTAINER_ID && Tombstone === 0,
-    )
+function namedHosts(report: RouterStatusReport) {
+  const exposed = listLiveRecords(report.dns)
+    .filter(({ containerId }) => containerId === EXPOSE_PSEUDO_CONTAINER_ID)
     // A host may have both an IPv4 and an IPv6 entry, and the IPv4 entry is listed first. Reverse
     // the list so that the IPv4 entry overwrites the IPv6 entry in the map below.
     .reverse()
-    .map(({ Origin: peer, Hostname: hostname, Address: address }) => ({ peer, hostname, address }));
-  return new Map([...exposed, ...(extras?.hosts ?? [])].map((host) => [host.peer, host]));
+    .map(({ origin: peer, hostname, address }) => ({ peer, hostname, address }));
+  return new Map([...exposed, ...(report.hosts ?? [])].map((host) => [host.peer, host]));
 }
 
 function pathOf(
-  connection: Connection,
+  connection: ConnectionStatusReport,
   hasPassword: boolean,
   traffic: DataPlaneReport['traffic'][number] | undefined,
 ): PeerConnectionSummary | null {
@@ -254,13 +253,13 @@ function linksOf(
     number[][],
     number[][],
   ];
-  for (const { Name, Connections } of peers) {
-    const from = indexOf.get(Name) as number;
-    for (const { Name: other, Established } of Connections ?? []) {
+  for (const { name, connections } of peers) {
+    const from = indexOf.get(name) as number;
+    for (const { peer: other, established } of connections) {
       const to = indexOf.get(other);
       if (to === undefined) continue;
-      outgoing[from]?.push(2 * to + Number(Established));
-      incoming[to]?.push(2 * from + Number(Established));
+      outgoing[from]?.push(2 * to + Number(established));
+      incoming[to]?.push(2 * from + Number(established));
     }
   }
   const working: number[] = [];
@@ -298,17 +297,17 @@ const portOwner = (port: string): string =>
  * Returns the counters of dropped frames, leaving out those that are zero. Drops that indicate a
  * problem are listed before drops that are normal. Within each group, the highest count is first.
  */
-function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
-  const byPlane = Object.entries(extras?.dataPlane?.drops ?? {}).map(([reason, count]) => {
+function dropsOf(report: RouterStatusReport): FrameDropSummary[] {
+  const byPlane = Object.entries(report.dataPlane?.drops ?? {}).map(([reason, count]) => {
     const [text, isNormal] = DROP_REASON_DESCRIPTIONS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
-  const byPort = (extras?.ports?.dropped ?? []).map(({ port, reason, frames: count }) => ({
+  const byPort = (report.ports?.dropped ?? []).map(({ port, reason, frames: count }) => ({
     text: PORT_DROP_DESCRIPTIONS[reason](portOwner(port)),
     count,
     isNormal: false,
   }));
-  const byRule = (extras?.rules?.denied ?? []).map(({ text, packets: count }) => {
+  const byRule = (report.rules?.denied ?? []).map(({ text, packets: count }) => {
     return { text: `denied by allow rules: ${text}`, count, isNormal: false };
   });
   return [...byPlane, ...byPort, ...byRule]
@@ -316,8 +315,8 @@ function dropsOf({ WeaveNet: extras }: RouterStatusReport): FrameDropSummary[] {
     .sort((a, b) => Number(a.isNormal) - Number(b.isNormal) || b.count - a.count);
 }
 
-function summarizeRules({ WeaveNet: extras }: RouterStatusReport): AccessRuleSummary[] {
-  const { rules = [], origins = {}, unmatched = [] } = extras?.rules ?? {};
+function summarizeRules(report: RouterStatusReport): AccessRuleSummary[] {
+  const { rules = [], origins = {}, unmatched = [] } = report.rules ?? {};
   const reasons = new Map(unmatched.map(({ rule, reason }) => [rule, reason]));
   const open = new Set(unmatched.filter(mayLeaveTargetOpen).map(({ rule }) => rule));
   return rules.map((rule) => ({
@@ -328,8 +327,8 @@ function summarizeRules({ WeaveNet: extras }: RouterStatusReport): AccessRuleSum
   }));
 }
 
-const summarizeRoutes = ({ WeaveNet: extras }: RouterStatusReport): LanRouteSummary[] =>
-  (extras?.routes ?? []).map(({ network, gateways, approvals, exceptions }) => ({
+const summarizeRoutes = (report: RouterStatusReport): LanRouteSummary[] =>
+  (report.routes ?? []).map(({ network, gateways, approvals, exceptions }) => ({
     network,
     gateways,
     notes: [

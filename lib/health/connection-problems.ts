@@ -1,12 +1,12 @@
 /** Explains why a connection to another host does not work, and suggests a fix. */
 
-import type { MembershipReport } from '../api/status-report.js';
+import type { ConnectionStatusReport, MembershipReport } from '../api/status-report.js';
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
 import type { Problem, ProblemKind } from '../core/problem.js';
 import { sh } from '../core/shell.js';
-import type { Connection, ConnectionDetails } from './list-connections.js';
+
 import {
   CONNECTION_FAILED,
   HOST_NOT_FOUND,
@@ -342,14 +342,14 @@ export function explainLocalMemberStatus(
  * connection failed for such a reason.
  */
 export function explainNetworkRejection(
-  connections: readonly { readonly state: string; readonly code: string | null }[],
+  connections: readonly Pick<ConnectionStatusReport, 'state' | 'errorCode'>[],
   isEphemeral = false,
   former?: FormerMember,
 ): Problem | null {
-  if (connections.some(({ state }) => state === 'established')) return null;
+  if (connections.some(isEstablished)) return null;
   const code = connections.find((connection) =>
-    NETWORK_REJECTION_CODES.includes(connection.code ?? ''),
-  )?.code as ConnectionError;
+    NETWORK_REJECTION_CODES.includes(connection.errorCode ?? ''),
+  )?.errorCode as ConnectionError;
   if (code === undefined) return null;
   return notAMember(
     CONNECTION_ERRORS[code].message,
@@ -368,7 +368,7 @@ const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<ConnectionError
 
 /** Describes why a connection is not working, and suggests a fix. */
 export function explainConnectionFault(
-  connection: Connection,
+  connection: ConnectionStatusReport,
   subject: string,
   membership: MembershipState,
   localPort: number,
@@ -403,29 +403,36 @@ export function explainConnectionFault(
 /**
  * Reports whether the remote host is silent, so that this host's firewall is worth probing.
  */
-export function isPeerUnresponsive({ state, errorCode }: Connection): boolean {
+export function isPeerUnresponsive({ state, errorCode }: ConnectionStatusReport): boolean {
   const isUnanswered = /^$|-(timeout|etimedout|unacknowledged)$/.test(errorCode ?? '');
   return state !== 'established' && (state === 'pending' || isUnanswered);
 }
 
+export const isEstablished = ({ state }: { readonly state: string }): boolean =>
+  state === 'established';
+
 /** Reports whether a connection carries its datagrams over TCP because it has no UDP path. */
-export const isConnectionOverTcp = ({ errorCode }: ConnectionDetails): boolean =>
+export const isConnectionOverTcp = ({ errorCode }: ConnectionStatusReport): boolean =>
   errorCode === 'over-tcp';
 
 /** Reports whether a connection carries its datagrams over TCP because of `--force-tcp`. */
-export const isTcpForced = ({ errorCode }: ConnectionDetails): boolean =>
+export const isTcpForced = ({ errorCode }: ConnectionStatusReport): boolean =>
   errorCode === 'forced-tcp';
 
 /**
  * Returns the UDP port of a connection's peer. An inbound connection comes from an ephemeral port,
  * so the peer is then assumed to use the same port as this host.
  */
-export const getPeerUdpPort = ({ address, outbound }: Connection, localPort: number): number =>
-  (outbound && parseEndpoint(address)?.port) || localPort;
+export const getPeerUdpPort = (
+  { address, outbound }: ConnectionStatusReport,
+  localPort: number,
+): number => (outbound && parseEndpoint(address)?.port) || localPort;
 
 /**
  * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel
  * fast path).
  */
-export const isFastdpHeartbeatMissing = ({ state, isFastdpSilent }: Connection): boolean =>
-  state === 'established' && isFastdpSilent === true;
+export const isFastdpHeartbeatMissing = ({
+  state,
+  isFastdpSilent,
+}: ConnectionStatusReport): boolean => state === 'established' && isFastdpSilent === true;

@@ -17,7 +17,7 @@ import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
 import { joinLabels } from '../core/untrusted-text.js';
 import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './host-health.js';
-import { isWorkloadId, listWorkloads, type Workload } from './list-workloads.js';
+import { isWorkloadId, listLiveRecords, listWorkloads, type Workload } from './list-workloads.js';
 
 const MAX_SUGGESTED_NAMES = 5;
 
@@ -173,22 +173,21 @@ export function findEndpoint(
 }
 
 function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoint | null {
-  const { Router: router, WeaveNet: extras } = report;
-  const peers = router.Peers ?? [];
-  const identified = peers.filter(({ Name }) => Name === nameOrId.toLowerCase());
+  const { peers } = report;
+  const identified = peers.filter(({ name }) => name === nameOrId.toLowerCase());
   const named =
-    identified.length > 0 ? identified : peers.filter(({ NickName }) => NickName === nameOrId);
+    identified.length > 0 ? identified : peers.filter(({ nickname }) => nickname === nameOrId);
   if (named.length > 1) {
-    const names = named.map(({ Name }) => Name).join(', ');
+    const names = named.map(({ name }) => name).join(', ');
     throw new RequestError(
       'endpoint-unknown',
       `several hosts are named "${nameOrId}"; use one of their peer names instead: ${names}`,
     );
   }
-  const connectionAtAddress = extras?.connections.find(
+  const connectionAtAddress = report.connections.find(
     ({ address, peer }) => peer !== null && parseTargetHost(address) === parseTargetHost(nameOrId),
   );
-  const peer = named[0]?.Name ?? connectionAtAddress?.peer ?? null;
+  const peer = named[0]?.name ?? connectionAtAddress?.peer ?? null;
   return peer === null ? null : { label: formatHostLabel(peer, report), address: null, peer };
 }
 
@@ -197,16 +196,15 @@ function findByAddress(
   text: string,
   { report, attachments, workloads }: Network,
 ): ResolvedEndpoint | null {
-  const { Router: router, DNS: dns } = report;
   const address = parseIpOrNull(text);
   if (address === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
   );
   if (here?.target === EXPOSE_PSEUDO_CONTAINER_ID) {
-    return { label: `this host (${address})`, address: null, peer: router.Name };
+    return { label: `this host (${address})`, address: null, peer: report.localPeer };
   }
-  const entry = dns?.Entries?.find((item) => item.Address === address && item.Tombstone === 0);
+  const entry = listLiveRecords(report.dns).find((item) => item.address === address);
   // No probe could tell whether an unknown IPv6 address is in use.
   if (isIpv6(address) && here === undefined && entry === undefined) return null;
   const workload = workloads
@@ -214,17 +212,17 @@ function findByAddress(
       [...addresses, ...records.map((record) => record.address)].includes(address),
     )
     .sort(compareStates)[0];
-  const name = workload?.name ?? entry?.Hostname.replace(/\.$/, '');
+  const name = workload?.name ?? entry?.hostname.replace(/\.$/, '');
   const label = name === undefined ? address : `${name} (${address})`;
   const found = { label, address, ...(workload?.project && { project: workload.project }) };
-  if (here !== undefined) return { ...found, peer: router.Name };
+  if (here !== undefined) return { ...found, peer: report.localPeer };
   // The caller finds a reachable owner with a probe, which an absent owner cannot answer.
   const absent = listAbsentHosts(report);
   const owner =
     entry === undefined
       ? findOnAbsentHost(address, absent, report)?.host
       : absent.find(
-          ({ peer }) => peer === entry.Origin && entry.ContainerID !== EXTERNAL_ADDRESS_ID,
+          ({ peer }) => peer === entry.origin && entry.containerId !== EXTERNAL_ADDRESS_ID,
         );
   return { ...found, peer: owner?.peer ?? null };
 }
@@ -245,8 +243,8 @@ function findPod(
 }
 
 /** Returns the fully qualified names, without a final dot, that a typed name can stand for. */
-const expandName = (name: string, { DNS: dns }: RouterStatusReport): string[] =>
-  [name, `${name}.${dns?.Domain}`].map((full) => full.toLowerCase().replace(/\.$/, ''));
+const expandName = (name: string, { dns }: RouterStatusReport): string[] =>
+  [name, `${name}.${dns?.domain}`].map((full) => full.toLowerCase().replace(/\.$/, ''));
 
 /** Sorts the workloads that are most likely to answer first. */
 function compareStates(a: { state: WorkloadState }, b: { state: WorkloadState }): number {
@@ -313,10 +311,10 @@ function findStoppedContainer(typed: string, { report, workloads }: Network): Wo
 function findNonWorkload(name: string, network: Network): ResolvedEndpoint | null {
   const { report, attachments } = network;
   const names = expandName(name, report).map((full) => `${full}.`);
-  const registered = (report.DNS?.Entries ?? [])
-    .filter(({ Tombstone, ContainerID }) => Tombstone === 0 && !isWorkloadId(ContainerID))
-    .filter(({ Hostname }) => names.includes(Hostname.toLowerCase()))
-    .flatMap(({ Address }) => parseIpOrNull(Address) ?? []);
+  const registered = listLiveRecords(report.dns)
+    .filter(({ containerId }) => !isWorkloadId(containerId))
+    .filter(({ hostname }) => names.includes(hostname.toLowerCase()))
+    .flatMap(({ address }) => parseIpOrNull(address) ?? []);
   const own = attachments.find(({ target }) => target === name && !isWorkloadId(target));
   const address = preferIpv4([...registered, ...(own?.cidrs ?? []).map(stripPrefixLength)]);
   const at = address === undefined ? null : findByAddress(address, network);
@@ -325,7 +323,7 @@ function findNonWorkload(name: string, network: Network): ResolvedEndpoint | nul
 
 /** Returns the names in Compose projects that a short name could mean, such as `db.shop`. */
 function suggestProjectNames(name: string, { report, workloads }: Network): string[] {
-  const domain = `.${report.DNS?.Domain.replace(/\.$/, '')}`;
+  const domain = `.${report.dns?.domain.replace(/\.$/, '')}`;
   const full = name.toLowerCase().replace(/\.$/, '');
   const short = full.endsWith(domain) ? full.slice(0, -domain.length) : full;
   return workloads.flatMap(({ project, dnsNames }) =>
@@ -337,17 +335,17 @@ function suggestProjectNames(name: string, { report, workloads }: Network): stri
 
 /** Returns a host's nickname, followed by its peer name if the nickname is ambiguous. */
 export function formatHostLabel(peer: string, report: RouterStatusReport): string {
-  const present = report.Router.Peers ?? [];
-  const peers = present.some(({ Name }) => Name === peer)
+  const present = report.peers;
+  const peers = present.some(({ name }) => name === peer)
     ? present
     : [
         ...present,
         ...listAbsentHosts(report).flatMap((host) =>
-          host.peer === peer ? { Name: peer, NickName: host.nickname } : [],
+          host.peer === peer ? { name: peer, nickname: host.nickname } : [],
         ),
       ];
-  const nickname = peers.find(({ Name }) => Name === peer)?.NickName ?? '';
-  const isUnique = peers.filter(({ NickName }) => NickName === nickname).length === 1;
+  const nickname = peers.find(({ name }) => name === peer)?.nickname ?? '';
+  const isUnique = peers.filter((each) => each.nickname === nickname).length === 1;
   if (nickname === '') return peer;
   return isUnique ? nickname : `${nickname} (${peer})`;
 }

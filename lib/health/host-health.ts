@@ -22,9 +22,9 @@ import {
   explainConnectionFault,
   getPeerUdpPort,
   isConnectionOverTcp,
+  isEstablished,
   type MembershipState,
 } from './connection-problems.js';
-import { type Connection, isEstablished, listConnections } from './list-connections.js';
 import {
   adviseForcingTcp,
   describeThrottling,
@@ -61,13 +61,13 @@ export interface HostHealth extends HostAssessment {
   /** The host's nickname, or its address if the nickname is unknown. */
   readonly nickname: string;
   /** The connection to the host, preferably an established one. Null if there is none. */
-  readonly connection: Connection | null;
+  readonly connection: ConnectionStatusReport | null;
 }
 
 /** The state of the local router, against which each connection is assessed. */
 interface LocalState {
   readonly report: RouterStatusReport;
-  readonly connections: readonly Connection[];
+
   readonly membership: MembershipState;
 }
 
@@ -113,10 +113,9 @@ const adviseMeasuringLoss = (host: string): string =>
  * by nickname. Addresses that this host dials but that have never responded come last.
  */
 export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
-  const { Router: router, WeaveNet: weaveNet } = report;
-  const connections = listConnections(report);
-  const local = { report, connections, membership: getMembershipState(report) };
-  const byPeer = new Map<string, Connection>();
+  const { connections, peers } = report;
+  const local = { report, membership: getMembershipState(report) };
+  const byPeer = new Map<string, ConnectionStatusReport>();
   for (const connection of connections) {
     const { peer } = connection;
     // Prefer the established connection. A peer may also have failed attempts at other addresses.
@@ -124,16 +123,16 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
   }
   // After this router restarts, it no longer knows offline hosts from the mesh topology, so take
   // their nicknames from the saved members.
-  const known = new Map(weaveNet?.members?.hosts.map(({ peer, nickname }) => [peer, nickname]));
-  const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
-  const avoided = new Map(weaveNet?.avoidedLinks?.map(({ peer, reason }) => [peer, reason]));
+  const known = new Map(report.members?.hosts.map(({ peer, nickname }) => [peer, nickname]));
+  const routes = new Map(report.unicastRoutes.map(({ dest, via }) => [dest, via]));
+  const avoided = new Map(report.avoidedLinks?.map(({ peer, reason }) => [peer, reason]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = byPeer.get(name) ?? null;
     const address = () => (connection === null ? '' : parseTargetHost(connection.address));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
-    if (name === router.Name) return { ...host, ...ok('self') };
+    if (name === report.localPeer) return { ...host, ...ok('self') };
     const subject = `${HOST_AREA}/${host.nickname}`;
-    const failure = weaveNet?.deliveryFailures?.find(({ peer }) => peer === name);
+    const failure = report.deliveryFailures?.find(({ peer }) => peer === name);
     if (failure !== undefined)
       return { ...host, ...assessUndelivered(subject, host.nickname, failure) };
     // A connection over TCP has its own diagnosis, which names the port to open.
@@ -149,7 +148,7 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     // link was set up by NAT traversal.
     if (routes.get(name) === name) {
       // A peer that has left the topology is listed without any connections.
-      const hasGossip = peers.some(({ Name, Connections }) => Name === name && Connections?.[0]);
+      const hasGossip = peers.some((peer) => peer.name === name && peer.connections[0]);
       const problem = hasGossip ? null : DIRECT_LINK_ONLY.create(subject, DIRECT_LINK_ONLY_TEXT);
       return { ...host, state: 'connected', problem };
     }
@@ -157,14 +156,14 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     if (routes.has(name)) return Object.assign(host, ok('relayed'));
     return { ...host, ...assessUnreachable(subject, direct, absentSeconds, local) };
   };
-  const peers = router.Peers ?? [];
-  const present = new Set(peers.map(({ Name }) => Name));
+
+  const present = new Set(peers.map(({ name }) => name));
   const removed = new Set(listRemovals(report).map(({ peer }) => peer));
   const hosts = [
-    ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
+    ...peers.map(({ name, nickname }) => assess(name, nickname, null)),
     // Add the unreachable peers. They are no longer in the mesh topology, but the IP address
     // allocator (IPAM) still lists them because they own address ranges.
-    ...(weaveNet?.ipam?.owners ?? [])
+    ...(report.ipam?.owners ?? [])
       .filter(({ peer, reachable }) => !reachable && !present.has(peer) && !removed.has(peer))
       .map(({ peer, nickname, unreachableMs, isAbsenceExpected }) => {
         const host = assess(peer, nickname, Math.round(unreachableMs / 1000));
@@ -205,21 +204,21 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     );
     if (problem === null || !isUnexplained || !healthyNicknames.has(nickname)) return host;
     const message = `${problem.message}; another host has the same nickname`;
-    const condition = weaveNet?.podNetwork
+    const condition = report.podNetwork
       ? 'A replaced Kubernetes node is removed automatically. If a host outside the cluster'
       : 'If the host';
     const fix = `${problem.fix?.text}. ${condition} was reinstalled, wait until its old peer name has been unreachable for five minutes, then run '${sh`weave rmpeer ${name}`}' on an admin`;
     return { ...host, problem: { ...problem, message, fix: { text: fix, command: null } } };
   };
   const ephemeral = new Set<string | null>(
-    weaveNet?.members?.hosts.flatMap((host) => (host.removeAfterSeconds ? host.peer : [])),
+    report.members?.hosts.flatMap((host) => (host.removeAfterSeconds ? host.peer : [])),
   );
   const isAbsentEphemeral = ({ name, state }: HostHealth): boolean =>
     ephemeral.has(name) && ABSENT_STATES.includes(state) && !routes.has(name ?? '');
   return [
     ...hosts.map(withSuggestedFix).map(withOfflineHint),
     ...accountForNodes(
-      weaveNet?.podNetwork?.nodes ?? [],
+      report.podNetwork?.nodes ?? [],
       hosts,
       assessUnknownTargets(new Set(hosts.map(({ name }) => name)), local),
     ),
@@ -265,7 +264,7 @@ function assessUnreachable(
   subject: string,
   direct: HostAssessment | null,
   seconds: number | null,
-  { membership, connections }: LocalState,
+  { membership, report: { connections } }: LocalState,
 ): HostAssessment {
   if (direct !== null && seconds === null) return direct;
   if (direct?.state === 'stopped' && direct.problem === null) return direct;
@@ -287,10 +286,8 @@ function assessUnreachable(
 }
 
 /** Returns the revocations of the hosts that were removed and have not returned. */
-export function listRemovals({
-  WeaveNet: extras,
-}: RouterStatusReport): MembershipReport['removed'] {
-  const { hosts = [], removed = [] } = extras?.members ?? {};
+export function listRemovals(report: RouterStatusReport): MembershipReport['removed'] {
+  const { hosts = [], removed = [] } = report.members ?? {};
   const present = new Set(hosts.map(({ peer }) => peer));
   const latest = new Map(removed.map((revocation) => [revocation.peer, revocation]));
   return [...latest.values()].filter(
@@ -298,21 +295,18 @@ export function listRemovals({
   );
 }
 
-export function getMembershipState({
-  Router: router,
-  WeaveNet: weaveNet,
-}: RouterStatusReport): MembershipState {
-  if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
-  const members = weaveNet?.members?.hosts.filter(({ hasLeft }) => !hasLeft);
-  return (members ?? weaveNet?.ipam?.owners ?? []).length > 1 ? 'cut off' : 'new';
+export function getMembershipState(report: RouterStatusReport): MembershipState {
+  if (report.connections.some(isEstablished)) return 'connected';
+  const members = report.members?.hosts.filter(({ hasLeft }) => !hasLeft);
+  return (members ?? report.ipam?.owners ?? []).length > 1 ? 'cut off' : 'new';
 }
 
 function assessConnection(
-  connection: Connection,
+  connection: ConnectionStatusReport,
   subject: string,
   local: LocalState,
 ): HostAssessment {
-  const { Port: localPort, Encryption: hasPassword } = local.report.Router;
+  const { port: localPort, encryption: hasPassword } = local.report;
   if (isConnectionOverTcp(connection)) {
     const port = getPeerUdpPort(connection, localPort);
     const text = 'connected over TCP, because UDP is blocked or loses some frames';
@@ -328,7 +322,7 @@ function assessConnection(
   if (connection.state === 'stopped') {
     // An inbound connection attempt from the host, even a failed one, shows that its router is
     // running again. An attempt by another host behind the same NAT does not.
-    const inbound = local.connections.find(
+    const inbound = local.report.connections.find(
       ({ outbound, address, peer = null }) =>
         !outbound &&
         [null, connection.peer].includes(peer) &&
@@ -339,7 +333,7 @@ function assessConnection(
   if (connection.state === 'connecting' || connection.state === 'waiting') {
     return { state: 'connecting', problem: CONNECTING.create(subject, 'not connected yet') };
   }
-  const owners = (local.report.WeaveNet?.podNetwork?.nodes ?? []).filter(({ addresses }) =>
+  const owners = (local.report.podNetwork?.nodes ?? []).filter(({ addresses }) =>
     addresses.includes(parseTargetHost(connection.address)),
   );
   // Never name a node that may be the wrong one, because the advice can be to delete it.
@@ -356,9 +350,9 @@ function assessConnection(
  * them, even one that was removed from the network.
  */
 function assessUnknownTargets(hosts: ReadonlySet<string | null>, local: LocalState): HostHealth[] {
-  const legacyPeers = local.report.WeaveNet?.members?.legacyPeers ?? [];
+  const legacyPeers = local.report.members?.legacyPeers ?? [];
   const reachesLegacyPeer = legacyPeers.some(({ reachable }) => reachable);
-  return local.connections.flatMap((connection) => {
+  return local.report.connections.flatMap((connection) => {
     const { outbound, address, peer: name = null, errorCode } = connection;
     // Ignore a target that is this host itself. Administrators often give all hosts the same peer
     // list.
@@ -419,7 +413,7 @@ function accountForNodes(
 /** Classifies an established connection by its loss, latency and encryption. */
 function assessEstablished(
   subject: string,
-  connection: Connection,
+  connection: ConnectionStatusReport,
   report: RouterStatusReport,
 ): HostAssessment {
   const { address, attributes, roundTrip } = connection;
@@ -442,9 +436,7 @@ function assessEstablished(
     const fix = sh`measure it with 'weave ping ${host}'; if it is high only during uploads, limit their rate, or enable smart queue management (SQM) on the sender's home router`;
     return { state: 'slow', problem: POOR_LINK.create(subject, text, fix) };
   }
-  return ok(
-    isUnencryptedConnection(attributes, report.Router.Encryption) ? 'unencrypted' : 'connected',
-  );
+  return ok(isUnencryptedConnection(attributes, report.encryption) ? 'unencrypted' : 'connected');
 }
 
 /**
@@ -453,13 +445,15 @@ function assessEstablished(
  * the connection is assumed to be encrypted if the network has a password.
  */
 export const isUnencryptedConnection = (
-  attributes: ConnectionStatusReport['Attrs'],
+  attributes: ConnectionStatusReport['attributes'],
   hasPassword: boolean,
-): boolean =>
-  attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);
+): boolean => !(attributes?.['encrypted'] ?? (attributes?.['mtu'] === undefined && hasPassword));
 
 /** Describes an established connection for `weave top`, `weave trace` and the dashboard. */
-export function summarizeLink(connection: Connection, hasPassword: boolean): LinkSummary {
+export function summarizeLink(
+  connection: ConnectionStatusReport,
+  hasPassword: boolean,
+): LinkSummary {
   const { name, mtu } = connection.attributes ?? {};
   return {
     overlay: typeof name === 'string' ? name : null,
@@ -509,11 +503,11 @@ export function describeAbsentHosts(hosts: readonly AbsentHost[]): string {
 export function findOnAbsentHost(
   nameOrAddress: string,
   absent: readonly AbsentHost[],
-  { DNS: dns, WeaveNet: extras }: RouterStatusReport,
+  report: RouterStatusReport,
 ): { readonly host: AbsentHost; readonly address: string } | null {
   const wanted = nameOrAddress.toLowerCase();
-  const names = [wanted, `${wanted}.`, `${wanted}.${dns?.Domain}`];
-  for (const { hostname, address, origin } of extras?.dns?.lastSeen ?? []) {
+  const names = [wanted, `${wanted}.`, `${wanted}.${report.dns?.domain}`];
+  for (const { hostname, address, origin } of report.dns?.lastSeen ?? []) {
     if (address !== wanted && !names.includes(hostname.toLowerCase())) continue;
     const host = absent.find(({ peer }) => peer === origin);
     if (host !== undefined) return { host, address };

@@ -64,7 +64,7 @@ export function listWorkloads(
   attachments: readonly WorkloadAttachmentInfo[],
 ): Workload[] {
   const absent = new Set(listAbsentHosts(report).map(({ peer }) => peer));
-  const domain = report.DNS?.Domain.toLowerCase().replace(/\.$/, '') ?? '';
+  const domain = report.dns?.domain.toLowerCase().replace(/\.$/, '') ?? '';
   return collectSources(report, attachments, absent)
     .map((sources) => describeWorkload(sources, domain, absent.has(sources.peer)))
     .sort(
@@ -87,7 +87,7 @@ export function listDockerNetworks(
       ABSENT_STATES.includes(state) ? `${nickname} (${state})` : nickname,
     ]),
   );
-  return (report.WeaveNet?.docker?.networks ?? []).map(({ name, subnet, containers }) => ({
+  return (report.docker?.networks ?? []).map(({ name, subnet, containers }) => ({
     name,
     subnet,
     hosts: [...new Set(containers.map(({ peer }) => peer))]
@@ -97,19 +97,12 @@ export function listDockerNetworks(
   }));
 }
 
-/** Reads the DNS entries, which the report has only in the format of Weave Net 2. */
-const listLiveDnsEntries = (dns: RouterStatusReport['DNS']) =>
-  (dns?.Entries ?? [])
-    .filter(({ Tombstone }) => Tombstone === 0)
-    .map((entry) => ({
-      origin: entry.Origin,
-      containerId: entry.ContainerID,
-      hostname: entry.Hostname,
-      address: entry.Address,
-    }));
+/** Returns the DNS entries that have not been deleted. */
+export const listLiveRecords = (dns: RouterStatusReport['dns']) =>
+  dns?.entries.filter(({ tombstone }) => tombstone === 0) ?? [];
 
 function collectSources(
-  { Router: { Name: localPeer }, DNS: dns, WeaveNet: extras }: RouterStatusReport,
+  { localPeer, dns, containers = [], docker }: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
   absent: ReadonlySet<string>,
 ): WorkloadSources[] {
@@ -137,13 +130,13 @@ function collectSources(
     for (const cidr of cidrs) byLocalAddress.set(stripPrefixLength(cidr), sources);
   }
   // What is remembered about a host counts only until it returns or leaves the network.
-  for (const container of extras?.containers ?? []) {
+  for (const container of containers) {
     if (!container.isDown || absent.has(container.peer))
       findOrAdd(container.peer, container.id).container = container;
   }
   const entries = [
-    ...listLiveDnsEntries(dns),
-    ...(extras?.dns?.lastSeen ?? []).filter(({ origin }) => absent.has(origin)),
+    ...listLiveRecords(dns),
+    ...(dns?.lastSeen ?? []).filter(({ origin }) => absent.has(origin)),
   ];
   for (const { origin: peer, containerId: id, hostname, address } of entries) {
     if (!isWorkloadId(id) || parseIpOrNull(address) === null) continue;
@@ -152,7 +145,7 @@ function collectSources(
     const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
     records.push({ name: hostname.toLowerCase().replace(/\.$/, ''), address });
   }
-  for (const network of extras?.docker?.networks ?? []) {
+  for (const network of docker?.networks ?? []) {
     for (const { peer, id } of network.containers) find(peer, id)?.networks.push(network);
   }
   return [...byId.values()];

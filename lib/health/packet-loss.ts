@@ -1,9 +1,8 @@
 /** Interprets the loss measurements of a connection, and detects that UDP may be throttled. */
 
-import type { RouterStatusReport } from '../api/status-report.js';
+import type { ConnectionStatusReport, RouterStatusReport } from '../api/status-report.js';
 import { sh } from '../core/shell.js';
 import { isTcpForced } from './connection-problems.js';
-import type { ConnectionDetails } from './list-connections.js';
 
 /** Minimum loss at which a connection is reported as lossy. */
 export const LOSSY_PERCENT = 5;
@@ -22,7 +21,7 @@ const CHANCE_MARGIN_PROBES = 2;
 const percentOf = (part: number, whole: number): number =>
   Math.round((1000 * part) / Math.max(whole, 1)) / 10;
 
-function frameLossPercentOf({ frameLoss: loss }: ConnectionDetails): number {
+function frameLossPercentOf({ frameLoss: loss }: ConnectionStatusReport): number {
   const directions = loss === undefined ? [] : [loss.outbound, loss.inbound];
   const measured = directions.filter(({ frames }) => frames >= MIN_FRAMES);
   return Math.max(0, ...measured.map(({ lost, frames }) => percentOf(lost, frames)));
@@ -32,7 +31,7 @@ function frameLossPercentOf({ frameLoss: loss }: ConnectionDetails): number {
  * Returns the loss to show for a connection, or null if it has not been measured. This is the
  * highest of three values: the loss of probes, of outbound frames, and of inbound frames.
  */
-export const lossPercentOf = (connection: ConnectionDetails): number | null =>
+export const lossPercentOf = (connection: ConnectionStatusReport): number | null =>
   connection.roundTrip == null
     ? null
     : Math.max(
@@ -41,7 +40,7 @@ export const lossPercentOf = (connection: ConnectionDetails): number | null =>
       );
 
 /** Reports whether frames are lost persistently over UDP, at a rate too low for congestion. */
-export function losesFramesAtLowRate(connection: ConnectionDetails): boolean {
+export function losesFramesAtLowRate(connection: ConnectionStatusReport): boolean {
   const { lossyIntervals: intervals = 0, lossyBitsPerSecond: rate = 0 } =
     connection.frameLoss ?? {};
   const { min, max } = THROTTLED_BITS_PER_SECOND;
@@ -54,14 +53,14 @@ export function losesFramesAtLowRate(connection: ConnectionDetails): boolean {
  * Reports whether probes are lost less than half as often as frames. A policer lets small probes
  * pass, whereas random loss, for example on Wi-Fi, affects probes and frames alike.
  */
-function sparesProbes(connection: ConnectionDetails): boolean {
+function sparesProbes(connection: ConnectionStatusReport): boolean {
   const { probes = 0, lost = 0 } = connection.roundTrip ?? {};
   const expectedLost = (probes * frameLossPercentOf(connection)) / 100;
   return lost + CHANCE_MARGIN_PROBES < expectedLost / 2;
 }
 
 /** Describes loss that suggests throttled UDP. Returns null if there is none. */
-export function describeThrottling(connection: ConnectionDetails): string | null {
+export function describeThrottling(connection: ConnectionStatusReport): string | null {
   if (!losesFramesAtLowRate(connection) || !sparesProbes(connection)) return null;
   const megabits = (connection.frameLoss?.lossyBitsPerSecond ?? 0) / 1e6;
   return `${lossPercentOf(connection)} % packet loss at only ${megabits.toFixed(1)} Mbit/s`;
@@ -69,13 +68,13 @@ export function describeThrottling(connection: ConnectionDetails): string | null
 
 /** Returns advice that adds a peer to `--force-tcp` and keeps the hosts that are already listed. */
 export function adviseForcingTcp(
-  { peer, nickname = '' }: ConnectionDetails,
-  { WeaveNet: extras }: RouterStatusReport,
+  { peer, nickname = '' }: ConnectionStatusReport,
+  report: RouterStatusReport,
 ): string {
   // The option does not accept every nickname: `all` is reserved, and IP addresses are refused.
   const host = /^(?!all$)[a-z][\w.-]*$/i.test(nickname) ? nickname : peer;
-  const hosts = [...(extras?.forceTcp ?? []), host].join(',');
-  return extras?.podNetwork == null
+  const hosts = [...(report.forceTcp ?? []), host].join(',');
+  return report.podNetwork == null
     ? sh`if UDP is throttled on this path, run 'weave launch --force-tcp=${hosts}'`
     : `if UDP is throttled on this path, set WEAVE_FORCE_TCP=${hosts} in the DaemonSet, which moves every node's link to ${host} to TCP`;
 }

@@ -1,5 +1,5 @@
 /**
- * Assembles the router's list of problems, `WeaveNet.problems` in the report. `weave status`, the
+ * Assembles the router's list of problems, `problems` in the report. `weave status`, the
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
@@ -23,7 +23,6 @@ import {
   type HostHealth,
   levelOf,
 } from './host-health.js';
-import { listConnections } from './list-connections.js';
 import {
   MULTICAST_DROPPED,
   NOT_A_MEMBER,
@@ -69,7 +68,7 @@ export function assembleProblems(
 
 /** Returns the problems in a report. A Weave Net 2 router lists none, so they are derived here. */
 export const problemsOf = (report: RouterStatusReport): readonly Problem[] =>
-  report.WeaveNet?.problems ?? assembleProblems(report, []);
+  report.problems ?? assembleProblems(report, []);
 
 export const explainNotReady = (reason: string): Problem =>
   NOT_READY.create('router', `not ready: ${reason.trim()}`);
@@ -116,21 +115,14 @@ function findNetworkRejection(
   report: RouterStatusReport,
   reported: readonly Problem[] = [],
 ): Problem | null {
-  const { Router: router, WeaveNet: extras } = report;
-  const connections = listConnections(report).map(({ state, errorCode: code = null }) => ({
-    state,
-    code,
-  }));
+  const { status = 'member', role = 'worker', isEphemeral = false } = report.members ?? {};
   // A clone that has switched to a new peer name has no member to replace.
   const hasNewName = reported.some(({ code }) => code === 'peer-name-changed');
-  const former = hasNewName
-    ? undefined
-    : { peer: router.Name, role: extras?.members?.role ?? 'worker' };
-  const status = extras?.members?.status ?? 'member';
-  const isEphemeral = extras?.members?.isEphemeral === true;
+  const former = hasNewName ? undefined : { peer: report.localPeer, role };
+
   return (
     explainLocalMemberStatus({ status, isEphemeral }, former) ??
-    explainNetworkRejection(connections, isEphemeral, former)
+    explainNetworkRejection(report.connections, isEphemeral, former)
   );
 }
 
@@ -145,8 +137,8 @@ export const formatSetMtuCommand = (mtu: number): string =>
  * Returns a warning for each workload whose multicast traffic is being dropped. The warning names
  * the group to which the workload sends the most frames.
  */
-function findMulticastProblems({ WeaveNet: extras }: RouterStatusReport): Problem[] {
-  const streams = (extras?.multicast?.groups ?? [])
+function findMulticastProblems(report: RouterStatusReport): Problem[] {
+  const streams = (report.multicast?.groups ?? [])
     .flatMap(({ senders }) => senders)
     .sort((a, b) => b.framesPerSecond - a.framesPerSecond);
   const busiest = new Map(streams.toReversed().map((stream) => [stream.workload, stream]));
@@ -177,7 +169,7 @@ export const mayLeaveTargetOpen = ({ side, cause }: UnmatchedRule): boolean =>
   side === 'target' && (cause === 'unseen' || cause === 'untrusted');
 
 export function findRuleProblems(report: RouterStatusReport): Problem[] {
-  const { unenforced: gaps = [], unmatched: ends = [] } = report.WeaveNet?.rules ?? {};
+  const { unenforced: gaps = [], unmatched: ends = [] } = report.rules ?? {};
   const unmatched = ends.filter(mayLeaveTargetOpen).map(({ rule, reason, fix }) => {
     const text = `the rule ${rule} protects nothing, because ${reason}`;
     return RULE_UNMATCHED.create(`rules/${rule}`, text, fix);

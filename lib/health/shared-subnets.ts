@@ -19,7 +19,7 @@ import {
 } from '../core/ip.js';
 import type { Problem } from '../core/problem.js';
 import { isPod, type ResolvedEndpoint } from './find-endpoint.js';
-import { listWorkloads, type Workload } from './list-workloads.js';
+import { listLiveRecords, listWorkloads, type Workload } from './list-workloads.js';
 import { RULE_ACROSS_SUBNETS } from './problems.js';
 
 const MAX_REPORTED_RULES = 5;
@@ -112,26 +112,27 @@ function explainClosed(
   report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
 ): TracedEnds['mismatch'] {
+  const records = listLiveRecords(report.dns);
   // A host can have an address in a network's own subnet. Another host's is known only by its name.
   const hostAddressesOf = (peer: string | null): string[] =>
-    peer === report.Router.Name
+    peer === report.localPeer
       ? attachments
           .filter(({ target }) => target === EXPOSE_PSEUDO_CONTAINER_ID)
           .flatMap((exposed) => exposed.cidrs.map(stripPrefixLength))
-      : (report.DNS?.Entries ?? [])
-          .filter((each) => each.Origin === peer && each.ContainerID === EXPOSE_PSEUDO_CONTAINER_ID)
-          .map(({ Address }) => Address);
-  const closed = (report.WeaveNet?.docker?.networks ?? []).flatMap(({ isClosed, subnet }) =>
+      : records
+          .filter((each) => each.origin === peer && each.containerId === EXPOSE_PSEUDO_CONTAINER_ID)
+          .map(({ address }) => address);
+  const closed = (report.docker?.networks ?? []).flatMap(({ isClosed, subnet }) =>
     isClosed ? subnet : [],
   );
   if (cidrs.length === 0 || formatUniqueSubnets(cidrs).some((each) => !closed.includes(each)))
     return null;
   // A host reaches its own containers. Only the local host's routes are known.
-  const owner = report.DNS?.Entries?.find(({ Address }) => Address === destination.address)?.Origin;
+  const owner = records.find(({ address }) => address === destination.address)?.origin;
   const own = hostAddressesOf(owner ?? null);
   const isRouted =
-    owner !== report.Router.Name ||
-    report.WeaveNet?.docker?.routedAddresses.some((each) => each === destination.address);
+    owner !== report.localPeer ||
+    report.docker?.routedAddresses.some((each) => each === destination.address);
   if (
     isRouted &&
     own.some((address) =>
@@ -157,7 +158,7 @@ function moveTo(end: ResolvedEndpoint, { address }: Cidr): ResolvedEndpoint {
 
 /** Warns about the rules between containers of which no source can reach any target. */
 export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
-  const { rules: section, containers = [] } = report.WeaveNet ?? {};
+  const { rules: section, containers = [] } = report;
   if (section === undefined) return [];
   // Most networks have one subnet, and need no list of workloads.
   if (formatUniqueSubnets(containers.flatMap(({ cidrs }) => cidrs ?? []).map(parseCidr)).length < 2)
@@ -167,7 +168,7 @@ export function findRulesAcrossSubnets(report: RouterStatusReport): Problem[] {
     for (const { name } of workload.records)
       byName.set(name, (byName.get(name) ?? new Set()).add(workload));
   }
-  const domain = report.DNS?.Domain.toLowerCase().replace(/\.$/, '');
+  const domain = report.dns?.domain.toLowerCase().replace(/\.$/, '');
   const cidrsOf = (name: string): Cidr[] => {
     const replicas = [...(byName.get(`${name}.${domain}`) ?? [])];
     const isKnown = replicas.every(({ cidrs }) => cidrs.length > 0);

@@ -26,65 +26,65 @@ export function registerDataPlaneMetrics(metrics: ReportMetrics<RouterStatusRepo
   metrics.addCounter({
     name: 'weave_frames_captured_total',
     help: 'Frames received from the local bridge.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.framesCaptured,
+    read: (report) => report.dataPlane?.framesCaptured,
   });
   metrics.addCounter({
     name: 'weave_frames_injected_total',
     help: 'Frames delivered to the local bridge.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.framesInjected,
+    read: (report) => report.dataPlane?.framesInjected,
   });
   metrics.addCounter({
     name: 'weave_datagrams_encrypted_total',
     help: 'Total number of datagrams encrypted.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.datagramsSealed,
+    read: (report) => report.dataPlane?.datagramsSealed,
   });
   metrics.addCounter({
     name: 'weave_datagrams_decrypted_total',
     help: 'Total number of datagrams decrypted.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.datagramsOpened,
+    read: (report) => report.dataPlane?.datagramsOpened,
   });
   metrics.addCounter({
     name: 'weave_rekeys_total',
     help: 'Total number of data plane key rotations.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.keyChanges,
+    read: (report) => report.dataPlane?.keyChanges,
   });
   metrics.addCounter({
     name: 'weave_mss_clamped_total',
     help: 'TCP connections whose MSS was clamped to the path MTU.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.mssClamped,
+    read: (report) => report.dataPlane?.mssClamped,
   });
   metrics.addCounter({
     name: 'weave_congestion_marks_total',
     help: 'Frames marked with ECN because their flow sent faster than the router could forward.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.congestionMarks,
+    read: (report) => report.dataPlane?.congestionMarks,
   });
   metrics.addCounter({
     name: 'weave_mac_moves_total',
     help: 'Number of times that a MAC address moved from one peer to another.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.macMoves,
+    read: (report) => report.dataPlane?.macMoves,
   });
   metrics.addCounter({
     name: 'weave_macs_not_learnt_total',
     help: 'Frames whose source MAC address was not learnt because the sending peer introduced too many new MAC addresses.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.macsNotLearnt,
+    read: (report) => report.dataPlane?.macsNotLearnt,
   });
   metrics.addCounter({
     name: 'weave_arp_unicast_requests_total',
     help: 'ARP requests and IPv6 neighbour solicitations that were sent as unicast instead of being flooded.',
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.unicastArpRequests,
+    read: (report) => report.dataPlane?.unicastArpRequests,
   });
   metrics.addCounter({
     name: 'weave_drops_total',
     help: 'Frames and datagrams dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) => WeaveNet?.dataPlane?.drops,
+    read: (report) => report.dataPlane?.drops,
   });
   metrics.addGauge({
     name: 'weave_offload_enabled',
     help: 'Whether a data plane offload feature is enabled (1) or disabled (0), by feature.',
     labelNames: ['offload'],
-    read: ({ WeaveNet }) =>
-      (WeaveNet?.dataPlane?.offloads ?? []).map(({ name: offload, enabled }) => [
+    read: (report) =>
+      report.dataPlane?.offloads?.map(({ name: offload, enabled }) => [
         { offload },
         enabled ? 1 : 0,
       ]),
@@ -92,21 +92,21 @@ export function registerDataPlaneMetrics(metrics: ReportMetrics<RouterStatusRepo
   metrics.addGauge({
     name: 'weave_fastdp_enabled',
     help: 'Whether kernel forwarding is enabled for unencrypted connections.',
-    read: ({ WeaveNet }) => WeaveNet?.fastdp?.enabled === true,
+    read: (report) => report.fastdp?.enabled === true,
   });
   metrics.addCounter({
     name: 'weave_fastdp_drops_total',
     help: 'Received VXLAN frames that were dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) => WeaveNet?.fastdp?.refused,
+    read: (report) => report.fastdp?.refused,
   });
 }
 
 type TrafficCounter = Exclude<keyof PeerTraffic, 'peer'>;
 
 function perPeer(sent: TrafficCounter, received: TrafficCounter) {
-  return ({ WeaveNet }: RouterStatusReport): MetricSample[] =>
-    (WeaveNet?.dataPlane?.traffic ?? []).flatMap(({ peer, ...counters }) => [
+  return (report: RouterStatusReport): MetricSample[] =>
+    (report.dataPlane?.traffic ?? []).flatMap(({ peer, ...counters }) => [
       [{ peer, direction: 'sent' }, counters[sent]],
       [{ peer, direction: 'received' }, counters[received]],
     ]);

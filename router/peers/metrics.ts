@@ -18,22 +18,22 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_connections',
     help: 'Number of peer connections and connection attempts, by state, transport and encryption.',
     labelNames: ['encryption', 'state', 'type'],
-    read: (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
+    read: (report) => report.connections.flatMap(connectionSamples),
   });
   metrics.addGauge({
     name: 'weave_connections_over_tcp',
     help: 'Number of peer connections that have fallen back to TCP because UDP is blocked.',
-    read: ({ WeaveNet }) => WeaveNet?.connections.filter(isConnectionOverTcp).length,
+    read: (report) => report.connections.filter(isConnectionOverTcp).length,
   });
   metrics.addCounter({
     name: 'weave_connection_terminations_total',
     help: 'Total number of peer connections that were terminated.',
-    read: (report) => report.Router.TerminationCount,
+    read: (report) => report.terminationCount,
   });
   metrics.addGauge({
     name: 'weave_peers',
     help: 'Number of peers in the topology, including the local peer.',
-    read: (report) => report.Router.Peers?.length ?? 0,
+    read: (report) => report.peers.length,
   });
   metrics.addGauge({
     name: 'weave_hosts',
@@ -53,9 +53,9 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_round_trip_seconds',
     help: 'Median round-trip time to a neighbour over recent probes.',
     labelNames: ['peer'],
-    read: ({ WeaveNet }) =>
-      (WeaveNet?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
-        const known = peer !== null && measured?.roundTripMs != null;
+    read: (report) =>
+      report.connections.flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
+        const known = peer != null && measured?.roundTripMs != null;
         return known ? [[{ peer }, measured.roundTripMs / 1000]] : [];
       }),
   });
@@ -63,9 +63,9 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_probes_total',
     help: 'Latency probes sent to a neighbour, by result.',
     labelNames: ['peer', 'result'],
-    read: ({ WeaveNet }) =>
-      (WeaveNet?.connections ?? []).flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
-        if (peer === null || measured === null) return [];
+    read: (report) =>
+      report.connections.flatMap(({ peer, roundTrip: measured }): MetricSample[] => {
+        if (peer == null || measured == null) return [];
         const { totalProbes: all, totalLost: lost } = measured;
         return [
           [{ peer, result: 'answered' }, all - lost],
@@ -77,9 +77,9 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_peer_frames_total',
     help: 'Workload frames on the link to a neighbour, by direction and by whether they arrived.',
     labelNames: ['peer', 'direction', 'result'],
-    read: ({ WeaveNet }) =>
-      (WeaveNet?.connections ?? []).flatMap(({ peer, frameLoss: loss }) => {
-        if (peer === null || loss === undefined) return [];
+    read: (report) =>
+      report.connections.flatMap(({ peer, frameLoss: loss }) => {
+        if (peer == null || loss === undefined) return [];
         return Object.entries({ sent: loss.totalOutbound, received: loss.totalInbound }).flatMap(
           ([direction, { frames: all, lost }]): MetricSample[] => [
             [{ peer, direction, result: 'delivered' }, all - lost],
@@ -92,8 +92,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_handshakes_total',
     help: 'Peer handshakes, by result: ok, or failed- followed by the reason.',
     labelNames: ['result'],
-    read: ({ WeaveNet }) =>
-      Object.entries(WeaveNet?.counters ?? {}).flatMap(([event, count]): MetricSample[] => {
+    read: (report) =>
+      Object.entries(report.counters ?? {}).flatMap(([event, count]): MetricSample[] => {
         const result = HANDSHAKE.exec(event)?.[1];
         return result === undefined ? [] : [[{ result }, count]];
       }),
@@ -102,8 +102,8 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_mesh_events_total',
     help: 'Number of control plane events, by event name.',
     labelNames: ['event'],
-    read: ({ WeaveNet }) =>
-      Object.entries(WeaveNet?.counters ?? {}).flatMap(([event, count]): MetricSample[] =>
+    read: (report) =>
+      Object.entries(report.counters ?? {}).flatMap(([event, count]): MetricSample[] =>
         HANDSHAKE.test(event) ? [] : [[{ event }, count]],
       ),
   });
@@ -114,17 +114,13 @@ export function registerPeerMetrics(metrics: ReportMetrics<RouterStatusReport>):
  * unencrypted. One sample has the value 1 and the other 0. Both series must always exist, because
  * alerting rules compare them.
  */
-function connectionSamples({
-  Attrs: attributes,
-  State: state,
-}: ConnectionStatusReport): MetricSample[] {
+function connectionSamples({ attributes, overlay, state }: ConnectionStatusReport): MetricSample[] {
   // Skip connection states that Weave Net 2 did not have, so that existing monitoring dashboards
   // see no unexpected label values.
   if (!STATES.includes(state)) return [];
   // Only established and pending connections have a transport (sleeve or fastdp).
   const live = state === 'established' || state === 'pending';
-  const name = live ? attributes?.['name'] : undefined;
-  const type = typeof name === 'string' ? name : 'unknown';
+  const type = (live && overlay) || 'unknown';
   const encrypted = attributes?.['encrypted'] === true;
   // Keep the labels in alphabetical order, because existing scripts search the metrics output for
   // the exact label string.

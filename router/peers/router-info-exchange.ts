@@ -6,7 +6,7 @@
  * time in Unix seconds, as a 6-byte big-endian integer. The rest is UTF-8 text: the version
  * followed by the bridge port names and `boot:ID`, separated by spaces. A port name has no colon.
  */
-import type { ExtendedStatusReport } from '../../lib/api/status-report.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
@@ -79,7 +79,7 @@ export class RouterInfoExchange {
   }
 
   /** Returns the version and uptime of each router, for the status report. */
-  report(): NonNullable<ExtendedStatusReport['routers']> {
+  report(): NonNullable<RouterStatusReport['routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
     return [...this.all].map(([peer, { version, startedSeconds, bootId }]) => ({
       peer: formatPeerName(peer),

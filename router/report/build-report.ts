@@ -1,17 +1,12 @@
 /**
- * Builds the router's status report, which is the JSON document that `weave report` prints. The
- * output of `weave status` and the metrics are generated from it. Its keys and their order match
- * Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are passed through
- * `escapeUnprintable`, because the report is shown in terminals.
- * Source: docs/weave-net-2/http-api.md 7 (connection states), 8.
+ * Builds the router's report, from which `weave report`, `weave status` and the metrics are
+ * generated. Strings from peers are passed through `escapeUnprintable`, because the report is shown
+ * in terminals. source: docs/weave-net-2/http-api.md 7 (connection states), 8.
  */
 
 import type { ReportSection } from '../../lib/api/router-feature.js';
 import type {
   ConnectionStatusReport,
-  ExtendedStatusReport,
-  MacTableEntryReport,
-  MeshRouterReport,
   PeerStatusReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
@@ -25,8 +20,9 @@ import {
 } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../lib/core/report-json.js';
+import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
+import { isUnencryptedConnection } from '../../lib/health/host-health.js';
 import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
@@ -53,31 +49,56 @@ export interface ReportInput extends Pick<ReportSection, 'fastdp' | 'diagnostics
   readonly problems: readonly Problem[];
 }
 
-/** The zero value of Go's `time.Time`, which Weave Net 2 used in its report to mean "never". */
-const NEVER = '0001-01-01T00:00:00Z';
-
 /** A template may print these sections even if no feature supplies them. */
 const DISABLED_FEATURES = { members: null, podNetwork: null, docker: null };
 
 export function buildReport(input: ReportInput): RouterStatusReport {
-  const sections: ReportSection = Object.assign({}, ...input.sections);
-  const { IPAM, DNS, Plugin, diagnostics: _, ...features } = sections;
-  const extras = { ...DISABLED_FEATURES, ...features, ...buildExtras(input) };
-  const report = {
-    Ready: input.isReady,
-    Version: input.version,
-    VersionCheck: { Enabled: false, Success: false, NewVersion: '', NextCheckAt: NEVER },
-    Router: buildRouter(input),
-    IPAM,
-    DNS,
-    Plugin,
-    WeaveNet: extras,
+  const { mesh, dataPlane, sections } = input;
+  const names = new Map(mesh.peers.map((peer) => [peer.name, escapeUnprintable(peer.nickname)]));
+  const features: ReportSection = Object.assign({}, DISABLED_FEATURES, ...sections);
+  const report: RouterStatusReport = {
+    ...features,
+    isReady: input.isReady,
+    version: input.version,
+    protocolMinVersion: mesh.protocolMinVersion,
+    protocolMaxVersion: mesh.protocolMaxVersion,
+    encryption: mesh.encryption,
+    discovery: mesh.discovery,
+    localPeer: formatPeerName(mesh.name),
+    nickname: escapeUnprintable(mesh.nickname),
+    port: input.port,
+    peers: mesh.peers.map(buildPeer),
+    unicastRoutes: unicastRoutes(mesh),
+    listBroadcastRoutes: () => broadcastRoutes(mesh),
+    connections: mesh.connections.map((connection) => buildConnection(connection, input)),
+    terminationCount: mesh.terminationCount,
+    targets: mesh.targets.map(escapeUnprintable),
+    diagnostics: toSortedDictionary({
+      sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
+    }),
+    trustedSubnets: mesh.trustedSubnets,
+    interface: `${input.tapName} (via TAP)`,
+    macs: (dataPlane?.macs ?? []).map(({ mac, peer, ageMs }) => ({
+      mac: formatMac(mac),
+      peer: formatPeerName(peer),
+      nickname: names.get(peer) ?? '',
+      lastSeen: new Date(input.wallMs - ageMs).toISOString(),
+    })),
+    ...(mesh.forceTcp && { forceTcp: mesh.forceTcp }),
+    relayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
+      peer: formatPeerName(peer),
+      reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
+    })),
+    avoidedLinks: mesh.avoidedLinks.map(withFormattedPeer),
+    counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
+    apiRejections: toSortedDictionary(input.apiRejections),
+    dataPlane: dataPlane && buildDataPlane(dataPlane),
+    fastdp: input.fastdp ?? null,
+    pid: input.pid,
   };
-  const reported = [...input.problems, ...input.sections.flatMap(({ problems = [] }) => problems)];
-  const problems = addReadiness(assembleProblems(report, reported), input.readiness).map(
-    escapeProblem,
-  );
-  return { ...report, WeaveNet: preserveEmptyJsonArrays({ ...extras, problems }) };
+  const reported = [...input.problems, ...sections.flatMap(({ problems = [] }) => problems)];
+  const problems = addReadiness(assembleProblems(report, reported), input.readiness);
+  return { ...report, problems: problems.map(escapeProblem) };
 }
 
 /** Adds the reason why the router is not ready, unless a listed fault explains it. */
@@ -110,69 +131,23 @@ function merged<Part extends keyof ReportSection>(
 }
 
 /**
- * Builds the `Router` section of the status report. The routing tables are computed only when
- * accessed, because they are large in a large mesh and most callers don't need them.
- */
-function buildRouter(input: ReportInput): MeshRouterReport {
-  const { mesh, dataPlane } = input;
-  let unicast: MeshRouterReport['UnicastRoutes'] | undefined;
-  let broadcast: MeshRouterReport['BroadcastRoutes'] | undefined;
-  return {
-    Protocol: 'weave',
-    ProtocolMinVersion: mesh.protocolMinVersion,
-    ProtocolMaxVersion: mesh.protocolMaxVersion,
-    Encryption: mesh.encryption,
-    PeerDiscovery: mesh.discovery,
-    Name: formatPeerName(mesh.name),
-    NickName: escapeUnprintable(mesh.nickname),
-    Port: input.port,
-    Peers: mesh.peers.map(buildPeer),
-    get UnicastRoutes() {
-      unicast ??= unicastRoutes(mesh);
-      return unicast;
-    },
-    get BroadcastRoutes() {
-      broadcast ??= broadcastRoutes(mesh);
-      return broadcast;
-    },
-    Connections: mesh.connections.map((connection) => buildConnection(connection, mesh.encryption)),
-    TerminationCount: mesh.terminationCount,
-    Targets: mesh.targets.map(escapeUnprintable),
-    OverlayDiagnostics: toSortedDictionary({
-      sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
-    }),
-    TrustedSubnets: preserveEmptyJsonArrays([...mesh.trustedSubnets]),
-    Interface: `${input.tapName} (via TAP)`,
-    CaptureStats: toSortedDictionary<number>(
-      dataPlane === null
-        ? {}
-        : {
-            PacketsReceived: dataPlane.framesCaptured,
-            PacketsInjected: dataPlane.framesInjected,
-          },
-    ),
-    MACs: dataPlane === null ? [] : buildMacs(dataPlane, mesh, input.wallMs),
-  };
-}
-
-/**
  * Builds one peer's entry in the status report. Its list of connections is computed only when
  * accessed, because most callers don't need it.
  */
 function buildPeer(peer: PeerStatus): PeerStatusReport {
   return {
-    Name: formatPeerName(peer.name),
-    NickName: escapeUnprintable(peer.nickname),
-    UID: peer.uid,
-    ShortID: peer.shortId ?? 0,
-    Version: peer.version,
-    get Connections() {
+    name: formatPeerName(peer.name),
+    nickname: escapeUnprintable(peer.nickname),
+    uid: peer.uid,
+    shortId: peer.shortId ?? 0,
+    version: peer.version,
+    get connections() {
       return peer.connections.map((connection) => ({
-        Name: formatPeerName(connection.peer),
-        NickName: escapeUnprintable(connection.nickname),
-        Address: escapeUnprintable(connection.address),
-        Outbound: connection.outbound,
-        Established: connection.established,
+        peer: formatPeerName(connection.peer),
+        nickname: escapeUnprintable(connection.nickname),
+        address: escapeUnprintable(connection.address),
+        outbound: connection.outbound,
+        established: connection.established,
       }));
     },
   };
@@ -182,37 +157,46 @@ function buildPeer(peer: PeerStatus): PeerStatusReport {
  * Returns the unicast routing table for the status report. For compatibility with Weave Net 2, it
  * includes a route to the local peer, whose next hop is the all-zero peer name.
  */
-function unicastRoutes(mesh: MeshStatus): MeshRouterReport['UnicastRoutes'] {
+function unicastRoutes(mesh: MeshStatus) {
   const routes = mesh.routes.unicast.map((route) => ({
-    Dest: formatPeerName(route.dest),
-    Via: formatPeerName(route.via),
+    dest: formatPeerName(route.dest),
+    via: formatPeerName(route.via),
   }));
   const localName = formatPeerName(mesh.name);
-  if (routes.some((route) => route.Dest === localName)) return routes;
-  return [{ Dest: localName, Via: formatPeerName(UNKNOWN_PEER) }, ...routes];
+  if (routes.some((route) => route.dest === localName)) return routes;
+  return [{ dest: localName, via: formatPeerName(UNKNOWN_PEER) }, ...routes];
 }
 
 /**
  * Returns the broadcast routing table for the status report. Each peer name is formatted only once,
  * because the table can have about n² entries for n peers.
  */
-function broadcastRoutes(mesh: MeshStatus): MeshRouterReport['BroadcastRoutes'] {
+function broadcastRoutes(mesh: MeshStatus) {
   const texts = new Map<PeerName, string>();
   const textOf = (name: PeerName): string => getOrInsert(texts, name, () => formatPeerName(name));
   return mesh.routes.broadcast.map((route) => ({
-    Source: textOf(route.source),
-    Via: route.via.map(textOf),
+    source: textOf(route.source),
+    via: route.via.map(textOf),
   }));
 }
 
-function buildConnection(connection: ConnectionStatus, password: boolean): ConnectionStatusReport {
-  const { overlay, attributes } = connection;
+function buildConnection(connection: ConnectionStatus, input: ReportInput): ConnectionStatusReport {
+  const { address, outbound, state, overlay, overlayReason, attributes, peer } = connection;
   return {
-    Address: connection.address,
-    Outbound: connection.outbound,
-    State: connection.state,
-    Info: connectionInfo(connection, password),
-    Attrs: overlay === null ? null : toSortedDictionary({ name: overlay, ...attributes }),
+    address,
+    outbound,
+    state,
+    info: connectionInfo(connection, input.mesh.encryption),
+    attributes: overlay === null ? null : toSortedDictionary({ name: overlay, ...attributes }),
+    overlay,
+    overlayReason: overlayReason && escapeUnprintable(overlayReason),
+    fastdpError: explainFastdpUnavailable(connection, input),
+    ...(input.fastdp?.enabled && connection.isPreferredTransportSilent && { isFastdpSilent: true }),
+    errorCode: connection.lastError?.code ?? null,
+    protocolVersion: connection.protocolVersion,
+    peer: peer && formatPeerName(peer.name),
+    nickname: escapeUnprintable(peer?.nickname ?? ''),
+    ...measurementsOf(connection, input.dataPlane),
   };
 }
 
@@ -222,7 +206,8 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
   switch (state) {
     case 'established':
     case 'pending': {
-      const label = isDataEncrypted(connection) ? 'encrypted' : 'unencrypted';
+      const isPlain = isUnencryptedConnection(connection.attributes, connection.encrypted);
+      const label = isPlain ? 'unencrypted' : 'encrypted';
       const peer = connection.peer;
       const who =
         peer === null ? '' : `${formatPeerName(peer.name)}(${escapeUnprintable(peer.nickname)})`;
@@ -240,18 +225,6 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
     case 'waiting':
       return `until: ${retryText(retryAt)}`;
   }
-}
-
-/**
- * Returns whether the data frames of a connection are encrypted. The connection's TCP control
- * channel may be encrypted while its data frames are not, as happens within trusted subnets. The
- * data path only reports its encryption state after MTU discovery. Until then, this function
- * returns the state of the control channel.
- */
-function isDataEncrypted(connection: ConnectionStatus): boolean {
-  const { encrypted, mtu } = connection.attributes;
-  if (typeof encrypted === 'boolean') return encrypted;
-  return mtu === undefined && connection.encrypted;
 }
 
 /** Formats a retry time like Go does, for example `2026-11-22 20:31:05.966 +0000 UTC`. */
@@ -281,24 +254,6 @@ function relayReason(fault: HolePunchFailure, peerNickname: string, port: number
   }
 }
 
-function nicknames(mesh: MeshStatus): ReadonlyMap<PeerName, string> {
-  return new Map(mesh.peers.map((peer) => [peer.name, escapeUnprintable(peer.nickname)]));
-}
-
-function buildMacs(
-  dataPlane: DataPlaneStatus,
-  mesh: MeshStatus,
-  wallMs: number,
-): MacTableEntryReport[] {
-  const names = nicknames(mesh);
-  return dataPlane.macs.map((entry) => ({
-    Mac: formatMac(entry.mac),
-    Name: formatPeerName(entry.peer),
-    NickName: names.get(entry.peer) ?? '',
-    LastSeen: new Date(wallMs - entry.ageMs).toISOString(),
-  }));
-}
-
 function measurementsOf({ peer, overlay }: ConnectionStatus, dataPlane: DataPlaneStatus | null) {
   const link = dataPlane?.links.find((candidate) => candidate.peer === peer?.name);
   if (link === undefined || overlay === null) return { roundTrip: null };
@@ -321,36 +276,4 @@ function explainFastdpUnavailable(
 ): string | null {
   if (overlay === null || overlay === 'fastdp' || !fastdp) return null;
   return escapeUnprintable((fastdp.enabled ? transportError : fastdp.reason) ?? 'unknown reason');
-}
-
-function buildExtras(input: ReportInput): ExtendedStatusReport {
-  const { mesh, dataPlane } = input;
-  const names = nicknames(mesh);
-  return {
-    problems: [],
-    connections: mesh.connections.map((connection) => ({
-      address: connection.address,
-      overlay: connection.overlay,
-      overlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
-      fastdpError: explainFastdpUnavailable(connection, input),
-      ...(input.fastdp?.enabled &&
-        connection.isPreferredTransportSilent && { isFastdpSilent: true }),
-      errorCode: connection.lastError?.code ?? null,
-      protocolVersion: connection.protocolVersion,
-      peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
-      nickname: escapeUnprintable(connection.peer?.nickname ?? ''),
-      ...measurementsOf(connection, dataPlane),
-    })),
-    ...(mesh.forceTcp && { forceTcp: mesh.forceTcp }),
-    relayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
-      peer: formatPeerName(peer),
-      reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
-    })),
-    avoidedLinks: mesh.avoidedLinks.map(withFormattedPeer),
-    counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
-    apiRejections: toSortedDictionary(input.apiRejections),
-    dataPlane: dataPlane && buildDataPlane(dataPlane),
-    fastdp: input.fastdp ?? null,
-    pid: input.pid,
-  };
 }

@@ -5,6 +5,7 @@
  */
 
 import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.js';
+import { toServedReport } from '../../lib/api/report-layout.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
 import { memoise } from '../../lib/core/caches.js';
@@ -109,7 +110,8 @@ function statusRoutes(reporter: ReportProvider): Route[] {
 }
 
 // Concurrent requests share one report object, so each view of it is rendered only once.
-const jsonOf = memoise(async (report: RouterStatusReport) =>
+const servedReportOf = memoise(toServedReport);
+const jsonOf = memoise(async (report: object) =>
   Buffer.concat(await mapInTimeSlices(splitReportJson(report, 4), (text) => Buffer.from(text))),
 );
 const mainView = memoise(renderStatus);
@@ -125,13 +127,13 @@ const templateQueue = new FairQueue();
  */
 async function report(reporter: ReportProvider, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept === 'application/json') {
-    return sendJsonText(reply, await jsonOf(await reporter.report()));
+    return sendJsonText(reply, await jsonOf(servedReportOf(await reporter.report())));
   }
   const formats = getParameterValues(request, 'format');
   if (formats.length !== 1) {
     throw new RequestError('format-missing', 'error: must supply one format parameter');
   }
-  const current = await reporter.report();
+  const current = servedReportOf(await reporter.report());
   // A template must not be able to cost much more than the whole report.
   const maxChars = 2 * (await jsonOf(current)).length;
   if (!(await templateQueue.waitForTurn('')) || reply.destroyed) return void reply.destroy();

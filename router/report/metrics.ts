@@ -64,19 +64,19 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
     name: 'weave_build_info',
     help: 'Build information, with the router version as a label. The value is always 1.',
     labelNames: ['version'],
-    read: ({ Version: version }) => [[{ version }, 1]],
+    read: ({ version }) => [[{ version }, 1]],
   });
   metrics.addGauge({
     name: 'weave_ready',
     help: 'Whether this host is ready to carry traffic, as reported by /readyz.',
-    read: (report) => report.Ready,
+    read: (report) => report.isReady,
   });
   metrics.addGauge({
     name: 'weave_problems',
     help: 'Number of problems shown by weave status, by code and severity. For the code operation-failed, the operation label says what failed.',
     labelNames: ['code', 'severity', 'operation'],
-    read: ({ WeaveNet }) =>
-      WeaveNet?.problems?.map(({ code, severity, subject }) => {
+    read: (report) =>
+      report.problems?.map(({ code, severity, subject }) => {
         const operation = subject.split('/', 2).join('/');
         return [{ code, severity, ...(code === OPERATION_FAILED.code && { operation }) }, 1];
       }),
@@ -85,7 +85,7 @@ export function registerDaemonMetrics(metrics: ReportMetrics<RouterStatusReport>
     name: 'weave_api_rejections_total',
     help: 'Number of rejected API requests, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) => WeaveNet?.apiRejections,
+    read: (report) => report.apiRejections,
   });
 }
 

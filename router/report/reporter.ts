@@ -102,9 +102,9 @@ class Reporter {
     return { status, mesh };
   }
 
-  /** Builds a status report whose `Ready` field is the result of the `/readyz` probe. */
+  /** Builds a status report whose `isReady` field is the result of the `/readyz` probe. */
   async #makeProbedReport(): Promise<RouterStatusReport> {
     const { ok } = await this.health.checkReadiness();
-    return { ...(await this.report()), Ready: ok };
+    return { ...(await this.report()), isReady: ok };
   }
 }

@@ -22,19 +22,13 @@ import type {
   DnsStatusReport,
   IpamStatusReport,
   MemberKeyStatus,
-  NullableList,
   PodNetworkReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
 import { formatDuration } from '../../lib/core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
-import {
-  type Connection,
-  isEstablished,
-  listConnections,
-} from '../../lib/health/list-connections.js';
-import { listDockerNetworks } from '../../lib/health/list-workloads.js';
+import { listDockerNetworks, listLiveRecords } from '../../lib/health/list-workloads.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
 import { labelProblem, summarizeHealth } from '../../lib/health/problem-list.js';
 
@@ -55,26 +49,26 @@ export const statusViewRenderers: ReadonlyMap<
   ['ipam', renderIpam],
 ]);
 
-const listOf = <T>(list: NullableList<T>): readonly T[] => list ?? [];
 const lines = (rows: readonly string[]): string => rows.map((row) => `${row}\n`).join('');
 const row = (label: string, value: string | number): string => `${label.padStart(15)}: ${value}`;
-const joined = (list: NullableList<string>): string => listOf(list).join(', ') || 'none';
+const joined = (list: readonly string[]): string => list.join(', ') || 'none';
 
 export function renderStatus(report: RouterStatusReport): string {
-  const blocks = [[row('Version', `${report.Version} (version check update disabled)`)]];
+  const { ipam, dns, plugin, dhcp, rules, podNetwork, members, exitNodes, problems } = report;
+  const blocks = [[row('Version', `${report.version} (version check update disabled)`)]];
   blocks.push(routerBlock(report));
-  if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
-  if (report.DNS != null) blocks.push(dnsBlock(report.DNS));
-  if (report.Plugin != null) blocks.push(pluginBlock(report.Plugin));
-  const dhcp = report.WeaveNet?.dhcp ?? null;
-  if (dhcp !== null) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
-  const rules = report.WeaveNet?.rules;
+  if (ipam) blocks.push(ipamBlock(ipam));
+  if (dns) blocks.push(dnsBlock(dns));
+  if (plugin)
+    blocks.push([row('Service', 'plugin (legacy)'), row('DriverName', plugin.driverName)]);
+
+  if (dhcp) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
+
   if (rules !== undefined) {
     const gaps = rules.unenforced.map((host) => row('Not enforced', host));
     blocks.push([row('Service', 'rules'), row('Rules', rules.rules.length), ...gaps]);
   }
-  const pods = report.WeaveNet?.podNetwork ?? null;
-  if (pods !== null) blocks.push(podsBlock(pods));
+  if (podNetwork) blocks.push(podsBlock(podNetwork));
   const hosts = hostRows(report);
   if (hosts.length > 0) blocks.push(hosts);
   const health = assessHostHealth(report);
@@ -85,15 +79,13 @@ export function renderStatus(report: RouterStatusReport): string {
     ),
   );
   if (networks.length > 0) blocks.push(networks);
-  const members = report.WeaveNet?.members ?? null;
-  if (members !== null) {
+  if (members) {
     blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.fingerprint)]);
   }
-  const exitNode = report.WeaveNet?.exitNodes?.summary ?? null;
-  if (exitNode !== null) blocks.push([row('Route', exitNode)]);
-  const open = report.WeaveNet?.openAddresses ?? [];
+  if (exitNodes?.summary) blocks.push([row('Route', exitNodes.summary)]);
+  const open = report.openAddresses ?? [];
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
-  const problems = report.WeaveNet?.problems;
+
   if (problems !== undefined) {
     const verdict = formatVerdict(summarizeHealth(health, problems));
     blocks.unshift([verdict, ...problems.map(problemRow)]);
@@ -124,10 +116,9 @@ function podsBlock({ role, pods, waiting, runtime }: PodNetworkReport) {
 const MAX_HOST_ROWS = 20;
 
 /** Returns the rows that list the overlay address and DNS name of each host. */
-function hostRows({ Router: router, WeaveNet: extras }: RouterStatusReport): string[] {
-  const hosts = extras?.hosts ?? [];
+function hostRows({ hosts = [], localPeer }: RouterStatusReport): string[] {
   const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ peer, hostname, address }) => {
-    const own = peer === router.Name ? ' (this host)' : '';
+    const own = peer === localPeer ? ' (this host)' : '';
     return `${address.padEnd(15)} ${hostname.replace(/\.$/, '')}${own}`;
   });
   const rest = hosts.length - shown.length;
@@ -138,18 +129,17 @@ function hostRows({ Router: router, WeaveNet: extras }: RouterStatusReport): str
 }
 
 function routerBlock(report: RouterStatusReport): string[] {
-  const router = report.Router;
-  const { ProtocolMinVersion: min, ProtocolMaxVersion: max } = router;
+  const { protocolMinVersion: min, protocolMaxVersion: max } = report;
   return [
     row('Service', 'router'),
-    row('Protocol', `${router.Protocol} ${min === max ? max : `${min}..${max}`}`),
-    row('Name', `${router.Name}(${router.NickName})`),
-    row('Encryption', router.Encryption ? 'enabled' : 'disabled'),
-    row('PeerDiscovery', router.PeerDiscovery ? 'enabled' : 'disabled'),
-    row('Targets', listOf(router.Targets).length),
-    row('Connections', connectionCounts(listOf(router.Connections))),
+    row('Protocol', `weave ${min === max ? max : `${min}..${max}`}`),
+    row('Name', `${report.localPeer}(${report.nickname})`),
+    row('Encryption', report.encryption ? 'enabled' : 'disabled'),
+    row('PeerDiscovery', report.discovery ? 'enabled' : 'disabled'),
+    row('Targets', report.targets.length),
+    row('Connections', connectionCounts(report.connections)),
     row('Peers', peerCounts(report)),
-    row('TrustedSubnets', joined(router.TrustedSubnets)),
+    row('TrustedSubnets', joined(report.trustedSubnets)),
   ];
 }
 
@@ -162,18 +152,17 @@ function counted(total: number, counts: readonly (readonly [number, string])[]):
 function connectionCounts(connections: readonly ConnectionStatusReport[]): string {
   const states = ['established', 'pending', 'retrying', 'failed', 'connecting', 'stopped'];
   const counts = states.map((state): [number, string] => [
-    connections.filter((connection) => connection.State === state).length,
+    connections.filter((connection) => connection.state === state).length,
     state,
   ]);
   return counted(connections.length, counts);
 }
 
-function peerCounts(report: RouterStatusReport): string {
-  const peers = listOf(report.Router.Peers);
+function peerCounts({ peers }: RouterStatusReport): string {
   let established = 0;
   let pending = 0;
   for (const peer of peers) {
-    for (const { Established: works } of listOf(peer.Connections)) {
+    for (const { established: works } of peer.connections) {
       if (works) established++;
       else pending++;
     }
@@ -186,35 +175,29 @@ function peerCounts(report: RouterStatusReport): string {
   return `${peers.length} (with ${counts.join(', ')} connections)`;
 }
 
-function ipamBlock(ipam: IpamStatusReport, report: RouterStatusReport): string[] {
-  const { summary = 'unknown', ipv6Range = null } = report.WeaveNet?.ipam ?? {};
+function ipamBlock(ipam: IpamStatusReport): string[] {
+  const { summary = 'unknown', ipv6Range = null } = ipam;
   return [
     row('Service', 'ipam'),
     row('Status', summary),
-    row('Range', ipam.Range),
-    row('DefaultSubnet', ipam.DefaultSubnet),
+    row('Range', ipam.range),
+    row('DefaultSubnet', ipam.defaultSubnet),
     ...(ipv6Range === null ? [] : [row('IPv6Range', ipv6Range)]),
   ];
 }
 
-const liveEntries = (dns: DnsStatusReport) => listOf(dns.Entries).filter((e) => e.Tombstone === 0);
-
 function dnsBlock(dns: DnsStatusReport): string[] {
   return [
     row('Service', 'dns'),
-    row('Domain', dns.Domain),
-    row('Upstream', joined(dns.Upstream)),
-    row('TTL', dns.TTL),
-    row('Entries', liveEntries(dns).length),
+    row('Domain', dns.domain),
+    row('Upstream', joined(dns.upstreams)),
+    row('TTL', dns.ttlSeconds),
+    row('Entries', listLiveRecords(dns).length),
   ];
 }
 
-function pluginBlock(plugin: NonNullable<RouterStatusReport['Plugin']>): string[] {
-  return [row('Service', 'plugin (legacy)'), row('DriverName', plugin.DriverName)];
-}
-
 function renderTargets(report: RouterStatusReport): string {
-  return lines(listOf(report.Router.Targets));
+  return lines(report.targets);
 }
 
 /**
@@ -233,7 +216,7 @@ const addressColumnWidth = (addresses: readonly string[]): number =>
   addresses.reduce((width, { length }) => Math.max(width, length), 21);
 
 function renderConnections(report: RouterStatusReport): string {
-  const connections = listConnections(report);
+  const { connections } = report;
   const width = addressColumnWidth(connections.map(({ address }) => address));
   const rows = connections.map((connection) => {
     const attributes = Object.entries(connection.attributes ?? {})
@@ -241,39 +224,42 @@ function renderConnections(report: RouterStatusReport): string {
       .sort(([a], [b]) => (a < b ? -1 : 1))
       .map(([key, value]) => `${key}=${value}`)
       .join(' ');
-    const { address, state, info } = connection;
+    const { address, state, info, fastdpError } = connection;
     const start = `${arrow(connection.outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
-    const fastdpReason = connection.fastdpError ?? null;
+
     const measured = roundTripText(connection);
-    const end = `${measured}${fastdpReason === null ? '' : ` (no fastdp: ${fastdpReason})`}`;
+    const end = `${measured}${fastdpError ? ` (no fastdp: ${fastdpError})` : ''}`;
     return `${start} ${info} ${attributes}${end}`;
   });
-  return lines([...rows, ...relayedRows(report, connections)]);
+  return lines([...rows, ...relayedRows(report)]);
 }
 
 /**
  * Returns the rows of `weave status connections` for peers that are reachable but have no TCP
  * connection to this host. Their traffic is relayed by another peer or uses NAT traversal.
  */
-function relayedRows(
-  { Router: router, WeaveNet: own }: RouterStatusReport,
-  connections: readonly Connection[],
-): string[] {
-  const connected = own && new Set(connections.filter(isEstablished).map(({ peer }) => peer));
-  const relayed = listOf(router.UnicastRoutes).filter(
-    ({ Dest, Via }) => Dest !== router.Name && (Dest !== Via || connected?.has(Dest) === false),
+function relayedRows(report: RouterStatusReport): string[] {
+  // Weave Net 2 reports neither problems nor the peer of a connection.
+  const connected =
+    report.problems &&
+    new Set(
+      report.connections.filter(({ state }) => state === 'established').map(({ peer }) => peer),
+    );
+  const relayed = report.unicastRoutes.filter(
+    ({ dest, via }) =>
+      dest !== report.localPeer && (dest !== via || connected?.has(dest) === false),
   );
   if (relayed.length === 0) return [];
-  const nicknames = new Map(listOf(router.Peers).map(({ Name, NickName }) => [Name, NickName]));
+  const nicknames = new Map(report.peers.map(({ name, nickname }) => [name, nickname]));
   const who = (name: string): string => `${name}(${nicknames.get(name) ?? ''})`;
-  const reasons = new Map(own?.relayedPeers?.map(({ peer, reason }) => [peer, `: ${reason}`]));
-  for (const { peer, reason } of own?.avoidedLinks ?? []) {
+  const reasons = new Map(report.relayedPeers?.map(({ peer, reason }) => [peer, `: ${reason}`]));
+  for (const { peer, reason } of report.avoidedLinks ?? []) {
     reasons.set(peer, `: the direct link is avoided because of ${reason}`);
   }
-  const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ Dest, Via }) => {
+  const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ dest, via }) => {
     const how =
-      Dest === Via ? 'direct through NAT' : `relayed by ${who(Via)}${reasons.get(Dest) ?? ''}`;
-    return `   ${who(Dest).padEnd(37)} ${how}`;
+      dest === via ? 'direct through NAT' : `relayed by ${who(via)}${reasons.get(dest) ?? ''}`;
+    return `   ${who(dest).padEnd(37)} ${how}`;
   });
   const rest = relayed.length - rows.length;
   return rest === 0 ? rows : [...rows, `   and ${rest} more relayed peers`];
@@ -283,26 +269,25 @@ function relayedRows(
  * Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. The
  * label is `probe-loss` where the loss of workload frames cannot be measured and may be higher.
  */
-function roundTripText(connection: Connection): string {
+function roundTripText(connection: ConnectionStatusReport): string {
   if (connection.roundTrip == null) return '';
   const { roundTripMs: ms, answersByDatagram } = connection.roundTrip;
   const label = connection.overlay === 'fastdp' || !answersByDatagram ? 'probe-loss' : 'loss';
   return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(connection)}%`;
 }
 
-function renderPeers(report: RouterStatusReport): string {
-  const peers = listOf(report.Router.Peers);
+function renderPeers({ peers }: RouterStatusReport): string {
   const width = Math.max(
-    ...peers.map(({ Connections }) =>
-      addressColumnWidth(listOf(Connections).map(({ Address }) => Address)),
+    ...peers.map(({ connections }) =>
+      addressColumnWidth(connections.map(({ address }) => address)),
     ),
   );
   const rows = peers.flatMap((peer) => [
-    `${peer.Name}(${peer.NickName})`,
-    ...listOf(peer.Connections).map((connection) => {
-      const who = `${connection.Name}(${connection.NickName})`.padEnd(37);
-      const state = connection.Established ? 'established' : 'pending';
-      return `   ${arrow(connection.Outbound)} ${connection.Address.padEnd(width)} ${who} ${state}`;
+    `${peer.name}(${peer.nickname})`,
+    ...peer.connections.map((connection) => {
+      const who = `${connection.peer}(${connection.nickname})`.padEnd(37);
+      const state = connection.established ? 'established' : 'pending';
+      return `   ${arrow(connection.outbound)} ${connection.address.padEnd(width)} ${who} ${state}`;
     }),
   ]);
   return lines(rows);
@@ -319,9 +304,9 @@ const KEY_STATUS_NOTES: Readonly<Record<MemberKeyStatus, readonly string[]>> = {
  * Renders `weave status members`, with this host first and revoked keys last. Returns null if the
  * network has no password, and therefore no members.
  */
-function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport): string | null {
-  const members = extras?.members ?? null;
-  if (members === null) return null;
+function renderMembers(report: RouterStatusReport): string | null {
+  const { members } = report;
+  if (!members) return null;
   const labelOf = createMemberLabeler(members);
   const line = (
     host: { peer: string; nickname: string; fingerprint?: string | null },
@@ -333,8 +318,8 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
     return `${name.padEnd(37)} ${fingerprint.padEnd(23)} ${role.padEnd(7)} ${notes.join(', ')}`;
   };
   const isLocal = ({ peer, fingerprint }: (typeof members.hosts)[number]): boolean =>
-    peer === router.Name && fingerprint === members.fingerprint;
-  const reachable = new Set(listOf(router.UnicastRoutes).map(({ Dest }) => Dest));
+    peer === report.localPeer && fingerprint === members.fingerprint;
+  const reachable = new Set(report.unicastRoutes.map(({ dest }) => dest));
   const current = new Set(members.hosts.map(({ peer }) => peer));
   return lines([
     ...members.hosts
@@ -379,25 +364,24 @@ function renderMembers({ Router: router, WeaveNet: extras }: RouterStatusReport)
  * Renders each multicast group with its local senders and its receivers. Hosts that receive all
  * groups are listed last.
  */
-function renderMulticast({ WeaveNet: extras }: RouterStatusReport): string {
+function renderMulticast(report: RouterStatusReport): string {
   return lines(
-    buildMulticastStatusRows(extras?.multicast).flatMap(({ group, from, to }) => [
+    buildMulticastStatusRows(report.multicast).flatMap(({ group, from, to }) => [
       ...from.map((sender, index) => `${(index === 0 ? group : '').padEnd(16)} from  ${sender}`),
       `${(from.length === 0 ? group : '').padEnd(16)} to    ${to.join('; ') || 'nobody'}`,
     ]),
   );
 }
 
-function renderDns(report: RouterStatusReport): string | null {
-  const dns = report.DNS;
+function renderDns({ dns }: RouterStatusReport): string | null {
   if (dns == null) return null;
-  const rows = liveEntries(dns).map((entry) => {
-    const domain = `.${dns.Domain}`;
-    const name = entry.Hostname.endsWith(domain)
-      ? entry.Hostname.slice(0, -domain.length)
-      : entry.Hostname;
-    const id = entry.ContainerID.slice(0, 12).padStart(12);
-    return `${name.padEnd(12)} ${entry.Address.padEnd(15)} ${id} ${entry.Origin}`;
+  const rows = listLiveRecords(dns).map((entry) => {
+    const domain = `.${dns.domain}`;
+    const name = entry.hostname.endsWith(domain)
+      ? entry.hostname.slice(0, -domain.length)
+      : entry.hostname;
+    const id = entry.containerId.slice(0, 12).padStart(12);
+    return `${name.padEnd(12)} ${entry.address.padEnd(15)} ${id} ${entry.origin}`;
   });
   return lines(rows);
 }
@@ -406,26 +390,14 @@ function renderDns(report: RouterStatusReport): string | null {
  * Renders `weave status ipam`: one line for each peer that owns IP address ranges, with the local
  * peer first. Returns null if IPAM is disabled.
  */
-function renderIpam(report: RouterStatusReport): string | null {
-  const ipam = report.IPAM;
+function renderIpam({ ipam, localPeer }: RouterStatusReport): string | null {
   if (ipam == null) return null;
-  const owners = new Map<string, { size: number; nickname: string; known: boolean }>();
-  for (const entry of listOf(ipam.Entries)) {
-    const owner = owners.get(entry.Peer) ?? {
-      size: 0,
-      nickname: entry.Nickname,
-      known: entry.IsKnownPeer,
-    };
-    owners.set(entry.Peer, { ...owner, size: owner.size + entry.Size });
-  }
-  const own = report.Router.Name;
-  const order = [...owners].sort(([a], [b]) => Number(b === own) - Number(a === own));
-  const rows = order.map(([peer, owner]) => {
-    const percent = ((100 * owner.size) / ipam.RangeNumIPs).toFixed(1).padStart(4, '0');
-    const known = owner.known ? '' : '- unreachable!';
-    const note = peer === own ? `(${ipam.ActiveIPs} active)` : known;
-    const who = `${peer}(${owner.nickname})`.padEnd(37);
-    return `${who} ${String(owner.size).padStart(8)} IPs (${percent}% of total) ${note}`;
+  const rows = (ipam.owners ?? []).map(({ peer, nickname, addresses, reachable }) => {
+    const percent = ((100 * addresses) / ipam.rangeAddresses).toFixed(1).padStart(4, '0');
+    const absence = reachable ? '' : '- unreachable!';
+    const note = peer === localPeer ? `(${ipam.activeAddresses} active)` : absence;
+    const who = `${peer}(${nickname})`.padEnd(37);
+    return `${who} ${String(addresses).padStart(8)} IPs (${percent}% of total) ${note}`;
   });
   return lines(rows);
 }

@@ -124,7 +124,7 @@ export class RouterTakeOver {
     // find out, request a status report on the control socket. Ignore any other response, because
     // the socket could belong to an unrelated program.
     const other = hasLock ? await this.#runningRouter?.report().catch(() => null) : null;
-    if (other?.Router !== undefined) {
+    if (other) {
       const text =
         'another router is running on this host with a different state directory; check --db-prefix';
       throw new WeaveError('state-elsewhere', text);
@@ -230,18 +230,16 @@ export class RouterTakeOver {
   }> {
     const report = await running.report().catch(() => null);
     const { port: localPort } = this.#options;
-    const established = (report?.Router?.Connections ?? []).filter(
-      ({ State }) => State === 'established',
-    );
-    const neighbours = established.slice(0, MAX_PROBED).flatMap(({ Address, Outbound }) => {
-      const remote = parseEndpoint(Address);
+    const established = (report?.connections ?? []).filter(({ state }) => state === 'established');
+    const neighbours = established.slice(0, MAX_PROBED).flatMap(({ address, outbound }) => {
+      const remote = parseEndpoint(address);
       if (remote === null) return [];
       // For an inbound connection the remote port is ephemeral, so assume that the neighbour
       // listens on the same port as this router.
-      const port = Outbound ? remote.port : localPort;
-      return [{ address: formatEndpoint({ ip: remote.ip, port }), isDialable: Outbound }];
+      const port = outbound ? remote.port : localPort;
+      return [{ address: formatEndpoint({ ip: remote.ip, port }), isDialable: outbound }];
     });
-    return { neighbours, port: report?.Router?.Port ?? localPort };
+    return { neighbours, port: report?.port ?? localPort };
   }
 }
 

@@ -8,11 +8,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { readPackageVersion } from '../../lib/core/io/package-file.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
 import { buildNextVersion, providePackages } from '../support/lab/packages.js';
+import type { ServedReport } from '../support/served-report.js';
 import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 60_000;
@@ -37,7 +37,7 @@ test('what is installed is what runs', async (t) => {
   const install = `dpkg --install /mnt/${built.deb}`;
   const installNext = 'dpkg --install /mnt/weave-net_9.deb';
 
-  const report = async (machine = p1): Promise<RouterStatusReport> =>
+  const report = async (machine = p1): Promise<ServedReport> =>
     JSON.parse(await machine.ok(`${CLONE}/weave report`));
   const pid = async (): Promise<number | undefined> => (await report()).WeaveNet?.pid;
   const problems = async (machine = p1): Promise<readonly Problem[]> =>

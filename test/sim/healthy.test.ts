@@ -36,7 +36,7 @@ const SHAPES: Readonly<Record<string, NetworkShape>> = {
 const problemsOf = (node: SimNode): string[] =>
   (
     buildReport(sampleReportInput({ mesh: node.status(), problems: node.status().warnings }))
-      .WeaveNet?.problems ?? []
+      .problems ?? []
   ).map(formatProblem);
 
 for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of Object.entries(

@@ -1,6 +1,6 @@
 /** Helpers for tests of the list of problems. */
 
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import { fromServedReport } from '../../lib/api/report-layout.js';
 import type { HealthTracker } from '../../lib/core/health-tracker.js';
 import {
   defineFault,
@@ -10,19 +10,23 @@ import {
   type Problem,
 } from '../../lib/core/problem.js';
 import { assembleProblems } from '../../lib/health/problem-list.js';
+import type { ServedReport } from './served-report.js';
 
 /** Returns a tracker's problems as `weave status --full` prints them. */
 export const problemLines = (health: HealthTracker): string[] => health.list().map(formatProblem);
 
 /** Completes a handwritten report with the list of problems that a router would assemble. */
 export function withProblems(
-  report: RouterStatusReport,
+  report: ServedReport,
   reported: readonly Problem[] = [],
-): RouterStatusReport {
+): ServedReport {
   if (report.WeaveNet === undefined) return report;
   return {
     ...report,
-    WeaveNet: { ...report.WeaveNet, problems: assembleProblems(report, reported) },
+    WeaveNet: {
+      ...report.WeaveNet,
+      problems: assembleProblems(fromServedReport(report), reported),
+    },
   };
 }
 

@@ -1,17 +1,10 @@
-/**
- * Builds the IPAM sections of the status report. They contain the fields that Weave Net 2 defined
- * and the fields added in version 3. The metrics are read from these sections.
- */
+/** Builds the IPAM section of the report, and the metrics that are read from it. */
 import type { IpamStatus } from '../../ipam/allocator-types.js';
 import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
-import type {
-  ExtendedIpamReport,
-  IpamStatusReport,
-  RouterStatusReport,
-} from '../../lib/api/status-report.js';
+import type { IpamStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import type { ReportMetrics } from '../../lib/core/metrics.js';
 import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { formatPeerName, withFormattedPeer } from '../../lib/core/peer-name.js';
+import { withFormattedPeer } from '../../lib/core/peer-name.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
@@ -27,38 +20,26 @@ export interface IpamReportInput {
   readonly ipv6Range: string | null;
 }
 
-export function buildIpamReport(status: IpamStatus): IpamStatusReport {
-  const { vote } = status;
-  return {
-    Paxos:
-      vote === null
-        ? null
-        : { Elector: vote.elector, KnownNodes: vote.knownNodes, Quorum: vote.quorum },
-    Range: formatIpv4Cidr(status.universe),
-    RangeNumIPs: status.universeAddresses,
-    ActiveIPs: status.activeAddresses,
-    DefaultSubnet: formatIpv4Cidr(status.defaultSubnet),
-    Entries: status.entries.map((entry) => ({
-      Token: formatIpv4(entry.token),
-      Size: entry.size,
-      Peer: formatPeerName(entry.peer),
-      Nickname: escapeUnprintable(entry.nickname),
-      IsKnownPeer: entry.known,
-      Version: entry.version,
-    })),
-    PendingClaims: status.pendingClaims.map(({ ident, cidr }) => ({
-      Ident: escapeUnprintable(ident),
-      CIDR: { Addr: formatIpv4(cidr.address), PrefixLen: cidr.prefixLength },
-    })),
-    PendingAllocates: status.pendingAllocates.map(
-      ({ ident, subnet }) => `${escapeUnprintable(ident)} ${formatIpv4Cidr(subnet)}`,
-    ),
-  };
-}
-
-export function buildExtendedIpamReport(input: IpamReportInput): ExtendedIpamReport {
+export function buildIpamReport(input: IpamReportInput): IpamStatusReport {
   const { status, store, counters, renumbered } = input;
   return {
+    vote: status.vote,
+    range: formatIpv4Cidr(status.universe),
+    rangeAddresses: status.universeAddresses,
+    activeAddresses: status.activeAddresses,
+    defaultSubnet: formatIpv4Cidr(status.defaultSubnet),
+    entries: status.entries.map((entry) => ({
+      ...withFormattedPeer(entry),
+      token: formatIpv4(entry.token),
+      nickname: escapeUnprintable(entry.nickname),
+    })),
+    pendingClaims: status.pendingClaims.map(({ ident, cidr }) => ({
+      ident: escapeUnprintable(ident),
+      cidr: { ...cidr, address: formatIpv4(cidr.address) },
+    })),
+    pendingAllocates: status.pendingAllocates.map(
+      ({ ident, subnet }) => `${escapeUnprintable(ident)} ${formatIpv4Cidr(subnet)}`,
+    ),
     summary: status.summary,
     ipv6Range: input.ipv6Range,
     owners: status.owners.map((owner) => ({
@@ -85,12 +66,12 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
     name: 'weave_ips',
     help: 'Number of IP addresses in use on this peer.',
     labelNames: ['state'],
-    read: ({ IPAM: ipam }) => ipam && { 'local-used': ipam.ActiveIPs },
+    read: ({ ipam }) => ipam && { 'local-used': ipam.activeAddresses },
   });
   metrics.addGauge({
     name: 'weave_max_ips',
     help: 'Total number of IP addresses in the allocation range.',
-    read: (report) => report.IPAM?.RangeNumIPs,
+    read: (report) => report.ipam?.rangeAddresses,
   });
   metrics.addGauge({
     name: 'weave_ipam_unreachable_peers',
@@ -116,53 +97,51 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
   metrics.addGauge({
     name: 'weave_ipam_pending_allocates',
     help: 'Number of pending requests to allocate an IP address.',
-    read: ({ IPAM: ipam }) => ipam && (ipam.PendingAllocates?.length ?? 0),
+    read: ({ ipam }) => ipam?.pendingAllocates.length,
   });
   metrics.addGauge({
     name: 'weave_ipam_pending_claims',
     help: 'Number of pending requests to claim a specific IP address.',
-    read: ({ IPAM: ipam }) => ipam && (ipam.PendingClaims?.length ?? 0),
+    read: ({ ipam }) => ipam?.pendingClaims.length,
   });
   metrics.addGauge({
     name: 'weave_ipam_conflicts',
     help: 'Number of IP ranges that are claimed by more than one peer.',
-    read: ({ WeaveNet }) => WeaveNet?.ipam?.conflicts,
+    read: (report) => report.ipam?.conflicts,
   });
   metrics.addGauge({
     name: 'weave_ipam_stranded',
     help: "Number of locally used IP addresses that belong to another peer's range.",
-    read: ({ WeaveNet }) => WeaveNet?.ipam?.stranded,
+    read: (report) => report.ipam?.stranded,
   });
   metrics.addGauge({
     name: 'weave_ipam_duplicates',
     help: 'Number of IP addresses in use on both this peer and another peer.',
-    read: ({ WeaveNet }) => WeaveNet?.ipam?.duplicates,
+    read: (report) => report.ipam?.duplicates,
   });
   metrics.addGauge({
     name: 'weave_ipam_held',
     help: 'Whether address allocation is paused, by reason; see weave ipam check.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) =>
-      WeaveNet?.ipam &&
-      HELD_REASONS.map((reason) => [{ reason }, Number(WeaveNet.ipam?.pauseReason === reason)]),
+    read: ({ ipam }) =>
+      ipam && HELD_REASONS.map((reason) => [{ reason }, Number(ipam.pauseReason === reason)]),
   });
   metrics.addGauge({
     name: 'weave_ipam_ring_entries',
     help: 'Number of entries in the IPAM ring, which records the owner of each IP range.',
-    read: ({ IPAM: ipam }) => ipam && (ipam.Entries?.length ?? 0),
+    read: ({ ipam }) => ipam?.entries.length,
   });
   metrics.addCounter({
     name: 'weave_ipam_events_total',
     help: 'Address allocator events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet }) => WeaveNet?.ipam?.counters,
+    read: (report) => report.ipam?.counters,
   });
   metrics.addCounter({
     name: 'weave_ipam_saves_total',
     help: 'Writes of the allocator state to disk, by result.',
     labelNames: ['result'],
-    read: ({ WeaveNet }) =>
-      WeaveNet?.ipam && { ok: WeaveNet.ipam.saves, failed: WeaveNet.ipam.saveFailures },
+    read: ({ ipam }) => ipam && { ok: ipam.saves ?? 0, failed: ipam.saveFailures ?? 0 },
   });
 }
 
@@ -170,9 +149,9 @@ export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>):
  * Returns the number of unreachable peers that own addresses, and the fraction of the whole
  * allocation range that those peers own.
  */
-function unreachable({ IPAM: ipam }: RouterStatusReport) {
+function unreachable({ ipam }: RouterStatusReport) {
   if (ipam == null) return null;
-  const lost = (ipam.Entries ?? []).filter((entry) => !entry.IsKnownPeer);
-  const share = lost.reduce((sum, entry) => sum + entry.Size, 0) / ipam.RangeNumIPs;
-  return { peers: new Set(lost.map((entry) => entry.Peer)).size, share, percentage: 100 * share };
+  const lost = ipam.owners?.filter(({ reachable }) => !reachable) ?? [];
+  const share = lost.reduce((sum, { addresses }) => sum + addresses, 0) / ipam.rangeAddresses;
+  return { peers: lost.length, share, percentage: 100 * share };
 }

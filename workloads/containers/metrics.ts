@@ -20,9 +20,6 @@ export function registerContainerMetrics(metrics: ReportMetrics<RouterStatusRepo
 
 /** Reduces the report first, because listing the workloads of a large network is slow. */
 function listLocalContainers(report: RouterStatusReport): Workload[] {
-  const { Router: router, WeaveNet: extras } = report;
-  const containers = extras?.containers?.filter(({ peer }) => peer === router.Name) ?? [];
-  if (extras === undefined || containers.length === 0) return [];
-  const WeaveNet = { ...extras, containers, dns: null };
-  return listWorkloads({ ...report, DNS: undefined, WeaveNet }, []);
+  const containers = report.containers?.filter(({ peer }) => peer === report.localPeer) ?? [];
+  return containers.length === 0 ? [] : listWorkloads({ ...report, containers, dns: null }, []);
 }

@@ -1,7 +1,4 @@
-/**
- * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
- * and the fields added in version 3. The metrics are read from these sections.
- */
+/** Builds the DNS section of the report, and the metrics that are read from it. */
 
 import { Histogram } from 'prom-client';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
@@ -10,11 +7,7 @@ import {
   type DnsNameEntry,
   isLiveNameEntry,
 } from '../../dns/name-entry.js';
-import type {
-  DnsStatusReport,
-  ExtendedDnsReport,
-  RouterStatusReport,
-} from '../../lib/api/status-report.js';
+import type { DnsStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import type { ReportMetrics } from '../../lib/core/metrics.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
@@ -47,45 +40,39 @@ export interface DnsReportInput {
   readonly server: DnsServerStatus;
 }
 
-export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
-  let entries: DnsStatusReport['Entries'] | undefined;
-  return {
-    Domain: input.domain,
-    Upstream: [...input.server.upstreams],
-    Address: input.address,
-    TTL: input.ttlSeconds,
-    // The list is built on demand, because the periodic report for the event log omits it.
-    get Entries() {
-      entries ??= [...input.entries].sort(compareNameEntriesForDisplay).map((entry) => ({
-        Hostname: escapeUnprintable(entry.hostname),
-        Origin: formatPeerName(entry.origin),
-        ContainerID: escapeUnprintable(entry.containerId),
-        Address: dataText(entry),
-        Version: entry.version,
-        Tombstone: entry.tombstone,
-      }));
-      return entries;
-    },
-  };
-}
+const describeRecord = (entry: DnsNameEntry) => ({
+  hostname: escapeUnprintable(entry.hostname),
+  address: dataText(entry),
+  origin: formatPeerName(entry.origin),
+  containerId: escapeUnprintable(entry.containerId),
+});
 
 /** Formats a record's data. Records other than A and AAAA are prefixed with their type. */
 function dataText({ type, data }: DnsNameEntry): string {
   return type === 'A' || type === 'AAAA' ? data : `${type} ${escapeUnprintable(data)}`;
 }
 
-export function buildExtendedDnsReport(input: DnsReportInput): ExtendedDnsReport {
-  const { counts, addresses } = input.server;
+export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
+  let entries: DnsStatusReport['entries'] | undefined;
+  const { counts, addresses, upstreams } = input.server;
   // A name from `weave dns-add` does not say which host has its address.
   const lastSeen = (input.lastSeen ?? [])
     .filter(({ containerId }) => containerId !== EXTERNAL_ADDRESS_ID)
-    .map(({ hostname, data, origin, containerId }) => ({
-      hostname: escapeUnprintable(hostname),
-      address: data,
-      origin: formatPeerName(origin),
-      containerId: escapeUnprintable(containerId),
-    }));
+    .map(describeRecord);
   return {
+    domain: input.domain,
+    upstreams: [...upstreams],
+    address: input.address,
+    ttlSeconds: input.ttlSeconds,
+    // The list is built on demand, because the periodic report for the event log omits it.
+    get entries() {
+      entries ??= input.entries.toSorted(compareNameEntriesForDisplay).map((entry) => ({
+        ...describeRecord(entry),
+        version: entry.version,
+        tombstone: entry.tombstone,
+      }));
+      return entries;
+    },
     addresses: [...addresses],
     liveEntries: input.entries.filter(isLiveNameEntry).length,
     tombstones: input.tombstones,
@@ -104,17 +91,15 @@ export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): 
   metrics.addGauge({
     name: 'weave_dns_entries',
     help: 'Number of DNS entries registered by this peer, excluding deleted entries.',
-    read: ({ DNS: dns, Router: router }) =>
-      dns &&
-      (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
-        .length,
+    read: ({ dns, localPeer }) =>
+      dns?.entries.filter((entry) => entry.tombstone === 0 && entry.origin === localPeer).length,
   });
   metrics.addCounter({
     name: 'weave_dns_queries_total',
     help: 'DNS queries answered.',
     labelNames: ['type', 'rcode'],
-    read: ({ WeaveNet }) =>
-      [...(WeaveNet?.dns?.queries ?? []), NO_QUERIES].map(({ type, rcode, count }) => [
+    read: (report) =>
+      [...(report.dns?.queries ?? []), NO_QUERIES].map(({ type, rcode, count }) => [
         { type, rcode },
         count,
       ]),
@@ -122,35 +107,35 @@ export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): 
   metrics.addCounter({
     name: 'weave_dns_forwarded_total',
     help: 'DNS queries forwarded to upstream resolvers.',
-    read: ({ WeaveNet }) => WeaveNet?.dns?.forwarded,
+    read: (report) => report.dns?.forwarded,
   });
   metrics.addCounter({
     name: 'weave_dns_drops_total',
     help: 'DNS queries dropped, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) => WeaveNet?.dns?.drops,
+    read: (report) => report.dns?.drops,
   });
   metrics.addCounter({
     name: 'weave_dns_upstream_failures_total',
     help: 'Failed queries to upstream resolvers, by reason.',
     labelNames: ['reason'],
-    read: ({ WeaveNet }) => WeaveNet?.dns?.upstreamFailures,
+    read: (report) => report.dns?.upstreamFailures,
   });
   metrics.addCounter({
     name: 'weave_dns_events_total',
     help: 'DNS name table events, by type.',
     labelNames: ['event'],
-    read: ({ WeaveNet }) => WeaveNet?.dns?.events,
+    read: (report) => report.dns?.events,
   });
   metrics.addGauge({
     name: 'weave_dns_known_entries',
     help: 'Number of DNS entries registered by all peers, excluding deleted entries.',
-    read: ({ WeaveNet }) => WeaveNet?.dns?.liveEntries,
+    read: (report) => report.dns?.liveEntries,
   });
   metrics.addGauge({
     name: 'weave_dns_tombstones',
     help: 'Number of deleted DNS entries that are still kept as tombstones.',
-    read: ({ WeaveNet }) => WeaveNet?.dns?.tombstones,
+    read: (report) => report.dns?.tombstones,
   });
 }
 

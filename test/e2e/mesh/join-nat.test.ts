@@ -4,9 +4,11 @@
  *   [home] ── NAT ──┬── NAT ── [third]
  *               [server]
  */
+
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
 import { problemsOf } from '../../../lib/health/problem-list.js';
 import { systemRandom } from '../../../lib/sys/random.js';
@@ -58,7 +60,7 @@ async function assertHealthy(...hosts: Host[]): Promise<void> {
   for (const host of hosts) {
     await waitFor(`no problems on ${host.label}`, DEADLINE_MS, async () => {
       const report = await host.report();
-      assert.deepEqual(problemsOf(report), []);
+      assert.deepEqual(problemsOf(fromServedReport(report)), []);
       return report.Router.Peers?.length === hosts.length;
     });
     assert.doesNotMatch(await host.weaveOk('status'), /warning/i);

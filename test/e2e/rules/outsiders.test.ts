@@ -8,10 +8,12 @@
  * @safety
  * @suite ci
  */
+
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { formatStatusSummary } from '../../../cli/status-summary.js';
 import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -52,7 +54,7 @@ async function addOutsider(host: Host, subnet: number): Promise<Member> {
 /** Returns what `weave status` prints on a terminal. */
 async function readSummary(host: Host): Promise<string> {
   const { body } = await host.api('GET', OverviewEndpoints.overview.path);
-  return formatStatusSummary(JSON.parse(body), await host.report());
+  return formatStatusSummary(JSON.parse(body), fromServedReport(await host.report()));
 }
 
 const expectOpen = (client: NamespaceSockets, address: string, port = IPP) =>

@@ -7,13 +7,13 @@ import {
   type NetworkHistory,
   RTT_ENCODING,
 } from '../../../lib/api/network-overview.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { ByteWriter } from '../../../lib/core/bytes.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { fake } from '../context.js';
 import { emptyReport } from '../fakes/reporter.js';
 import { composeContainer, dnsEntry } from '../fakes/workload-report.js';
 import { withProblems } from '../problems.js';
+import type { ServedReport } from '../served-report.js';
 
 /** Faults to simulate. Each value is a host index. */
 export interface SimulatedFaults {
@@ -115,7 +115,7 @@ export function syntheticReport(
   count: number,
   faults: SimulatedFaults = {},
   seconds = 0,
-): RouterStatusReport {
+): ServedReport {
   const { stopped = -1, lossy = -1, relayed = -1, oneWay: [from, to] = [-1, -1] } = faults;
   const base = emptyReport();
   const all = Array.from({ length: count }, (_, index) => index);
@@ -214,7 +214,7 @@ export function syntheticReport(
         ),
       ],
     },
-    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({
+    WeaveNet: fake<NonNullable<ServedReport['WeaveNet']>>({
       connections: extras,
       containers: blog.map(({ container }) => container),
       ipam: { owners },
@@ -236,7 +236,7 @@ export function syntheticReport(
 /** Like `syntheticReport`, for a network in which the first host is the only admin. */
 export function syntheticReportWithRoles(
   ...args: Parameters<typeof syntheticReport>
-): RouterStatusReport {
+): ServedReport {
   const report = syntheticReport(...args);
   const hosts = Array.from(
     { length: args[0] },
@@ -249,5 +249,5 @@ export function syntheticReportWithRoles(
       }) as const,
   );
   const members = { status: 'member', hosts, legacyPeers: [], removed: [] } as const;
-  return fake<RouterStatusReport>({ ...report, WeaveNet: { ...report.WeaveNet, members } });
+  return fake<ServedReport>({ ...report, WeaveNet: { ...report.WeaveNet, members } });
 }

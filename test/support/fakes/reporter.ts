@@ -1,9 +1,12 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
+
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import type { HealthProbeResult } from '../../../router/report/health-probe-handler.js';
 import type { ReportProvider } from '../../../router/report/http-routes.js';
+import type { ServedReport } from '../served-report.js';
 
-export function emptyReport(): RouterStatusReport {
+export function emptyReport(): ServedReport {
   return {
     Ready: true,
     Version: 'unreleased',
@@ -50,7 +53,7 @@ export function emptyReport(): RouterStatusReport {
 
 export class FakeReporter implements ReportProvider {
   isReady = true;
-  base: RouterStatusReport = emptyReport();
+  base: ServedReport = emptyReport();
   healthy: HealthProbeResult = { ok: true, text: 'ok' };
   readonly health = {
     checkReadiness: async (): Promise<HealthProbeResult> => this.healthy,
@@ -68,7 +71,7 @@ export class FakeReporter implements ReportProvider {
   }
 
   async report(): Promise<RouterStatusReport> {
-    return { ...this.base, Router: { ...this.base.Router, Targets: this.#peers.targets } };
+    return { ...fromServedReport(this.base), targets: this.#peers.targets };
   }
 
   async metrics(): Promise<string> {

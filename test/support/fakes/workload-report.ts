@@ -1,8 +1,9 @@
 /** Builds the parts of a report that describe workloads: container summaries and DNS entries. */
 import { createHash } from 'node:crypto';
-import type { ContainerReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import type { ContainerReport } from '../../../lib/api/status-report.js';
 import { stripPrefixLength } from '../../../lib/core/ip.js';
 import { fake } from '../context.js';
+import type { ServedReport } from '../served-report.js';
 
 export const dnsEntry = (Origin: string, ContainerID: string, name: string, Address: string) => ({
   Hostname: `${name}.weave.local.`,
@@ -56,10 +57,10 @@ export function composeContainer(
  * @param remembered The workloads of hosts that have disappeared.
  */
 export function withWorkloads(
-  report: RouterStatusReport,
+  report: ServedReport,
   live: readonly ReportedWorkload[],
   remembered: readonly ReportedWorkload[] = [],
-): RouterStatusReport {
+): ServedReport {
   const containers = [
     ...live.flatMap(({ container }) => container ?? []),
     ...remembered.flatMap(({ container }) => (container ? { ...container, isDown: true } : [])),
@@ -72,7 +73,7 @@ export function withWorkloads(
       origin: entry.Origin,
       containerId: entry.ContainerID,
     }));
-  return fake<RouterStatusReport>({
+  return fake<ServedReport>({
     ...report,
     DNS: { ...report.DNS, Entries: live.flatMap(({ entries }) => entries) },
     WeaveNet: { ...report.WeaveNet, containers, dns: { lastSeen } },

@@ -11,8 +11,8 @@ import { createHostActions } from '../../../cli/io/create-host-actions.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../../../lib/api/router-address.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../../lib/api/status-report.js';
 import { formatEndpoint, parseIp } from '../../../lib/core/ip.js';
+import type { ConnectionStatusReport, ServedReport } from '../served-report.js';
 import { type RunResult, runSync } from '../shell.js';
 import { FINE_INTERVAL_MS, generousTimeoutMs, waitFor } from '../wait.js';
 import { asService } from './as-service.js';
@@ -261,9 +261,9 @@ export class Host {
     });
   }
 
-  async report(): Promise<RouterStatusReport> {
+  async report(): Promise<ServedReport> {
     const answer = await this.api('GET', '/report', '', { Accept: 'application/json' });
-    return JSON.parse(answer.body) as RouterStatusReport;
+    return JSON.parse(answer.body) as ServedReport;
   }
 
   async connections(): Promise<readonly ConnectionStatusReport[]> {

@@ -1,8 +1,8 @@
 /** Tests the rule listing of `weave allow`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
+import type { ServedReport } from '../../support/served-report.js';
 import { fixture } from './fixture.js';
 
 test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {
@@ -10,7 +10,7 @@ test('weave allow lists hosts whose version cannot enforce access rules, instead
   assert.match((await weave(['allow'])).stdout, /^There are no rules/);
   const rules = { rules: [], unenforced: ['host1 (needs an update)'], refused: [] };
   const WeaveNet = preserveEmptyJsonArrays({ connections: [], rules });
-  control.reporter.base = { ...control.reporter.base, WeaveNet } as unknown as RouterStatusReport;
+  control.reporter.base = { ...control.reporter.base, WeaveNet } as unknown as ServedReport;
   assert.equal((await weave(['allow'])).stdout, 'Not enforced on: host1 (needs an update)\n');
 });
 

@@ -35,11 +35,13 @@ async function describe(
       peers = 0,
     } = states[calls] ?? states.at(-1) ?? { own: null };
     calls += 1;
-    return {
-      Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
-      DNS: {},
-      WeaveNet: { hosts, ownAddress: { address: own, isPending } },
-    } as unknown as RouterStatusReport;
+    return fake<RouterStatusReport>({
+      localPeer: 'host1',
+      connections: Array(peers).fill({ state: 'established' }),
+      dns: {},
+      hosts,
+      ownAddress: { address: own, isPending },
+    });
   };
   const context = {
     router: { report: async () => report() },
@@ -86,7 +88,7 @@ test('the launch summary says when the host has no peers or no overlay address y
 test('weave join waits for a pending address, and fails if it does not arrive', async () => {
   for (const assignedAtMs of [5000, Infinity]) {
     let nowMs = 0;
-    const report = async () => ({ WeaveNet: { ownAddress: { isPending: nowMs < assignedAtMs } } });
+    const report = async () => ({ ownAddress: { isPending: nowMs < assignedAtMs } });
     const sleep = async (ms: number): Promise<void> => {
       nowMs += ms;
     };

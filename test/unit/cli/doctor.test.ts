@@ -5,11 +5,8 @@ import { test } from 'node:test';
 import { CliCommandError } from '../../../cli/command-interface.js';
 import { runDoctorChecks } from '../../../cli/doctor/checks.js';
 import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
-import type {
-  MemberRole,
-  MembershipReport,
-  RouterStatusReport,
-} from '../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
+import type { MemberRole, MembershipReport } from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
@@ -32,6 +29,7 @@ import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-net
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { withProblems } from '../../support/problems.js';
+import type { ServedReport } from '../../support/served-report.js';
 import { runOk } from '../../support/shell.js';
 import { fixture } from './fixture.js';
 
@@ -54,7 +52,7 @@ const HEALTHY: DoctorDataSources = {
   listeningPorts: () => [],
   hasUfw: () => false,
   usesSystemdResolved: () => true,
-  report: async () => fake<RouterStatusReport>({ ...emptyReport(), ...ROUTER }),
+  report: async () => fromServedReport(fake<ServedReport>({ ...emptyReport(), ...ROUTER })),
   notReadyReason: async () => null,
   vmPorts: async () => [],
   routes: async () => [],
@@ -68,7 +66,7 @@ const HEALTHY: DoctorDataSources = {
   leftovers: () => [],
 };
 
-const WITH_RULES = fake<RouterStatusReport>({
+const WITH_RULES = fake<ServedReport>({
   ...emptyReport(),
   WeaveNet: { connections: [], rules: { rules: ['web -> db'] } },
 });
@@ -78,7 +76,7 @@ function withConnection(
   code: string,
   State = 'failed',
   reason: string | null = null,
-): RouterStatusReport {
+): ServedReport {
   const base = emptyReport();
   const address = '192.0.2.7:6783';
   const connection = {
@@ -98,7 +96,7 @@ function withConnection(
   return {
     ...base,
     Router: { ...base.Router, Connections: [connection] },
-    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({ connections: [extra] }),
+    WeaveNet: fake<NonNullable<ServedReport['WeaveNet']>>({ connections: [extra] }),
   };
 }
 
@@ -138,9 +136,9 @@ test("weave doctor suspects this host's own connection only if no host responds"
   for (const count of [1, 2]) {
     const base = syntheticReport(count);
     const report = withProblems(
-      fake<RouterStatusReport>({ ...base, WeaveNet: { ...base.WeaveNet, ipam: { owners } } }),
+      fake<ServedReport>({ ...base, WeaveNet: { ...base.WeaveNet, ipam: { owners } } }),
     );
-    const { fix } = await problemIn({ report: async () => report });
+    const { fix } = await problemIn({ report: async () => fromServedReport(report) });
     assert.equal(fix?.text.includes('may be offline'), count === 1);
   }
 });
@@ -150,7 +148,7 @@ test("weave doctor shows each of the router's problems once, even if a probe fin
   const twice = fault('used-twice').create('addresses/10.32.0.1', 'in use twice', 'detach one');
   const report = withProblems(WITH_RULES, [blocked, twice]);
   const problems = await problemsIn({
-    report: async () => report,
+    report: async () => fromServedReport(report),
     notReadyReason: async () => 'addresses conflict with host2\n',
     routes: async () => [{ ...blocked, message: 'blocked for 6 s' }],
   });
@@ -171,7 +169,7 @@ test('weave doctor HOST reports a member that is down as such, and never as OK o
   const report = syntheticReport(3, { stopped: 2 });
   const sources = {
     ...HEALTHY,
-    report: async () => report,
+    report: async () => fromServedReport(report),
     probePeer: async () => 'unresolvable' as const,
   };
   const results = await runDoctorChecks(sources, nicknameOf(2), true);
@@ -183,7 +181,7 @@ test('weave doctor HOST reports a member that is down as such, and never as OK o
 
 test('a configured peer whose lookup fails is not reported as nonexistent', async () => {
   const codeFor = async (error: string) =>
-    (await problemIn({ report: async () => withConnection(error) })).code;
+    (await problemIn({ report: async () => fromServedReport(withConnection(error)) })).code;
   assert.equal(await codeFor('target-unresolved'), 'host-not-found');
   assert.equal(await codeFor('target-lookup-failed'), 'connection-failed');
   assert.equal(await codeFor('tcp-ehostunreach'), 'host-unreachable');
@@ -198,13 +196,15 @@ test('weave doctor marks a check as unknown when its data source fails', async (
   const scenarios: readonly Partial<DoctorDataSources>[] = [
     {},
     { report: async () => null },
-    { report: async () => WITH_RULES },
+    { report: async () => fromServedReport(WITH_RULES) },
     {
       report: async () =>
-        fake<RouterStatusReport>({
-          ...emptyReport(),
-          WeaveNet: { connections: [], externalPorts: ['tap1'] },
-        }),
+        fromServedReport(
+          fake<ServedReport>({
+            ...emptyReport(),
+            WeaveNet: { connections: [], externalPorts: ['tap1'] },
+          }),
+        ),
     },
     {
       attachments: async () => [
@@ -213,11 +213,11 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     },
     // The firewall type is only checked when a packet is rejected.
     {
-      report: async () => withConnection('tcp-etimedout'),
+      report: async () => fromServedReport(withConnection('tcp-etimedout')),
       probeFirewall: async (packets) => packets.map(() => ({ refusal, source: null })),
     },
     {
-      report: async () => withConnection('tcp-etimedout'),
+      report: async () => fromServedReport(withConnection('tcp-etimedout')),
       probeFirewall: async (packets) =>
         packets.map(() => ({ refusal: { ...refusal, chain: 'ip filter INPUT' }, source: null })),
     },
@@ -239,7 +239,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
 test('weave doctor does not call a rule target closed if its probe cannot be traced', async () => {
   const probe = { target: 'db', from: '10.32.0.9', to: '10.32.0.2', port: 9 };
   const { severity: state, message: text } = await problemIn({
-    report: async () => WITH_RULES,
+    report: async () => fromServedReport(WITH_RULES),
     probeRuleTargets: async () => [{ ...probe, outcome: 'unknown' }],
   });
   assert.equal(state, 'unknown');
@@ -284,11 +284,13 @@ test('weave doctor reports packet loss, but not a narrow path', async () => {
   const [connection] = base.Router.Connections ?? [];
   const withPath = (mtu: number, lossPercent: number): Partial<DoctorDataSources> => ({
     report: async () =>
-      fake<RouterStatusReport>({
-        ...base,
-        Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
-        WeaveNet: { connections: [{ roundTrip: { lost: lossPercent, probes: 100 } }] },
-      }),
+      fromServedReport(
+        fake<ServedReport>({
+          ...base,
+          Router: { ...base.Router, Connections: [{ ...connection, Attrs: { mtu } }] },
+          WeaveNet: { connections: [{ roundTrip: { lost: lossPercent, probes: 100 } }] },
+        }),
+      ),
   });
   assert.deepEqual(await problemsIn(withPath(1412, 1)), []);
   const lossy = await problemIn(withPath(1412, 12));
@@ -306,9 +308,11 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
   ] as const) {
     const problem = await problemIn({
       report: async () =>
-        withProblems(withConnection(code), [
-          fault('cut-off').create('addresses', 'no host is in reach'),
-        ]),
+        fromServedReport(
+          withProblems(withConnection(code), [
+            fault('cut-off').create('addresses', 'no host is in reach'),
+          ]),
+        ),
       notReadyReason: async () => 'the passwords differ',
     });
     assert.equal(problem.message, text);
@@ -318,10 +322,13 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
 
 test('weave doctor explains connection errors for both known peers and a host given as an argument', async () => {
   assert.equal(
-    (await problemIn({ report: async () => withConnection('something-new') })).message,
+    (await problemIn({ report: async () => fromServedReport(withConnection('something-new')) }))
+      .message,
     'as in the status',
   );
-  const silent = await problemIn({ report: async () => withConnection('', 'pending', 'no echo') });
+  const silent = await problemIn({
+    report: async () => fromServedReport(withConnection('', 'pending', 'no echo')),
+  });
   assert.match(
     `${silent.message} ${silent.fix?.text}`,
     /^TCP works, .* get through \(no echo\) run 'weave doctor' on both .* open UDP port 6783/,
@@ -342,7 +349,9 @@ test('a host that is off or frozen gets one advice, whichever error is observed'
     ['message-timeout', 'retrying', /^traffic has stopped/],
     ['protocol-header-timeout', 'failed', /accepts TCP connections, but no router responds/],
   ] as const) {
-    const { message, fix } = await problemIn({ report: async () => withConnection(error, state) });
+    const { message, fix } = await problemIn({
+      report: async () => fromServedReport(withConnection(error, state)),
+    });
     assert.match(message, observed);
     assert.deepEqual(fix, { text: HOST_UNREACHABLE.advice, command: null });
   }
@@ -354,7 +363,11 @@ test('weave doctor HOST repeats the diagnosis of weave status, whatever its own 
   for (const error of errors.filter((other) => other !== 'connected-to-self')) {
     const report = withProblems(withConnection(error));
     for (const probed of [null, 'tcp-etimedout'] as const) {
-      const sources = { ...HEALTHY, report: async () => report, probePeer: async () => probed };
+      const sources = {
+        ...HEALTHY,
+        report: async () => fromServedReport(report),
+        probePeer: async () => probed,
+      };
       const results = await runDoctorChecks(sources, '192.0.2.7', true);
       const advised = results.filter(({ fix }) => fix !== null);
       assert.deepEqual(advised, report.WeaveNet?.problems, error);
@@ -366,7 +379,7 @@ test('a host with peers shows that it drops incoming connections, but not as a p
   const refusal = { isReply: false, chain: 'inet own in', rule: null, isRouted: true };
   const sources: DoctorDataSources = {
     ...HEALTHY,
-    report: async () => syntheticReport(2),
+    report: async () => fromServedReport(syntheticReport(2)),
     underlayCidr: () => '192.0.2.1/24',
     probeFirewall: async (packets) => packets.map(() => ({ refusal, source: null })),
   };
@@ -379,14 +392,14 @@ test('a host with peers shows that it drops incoming connections, but not as a p
 test('weave doctor HOST tests the router port of that host', async () => {
   const base = emptyReport();
   const WeaveNet = { connections: [], hosts: [{ address: '10.32.0.2' }] };
-  const report = fake<RouterStatusReport>({
+  const report = fake<ServedReport>({
     ...base,
     Router: { ...base.Router, Port: 7000 },
     WeaveNet,
   });
   const dialled: string[] = [];
   const sources: Partial<DoctorDataSources> = {
-    report: async () => report,
+    report: async () => fromServedReport(report),
     resolve: async (name) => [name === 'member' ? '10.32.0.2' : '192.0.2.9'],
     probePeer: async (peer) => {
       dialled.push(peer);
@@ -451,7 +464,7 @@ test('the last line of weave doctor mentions warnings, which do not fail it', as
   const { control, weave } = await fixture(t);
   const problems = [defineWarning('split', TEXTS).create('Docker/db.shop', 'runs twice')];
   const WeaveNet = { connections: [], problems };
-  control.reporter.base = fake<RouterStatusReport>({ ...control.reporter.base, WeaveNet });
+  control.reporter.base = fake<ServedReport>({ ...control.reporter.base, WeaveNet });
   const { code, stdout } = await weave(['doctor']);
   assert.match(stdout, /runs twice\n +-> wait\n\nNo faults found, but see the warning above\.\n$/);
   assert.equal(code, 0);
@@ -466,8 +479,8 @@ test('a host is advised to replace a member only if it has lost the key of that 
     reported: Problem[] = [],
   ) => {
     const WeaveNet = { ...report.WeaveNet, members: { status, role, hosts: [], legacyPeers: [] } };
-    const problems = withProblems(fake<RouterStatusReport>({ ...report, WeaveNet }), reported)
-      .WeaveNet?.problems;
+    const problems = withProblems(fake<ServedReport>({ ...report, WeaveNet }), reported).WeaveNet
+      ?.problems;
     return problems?.find(({ code }) => code === 'not-a-member')?.fix?.text.split("'")[1];
   };
   for (const status of ['uncertified', 'shadowed', 'member'] as const)
@@ -496,8 +509,12 @@ test('weave doctor reports an invalid configuration file, with or without a rout
 
 test('weave doctor does not say that no address requests are pending while some are', async () => {
   const findingsFor = async (IPAM: object) => {
-    const report = fake<RouterStatusReport>({ ...emptyReport(), IPAM });
-    const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, null, true);
+    const report = fake<ServedReport>({ ...emptyReport(), IPAM });
+    const findings = await runDoctorChecks(
+      { ...HEALTHY, report: async () => fromServedReport(report) },
+      null,
+      true,
+    );
     return findings.filter(({ subject }) => subject === 'addresses').map(({ message }) => message);
   };
   assert.deepEqual(await findingsFor({}), ['no pending requests, no conflicts']);
@@ -509,11 +526,11 @@ test('weave doctor HOST does not advise connecting to a connected host whose nam
   const base = emptyReport();
   const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
   const Router = { ...base.Router, Connections };
-  const report = fake<RouterStatusReport>({ ...base, Router });
+  const report = fake<ServedReport>({ ...base, Router });
   const adviceFor = async (host: string) => {
     const sources = {
       ...HEALTHY,
-      report: async () => report,
+      report: async () => fromServedReport(report),
       resolve: async () => ['2001:db8::7'],
     };
     const findings = await runDoctorChecks(sources, host, true);
@@ -531,7 +548,7 @@ test('weave doctor HOST recognises a dual-stack host that is connected over IPv6
   const base = emptyReport();
   const Connections = [{ Address: '[2001:db8::7]:6783', State: 'established', Attrs: null }];
   const Router = { ...base.Router, Connections };
-  const report = async () => fake<RouterStatusReport>({ ...base, Router });
+  const report = async () => fromServedReport({ ...base, Router });
   const resolve = async () => ['192.0.2.7', '2001:db8::7'];
   const findings = await runDoctorChecks({ ...HEALTHY, report, resolve }, 'both.example', true);
   assert.equal(findings.find(({ subject }) => subject === 'host both.example')?.fix, null);
@@ -565,7 +582,7 @@ test('weave doctor says that the network depends on one host only if a second co
         Connections: [link],
       };
     });
-    const report = async () => ({ ...base, Router: { ...base.Router, Peers } });
+    const report = async () => fromServedReport({ ...base, Router: { ...base.Router, Peers } });
     const findings = await runDoctorChecks({ ...HEALTHY, report }, null, true);
     const found = findings.filter(({ subject }) => subject.includes('redundancy'));
     return found.map(({ severity, message, fix }) => `${severity} ${message}; ${fix?.text}`).join();
@@ -594,7 +611,7 @@ test('on a Kubernetes node, a closed port is a warning only if the cluster needs
   };
   assert.equal((await problemsIn(sources)).length, 4);
   const report = async () =>
-    fake<RouterStatusReport>({
+    fromServedReport({
       ...emptyReport(),
       WeaveNet: { connections: [], podNetwork: { role: 'only' } },
     });
@@ -628,7 +645,7 @@ test('weave doctor counts a slow host as connected, and an absent host once', as
   const [slow, absent] = ['82:00:00:00:01:01', '82:00:00:00:01:02'];
   const link = { Address: '192.0.2.6:6783', Outbound: true, State: 'established', Info: '' };
   // After a power cut, the router doesn't know that the dead address belongs to the absent host.
-  const report = fake<RouterStatusReport>({
+  const report = fake<ServedReport>({
     ...base,
     Router: {
       ...base.Router,
@@ -643,7 +660,11 @@ test('weave doctor counts a slow host as connected, and an absent host once', as
       ipam: { owners: [{ peer: absent, nickname: 'absent', reachable: false, unreachableMs: 0 }] },
     },
   });
-  const findings = await runDoctorChecks({ ...HEALTHY, report: async () => report }, null, true);
+  const findings = await runDoctorChecks(
+    { ...HEALTHY, report: async () => fromServedReport(report) },
+    null,
+    true,
+  );
   assert.equal(
     findings.find(({ subject }) => subject === 'hosts')?.message,
     '1 of 2 other hosts are connected',

@@ -1,6 +1,7 @@
 /**
  * Tests which packets `weave doctor` checks against the firewall, and the fixes that it suggests.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -8,15 +9,11 @@ import {
   diagnoseFirewallDrops,
   type FirewallProbeInputs,
 } from '../../../cli/doctor/firewall-checks.js';
-<<<<<<< HEAD
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/firewall-probe-endpoints.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-=======
 import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
 import { fromServedReport } from '../../../lib/api/report-layout.js';
->>>>>>> 658830f7a (fixup! cli, api, dashboard: give each file one subject)
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
+import type { ServedReport } from '../../support/served-report.js';
 
 const connection = (Address: string, State: string) => ({
   Address,
@@ -26,7 +23,7 @@ const connection = (Address: string, State: string) => ({
   Attrs: null,
 });
 const base = emptyReport();
-const report: RouterStatusReport = {
+const report: ServedReport = {
   ...base,
   Router: {
     ...base.Router,
@@ -44,7 +41,7 @@ const view = (target: string, cidr: string) => ({
   cidrs: [cidr],
 });
 const FACTS: FirewallProbeInputs = {
-  report,
+  report: fromServedReport(report),
   attachments: [view('weave:expose', '10.2.1.254/24'), view('web', '10.2.1.253/24')],
   listeningPorts: () => [22],
   isGateway: true,
@@ -93,7 +90,10 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
       'tcp 10.2.1.252 10.2.1.253 443',
     ],
   );
-  assert.deepEqual(buildFirewallProbes({ ...FACTS, report: base, attachments: [] }), []);
+  assert.deepEqual(
+    buildFirewallProbes({ ...FACTS, report: fromServedReport(base), attachments: [] }),
+    [],
+  );
 });
 
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
@@ -103,7 +103,7 @@ test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive f
   };
   const trials = buildFirewallProbes({
     ...FACTS,
-    report: fake<RouterStatusReport>(inKernel),
+    report: fromServedReport(fake<ServedReport>(inKernel)),
     attachments: [],
   });
   assert.deepEqual(trials[4]?.packet, {
@@ -209,7 +209,7 @@ test('the router accepts all the probes of a host that has every problem', () =>
     WeaveNet: { connections: extras },
   };
   const probes = buildFirewallProbes({
-    report: fake<RouterStatusReport>(troubled),
+    report: fromServedReport(fake<ServedReport>(troubled)),
     attachments: [
       { ...view('weave:expose', ''), cidrs: ['10.2.1.1/24', 'fd00::1/120'] },
       { ...view('web', ''), cidrs: ['10.2.1.2/24', 'fd00::2/120'] },

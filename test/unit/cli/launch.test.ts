@@ -1,4 +1,5 @@
 /** Tests `weave launch`, `weave stop` and `weave reset` against a fake host. */
+
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -9,6 +10,7 @@ import { test } from 'node:test';
 import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import {
   formatApiAddress,
   listCandidateApiAddresses,
@@ -50,7 +52,7 @@ test('weave launch waits for a router that restarts itself after its first respo
   host.onSleep = onSleep;
   t.mock.method(control.reporter, 'report').mock.mockImplementationOnce(async () => {
     await stopRouter();
-    return control.reporter.base;
+    return fromServedReport(control.reporter.base);
   }, 1);
   const { code, stderr } = await weave(['launch', '192.0.2.2']);
   assert.equal(code, 0, stderr);

@@ -2,10 +2,12 @@
  * Tests `weave remove` and `weave password rotate` against a real `RemovalAndRotationService`: host selection,
  * confirmation prompts and output.
  */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { EXIT_CODES } from '../../../cli/command-interface.js';
 import type { MembersChangeResult } from '../../../lib/api/membership-endpoints.js';
+import { serve } from '../../support/served-report.js';
 import {
   addRule,
   identityOf,
@@ -26,7 +28,7 @@ async function network(t: TestContext) {
   addRule(rig.members, 'web [db]');
   control.members.handle = (request) => rig.service.changeMembers(request);
   const run = (...words: string[]) => {
-    control.reporter.base = rig.report();
+    control.reporter.base = serve(rig.report());
     return weave(words);
   };
   return { rig, admin, host, run };
@@ -220,7 +222,7 @@ test('a host cannot hide behind the nickname, peer name or fingerprint of anothe
   assert.match(ambiguous.stderr, /several hosts are named host3; .*:03 \(.*:04 \(/);
   const { stderr } = await run('remove', peerOf(4));
   assert.match(stderr, /host3 \(82:00:00:00:00:04\)\n.*\n.*\n.*host3 \(82:00:00:00:00:03\)\n/);
-  const fingerprint = rig.report().WeaveNet?.members?.hosts[2]?.fingerprint ?? '';
+  const fingerprint = rig.report().members?.hosts[2]?.fingerprint ?? '';
   rig.online.set(nameOf(4), fingerprint);
   assert.match((await run('remove', '--yes', fingerprint)).stdout, /^Removed host3\./);
   rig.online.delete(nameOf(3));

@@ -5,10 +5,11 @@
  *
  * @suite ci
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
-import type { PeerConnectionReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { assessHostHealth } from '../../../lib/health/host-health.js';
 import { assembleProblems } from '../../../lib/health/problem-list.js';
@@ -17,6 +18,7 @@ import { fake } from '../../support/context.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { composeContainer, dnsEntry, withWorkloads } from '../../support/fakes/workload-report.js';
+import type { PeerConnectionReport, ServedReport } from '../../support/served-report.js';
 import { type CliFixture, fixture } from './fixture.js';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
@@ -30,7 +32,7 @@ const to = (index: number, Established = true): PeerConnectionReport => ({
   Established,
 });
 
-function meshReport(): RouterStatusReport {
+function meshReport(): ServedReport {
   const base = emptyReport();
   const peer = (index: number, ...Connections: PeerConnectionReport[]) => ({
     Name: NAMES[index - 1] as string,
@@ -79,7 +81,7 @@ function meshReport(): RouterStatusReport {
       TTL: 1,
       Entries: [{ ...entry, Hostname: 'web.weave.local.', Address: '10.32.0.9' }],
     },
-    WeaveNet: fake<NonNullable<RouterStatusReport['WeaveNet']>>({
+    WeaveNet: fake<NonNullable<ServedReport['WeaveNet']>>({
       connections: [own],
       members: { hosts: NAMES.map((peer) => ({ peer })), legacyPeers: [] },
     }),
@@ -179,7 +181,7 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
   const { control, weave } = await mesh(t);
   const report = meshReport();
   const members = { ...report.WeaveNet?.members, hosts: [{ peer: H1 }] };
-  control.reporter.base = fake<RouterStatusReport>({
+  control.reporter.base = fake<ServedReport>({
     ...report,
     WeaveNet: { ...report.WeaveNet, members },
   });
@@ -188,7 +190,7 @@ test('weave trace explains why a relay can read the traffic', async (t) => {
     stdout,
     /^ {2}relayed by host2, which can read the traffic: host3 has no host key$/m,
   );
-  control.reporter.base = fake<RouterStatusReport>({
+  control.reporter.base = fake<ServedReport>({
     ...report,
     WeaveNet: { ...report.WeaveNet, members: null },
   });
@@ -236,7 +238,7 @@ test('weave trace says whether access rules apply to a host', async (t) => {
   assert.equal(await policiesOf('blue', 'host2'), 'none on this host');
   const report = meshReport();
   const WeaveNet = { ...report.WeaveNet, podNetwork: { role: 'only' } };
-  control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
+  control.reporter.base = { ...report, WeaveNet } as ServedReport;
   assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
 });
 
@@ -253,7 +255,7 @@ test('weave trace does not predict the rules of a host that has only a direct pa
 test('weave ping and weave trace refuse an Internet address instead of reporting a fault', async (t) => {
   const { control, weave } = await mesh(t);
   const IPAM = { Range: '10.32.0.0/12' };
-  control.reporter.base = { ...meshReport(), IPAM } as RouterStatusReport;
+  control.reporter.base = { ...meshReport(), IPAM } as ServedReport;
   const commands = [
     ['ping', '--count=1'],
     ['trace', 'blue'],
@@ -343,7 +345,7 @@ async function clusterNode(t: Parameters<typeof fixture>[0]) {
   const made = await mesh(t, false);
   const report = meshReport();
   const WeaveNet = { ...report.WeaveNet, podNetwork: { role: 'only' } };
-  made.control.reporter.base = { ...report, WeaveNet } as RouterStatusReport;
+  made.control.reporter.base = { ...report, WeaveNet } as ServedReport;
   const reply: PolicyExplanationReply = { allowed: true, lines: ['allowed'] };
   const state = { reply, ports: new Set<string>() };
   const pods = new Map([
@@ -529,7 +531,7 @@ test('a rule is reported only if its containers are known to share no subnet', (
   const sources = ['prom.monitoring', 'api.shop', 'old.shop', 'any', '10.46.0.0/16'];
   const rules = { rules: sources.map((source) => `${source} -> db.shop tcp/5432`) };
   const problems = assembleProblems(
-    fake<RouterStatusReport>({ ...report, WeaveNet: { ...report.WeaveNet, rules } }),
+    fromServedReport(fake<ServedReport>({ ...report, WeaveNet: { ...report.WeaveNet, rules } })),
     [],
   );
   assert.deepEqual(
@@ -564,7 +566,7 @@ test("weave ps lists all hosts' workloads in a pipe as on a terminal, and keeps 
 test('weave trace and weave ping never call a stopped host unreachable', async (t) => {
   const { control, weave } = await mesh(t);
   control.reporter.base = syntheticReport(3, { stopped: 2 });
-  const hosts = assessHostHealth(control.reporter.base);
+  const hosts = assessHostHealth(fromServedReport(control.reporter.base));
   const local = control.reporter.base.Router.NickName;
   const stopped = hosts.find(({ state }) => state === 'stopped')?.nickname;
   for (const command of [`trace ${local} ${stopped}`, `trace ${local} typo`, `ping ${stopped}`]) {

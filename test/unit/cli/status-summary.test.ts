@@ -5,7 +5,7 @@ import { type TestContext, test } from 'node:test';
 import { runCli } from '../../../cli/run.js';
 import { ApiPath } from '../../../lib/api/http-paths.js';
 import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/transport.js';
 import { fixByCommand } from '../../../lib/core/problem.js';
 import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
@@ -16,10 +16,11 @@ import { nameOf, nicknameOf, syntheticReport } from '../../support/browser/synth
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { createFault, createWarning, withProblems } from '../../support/problems.js';
+import type { ServedReport } from '../../support/served-report.js';
 import { projectRoot } from '../../support/vectors.js';
 import { FakeHost, fixture } from './fixture.js';
 
-async function onTerminal(t: TestContext, report: RouterStatusReport) {
+async function onTerminal(t: TestContext, report: ServedReport) {
   const made = await fixture(t);
   made.control.reporter.base = report;
   made.host.rows = 24;
@@ -33,10 +34,10 @@ const json = (value: unknown): ApiResponse => ({
   body: JSON.stringify(value, (_, field) => (typeof field === 'bigint' ? Number(field) : field)),
 });
 
-const answersFor = (report: RouterStatusReport): Answers => ({
+const answersFor = (report: ServedReport): Answers => ({
   [ApiPath.status]: { status: 200, body: 'Version: 2.8.1\n' },
   [ApiPath.report]: json({ ...report, IPAM: { Range: '10.32.0.0/12' } }),
-  [OverviewEndpoints.overview.path]: json(buildDashboardOverview(report, [])),
+  [OverviewEndpoints.overview.path]: json(buildDashboardOverview(fromServedReport(report), [])),
 });
 
 /**
@@ -60,11 +61,11 @@ async function screenOf(answers: Answers, words = ['status']): Promise<string> {
   return screen;
 }
 
-function withExtras(report: RouterStatusReport, extras: object): RouterStatusReport {
+function withExtras(report: ServedReport, extras: object): ServedReport {
   return withProblems({
     ...report,
     WeaveNet: { ...report.WeaveNet, ...extras },
-  } as RouterStatusReport);
+  } as ServedReport);
 }
 
 test('weave status lists Docker networks, marks absent hosts, and leaves the rest to --full', async () => {
@@ -83,8 +84,9 @@ test('weave status lists Docker networks, marks absent hosts, and leaves the res
   );
   assert.match(screen, /^net9 .*\n… and 2 more$/m);
   assert.equal(
-    renderStatus(withExtras(emptyReport(), { docker: { networks } })).match(/DockerNetwork: /g)
-      ?.length,
+    renderStatus(fromServedReport(withExtras(emptyReport(), { docker: { networks } }))).match(
+      /DockerNetwork: /g,
+    )?.length,
     12,
   );
 });
@@ -111,7 +113,7 @@ test('weave status shows the same headline and severity as the dashboard', async
     ],
     [syntheticReport(5, { stopped: 2 }), 'FAULT'],
   ] as const) {
-    const { summary, problems } = buildDashboardOverview(report, []);
+    const { summary, problems } = buildDashboardOverview(fromServedReport(report), []);
     const screen = await screenOf(answersFor(report));
     assert.equal(screen.split('\n')[0], `${label}: ${summary.text}`);
     for (const { message: text, fix } of problems) {
@@ -152,7 +154,7 @@ test('weave status reports address and rule problems in its headline', async () 
 
 test('weave status stays short with 1,000 hosts and lists unhealthy hosts first', async () => {
   const small = syntheticReport(2);
-  const overview = buildDashboardOverview(small, []);
+  const overview = buildDashboardOverview(fromServedReport(small), []);
   const network = (broken: number): Answers => {
     const hosts = Array.from({ length: 1000 }, (_, index) => ({
       ...overview.hosts[Math.min(index, 1)],
@@ -183,7 +185,7 @@ test('weave status escapes control characters from peers and truncates long nick
   const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
   const report = syntheticReport(3, { stopped: 2 });
   const { hosts, problems, ...rest } = buildDashboardOverview(
-    withProblems(report, [explainNotReady(hostile)]),
+    fromServedReport(withProblems(report, [explainNotReady(hostile)])),
     [],
   );
   const overview = {
@@ -237,7 +239,8 @@ test('weave status --full prints the same text as weave status does when its out
 });
 
 test('a piped weave status begins with the verdict and the problems, and keeps the report of Weave Net 2', async (t) => {
-  const report = syntheticReport(3, { stopped: 2 });
+  const IPAM = { Range: '10.32.0.0/12', DefaultSubnet: '10.32.0.0/12' };
+  const report = fake<ServedReport>({ ...syntheticReport(3, { stopped: 2 }), IPAM });
   const { host, weave } = await onTerminal(t, report);
   const [verdict] = (await weave(['status'])).stdout.split('\n');
   host.rows = null;
@@ -246,10 +249,12 @@ test('a piped weave status begins with the verdict and the problems, and keeps t
   assert.deepEqual([first, first?.split(':')[0], problems.length], [verdict, 'FAULT', 1]);
   assert.match(problems[0] ?? '', new RegExp(`^ +Fault: to ${nicknameOf(2)}: `));
   const original = renderStatus(
-    fake<RouterStatusReport>({
-      ...report,
-      WeaveNet: undefined,
-    }),
+    fromServedReport(
+      fake<ServedReport>({
+        ...report,
+        WeaveNet: undefined,
+      }),
+    ),
   );
   assert.ok(rest.join('\n\n').startsWith(original));
   assert.doesNotMatch(rest.join(), /Fault|Warning/);

@@ -10,7 +10,6 @@ import { listCommandHelp } from '../../../cli/help.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../../../lib/api/router-address.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { FakeIpam } from '../../support/fakes/ipam.js';
 import { createFault } from '../../support/problems.js';
@@ -19,6 +18,7 @@ import {
   SECOND_HOST_COMMANDS,
   SINGLE_HOST_COMMANDS,
 } from '../../support/repeated-commands.js';
+import { listOwners, type ServedReport } from '../../support/served-report.js';
 import { loadVectors } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 import { fixture } from './fixture.js';
@@ -33,18 +33,19 @@ test('weave status surrounds its output with blank lines, but its subcommands do
   const { control, weave } = await fixture(t);
   const seen = cases.find(({ title }) => title.includes('host3'));
   assert.ok(seen !== undefined);
-  const WeaveNet = { ipam: { summary: 'ready' } };
-  control.reporter.base = { ...JSON.parse(seen.report), WeaveNet } as RouterStatusReport;
+  const WeaveNet = { ipam: { summary: 'ready', owners: listOwners(JSON.parse(seen.report)) } };
+  control.reporter.base = { ...JSON.parse(seen.report), WeaveNet } as ServedReport;
   control.peers.targets = ['198.51.100.11'];
   const page = (path: string) => seen.pages[path]?.body ?? '';
   assert.deepEqual(await weave(['status']), ok(`\n${page('/status')}\n`));
-  control.reporter.base = JSON.parse(seen.report) as RouterStatusReport;
+  assert.deepEqual(await weave(['status', 'ipam']), ok(page('/status/ipam')));
+  control.reporter.base = JSON.parse(seen.report) as ServedReport;
   // Peers may be listed in any order.
   const lines = (text: string) => text.split('\n').sort();
   const peers = await weave(['--local', 'status', 'peers']);
   assert.deepEqual(lines(peers.stdout), lines(page('/status/peers')));
   assert.deepEqual(await weave(['status', 'targets']), ok('198.51.100.11\n'));
-  assert.deepEqual(await weave(['status', 'ipam']), ok(page('/status/ipam')));
+
   const connections = page('/status/connections').replace('truemtu', 'true mtu');
   assert.deepEqual(await weave(['status', 'connections']), ok(connections));
   const off = await weave(['status', 'dns']);
@@ -115,7 +116,7 @@ test('commands print JSON with --output json', async (t) => {
   assert.deepEqual(await json('status', 'targets'), ['192.0.2.2']);
   assert.deepEqual(await json('forget', '192.0.2.2'), { changed: true });
   assert.deepEqual(await json('status', 'targets'), []);
-  assert.equal(((await json('status')) as RouterStatusReport).Version, 'unreleased');
+  assert.equal(((await json('status')) as ServedReport).Version, 'unreleased');
   const whole = await weave(['--output=json', 'status']);
   assert.ok(whole.stdout.includes('"UID":9856658877133865692'));
   assert.deepEqual(await json('status', 'connections'), [

@@ -1,10 +1,12 @@
 /** Tests waiting for the first peer connection after launch. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { waitForFirstPeerConnection } from '../../../cli/after-launch.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
 import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
+import { fake } from '../../support/context.js';
 
 function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   let nowMs = 0;
@@ -22,11 +24,11 @@ function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   return { notes, context };
 }
 
-const connectedReport = (Info: string, errorCode: string | null) =>
-  ({
-    Router: { Connections: [{ State: 'established', Info, Attrs: {} }], Encryption: true },
-    WeaveNet: { connections: [{ nickname: 'host7', errorCode }] },
-  }) as unknown as RouterStatusReport;
+const connectedReport = (info: string, errorCode: string | null) =>
+  fake<RouterStatusReport>({
+    encryption: true,
+    connections: [{ state: 'established', info, attributes: {}, nickname: 'host7', errorCode }],
+  });
 
 test('a first connection over TCP is described in one plain sentence', async () => {
   const report = connectedReport('sleeve ::1(host7) (over TCP: no UDP datagrams)', 'over-tcp');

@@ -3,6 +3,7 @@
  * configured. It is checked for every view of the problems, and for every option in the router's
  * table.
  */
+
 import assert from 'node:assert/strict';
 import { resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -15,6 +16,7 @@ import {
   DEFAULT_PASSWORD_PATH,
 } from '../../../lib/api/host-resource-names.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../../../lib/api/join/join-endpoints.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import type { OptionSpec } from '../../../lib/core/option-spec.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
@@ -60,7 +62,7 @@ const VIEWS: Readonly<Record<string, (cli: CliFixture) => Promise<string>>> = {
   'weave top': output('top'),
   'weave report': output('report'),
   'the dashboard': async ({ control }) =>
-    JSON.stringify(buildDashboardOverview(control.reporter.base, []).problems),
+    JSON.stringify(buildDashboardOverview(fromServedReport(control.reporter.base), []).problems),
 };
 
 const NETWORKS: readonly SimulatedFaults[] = [
@@ -84,7 +86,7 @@ for (const [name, render] of Object.entries(VIEWS)) {
     await checkAll(REPORTS, async (input) => {
       cli.control.reporter.base = generateReport(input);
       const text = await render(cli);
-      const problems = problemsOf(cli.control.reporter.base);
+      const problems = problemsOf(fromServedReport(cli.control.reporter.base));
       const isShown = ({ message }: Problem): boolean => text.includes(message);
       const shown = problems.filter(isShown);
       assert.deepEqual(shown, problems.slice(0, shown.length), 'a worse problem is missing');
@@ -100,11 +102,11 @@ for (const [name, render] of Object.entries(VIEWS)) {
 test('weave_problems counts the problems of the report', () =>
   checkAll(REPORTS, async (input) => {
     const report = generateReport(input);
-    const text = await scrapeReport(report, registerDaemonMetrics);
+    const text = await scrapeReport(fromServedReport(report), registerDaemonMetrics);
     const counted = [...text.matchAll(/^weave_problems\{code="(.*)",severity="(\w+)".*\} (\d+)/gm)];
     assert.deepEqual(
       counted.flatMap(([, code, level, n]) => new Array(Number(n)).fill(`${code} ${level}`)).sort(),
-      problemsOf(report)
+      problemsOf(fromServedReport(report))
         .map(({ code, severity }) => `${code} ${severity}`)
         .sort(),
     );

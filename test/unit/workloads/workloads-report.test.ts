@@ -4,7 +4,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsCounters } from '../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../ipam/allocator-types.js';
-import type { DnsStatusReport, RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
 import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
 import { parsePeerName } from '../../../lib/core/peer-name.js';
 import { formatProblem } from '../../../lib/core/problem.js';
@@ -18,6 +19,8 @@ import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/nam
 import { buildWorkloadsReport } from '../../../workloads/workloads-report.js';
 import { testContext } from '../../support/context.js';
 import { scrapeReport } from '../../support/metrics.js';
+import type { DnsStatusReport, ServedReport } from '../../support/served-report.js';
+import { listOwners, serve } from '../../support/served-report.js';
 import { loadVectors } from '../../support/vectors.js';
 import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
@@ -26,21 +29,27 @@ interface WorkloadsStatus {
   readonly dns: DnsReportInput | null;
 }
 
-function reportOf({ ipam = null, dns = null }: Partial<WorkloadsStatus>): RouterStatusReport {
+function reportOf({ ipam = null, dns = null }: Partial<WorkloadsStatus>): ServedReport {
   const context = testContext({
     ipam: ipam && { report: () => ipam },
     names: dns && { report: () => dns },
     containers: { list: () => [] },
     host: { exposures: () => [], portSecurity: { bridge: { externalPorts: [] } } },
   });
-  return buildReport(sampleReportInput({ sections: [buildWorkloadsReport(context, null, null)] }));
+  return serve(
+    buildReport(sampleReportInput({ sections: [buildWorkloadsReport(context, null, null)] })),
+  );
 }
 
 const metrics = (
   changed: Partial<WorkloadsStatus>,
   parts: Partial<RouterStatusReport> = {},
 ): Promise<string> =>
-  scrapeReport({ ...reportOf(changed), ...parts }, registerIpamMetrics, registerDnsMetrics);
+  scrapeReport(
+    { ...fromServedReport(reportOf(changed)), ...parts },
+    registerIpamMetrics,
+    registerDnsMetrics,
+  );
 
 /** Reconstructs the name service state that would produce the given report. */
 function dnsInput(dns: DnsStatusReport): DnsReportInput {
@@ -80,12 +89,20 @@ test('IPAM and DNS metrics are omitted while those services are disabled, except
     'status-pages.json',
   );
   const killed = cases.find(({ title }) => title.includes('killed'));
-  const { IPAM, DNS } = JSON.parse(killed?.report ?? '') as RouterStatusReport;
+  const served: ServedReport = JSON.parse(killed?.report ?? '');
+  const { IPAM, DNS } = served;
   assert.ok(IPAM !== undefined && DNS !== undefined);
   assert.deepEqual((await metrics({})).match(/^weave.*/gm), [
     'weave_dns_queries_total{type="A",rcode="NOERROR"} 0',
   ]);
-  const text = await metrics({ dns: dnsInput(DNS) }, { IPAM });
+  const text = await metrics(
+    { dns: dnsInput(DNS) },
+    {
+      ipam:
+        fromServedReport({ ...served, WeaveNet: { ipam: { owners: listOwners(served) } } }).ipam ??
+        null,
+    },
+  );
   for (const expected of [
     'weave_ips{state="local-used"} 2',
     'weave_max_ips 1048576',

@@ -30,10 +30,7 @@ test('weave status members shows each key with its role and author, and the revo
   for (const host of [3, 4, 5]) rig.addWorker(host, null, admin);
   rig.online.set(nameOf(6), 'old6');
   rig.departed.add(nameOf(3));
-  assert.equal(
-    rig.report().WeaveNet?.members?.hosts[0]?.firstSeen,
-    new Date(START_MS).toISOString(),
-  );
+  assert.equal(rig.report().members?.hosts[0]?.firstSeen, new Date(START_MS).toISOString());
   rig.online.delete(nameOf(4));
   rig.members.removeWorkers([nameOf(4)]);
   rig.members.admit(identityOf(5, 50), { isAdmin: false, tokenId: null });
@@ -73,8 +70,8 @@ test('weave status members shows shadowed and denied keys', () => {
 test('weave status members shows this host as a worker if it has lost the password', () => {
   const rig = new MemberRig();
   const report = rig.report();
-  assert.equal(report.WeaveNet?.members?.hosts[0]?.role, 'admin');
-  Object.assign(report.WeaveNet?.members ?? {}, { role: 'worker' });
+  assert.equal(report.members?.hosts[0]?.role, 'admin');
+  Object.assign(report.members ?? {}, { role: 'worker' });
   assert.match(statusViewRenderers.get('members')?.(report) ?? '', / worker +this host/);
 });
 

@@ -8,7 +8,7 @@ import {
   buildMulticastReport,
   registerMulticastMetrics,
 } from '../../../../features/multicast/status.js';
-import type { PortSecurityReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
+import type { PortSecurityReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import type { MulticastStreamStats } from '../../../../lib/core/protocol-status.js';
@@ -17,6 +17,7 @@ import { buildDashboardOverview } from '../../../../lib/health/build-overview.js
 import { buildReport } from '../../../../router/report/build-report.js';
 import { statusViewRenderers } from '../../../../router/report/status-views.js';
 import { scrapeReport } from '../../../support/metrics.js';
+import { type ServedReport, serve } from '../../../support/served-report.js';
 import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../../router/report/report-rig.js';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
@@ -66,8 +67,8 @@ function reportInput(
 
 test('the JSON report has an empty sender list for a multicast group without senders', () => {
   const { WeaveNet: own } = JSON.parse(
-    stringifyReportJson(buildReport(sampleReportInput(reportInput([])))),
-  ) as RouterStatusReport;
+    stringifyReportJson(serve(buildReport(sampleReportInput(reportInput([]))))),
+  ) as ServedReport;
   assert.deepEqual(own?.multicast?.groups[0]?.senders, []);
   assert.deepEqual(own?.multicast?.groups[0]?.listeners[1]?.workloads, []);
 });
@@ -102,7 +103,7 @@ test('weave doctor names the workload, group and rate when multicast frames are 
   ) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
-    const findings = report.WeaveNet?.problems ?? [];
+    const findings = report.problems ?? [];
     return findings
       .filter(({ subject }) => subject === 'multicast/camera')
       .map(({ message }) => message);

@@ -571,9 +571,7 @@ test('every host, including the publisher, reports a target name that its publis
 /** Returns the problems in `weave status` if a rule is unmatched, with their advice. */
 const listProblems = (...unmatched: ReturnType<typeof findUnmatchedDb>[]): string[] =>
   findRuleProblems(
-    fake({
-      WeaveNet: { rules: { rules: [], unmatched: unmatched.flatMap((rule) => rule ?? []) } },
-    }),
+    fake({ rules: { rules: [], unmatched: unmatched.flatMap((rule) => rule ?? []) } }),
   ).map(formatProblem);
 
 test('a target is stopped, unreachable or never seen, also after a restart', () => {

@@ -6,6 +6,7 @@ import {
   MAX_HEALTHY_LINKS_IN_OVERVIEW,
   OverviewLinkState,
 } from '../../../../lib/api/network-overview.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import {
   compareSeverities,
   defineFault,
@@ -82,7 +83,9 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
   const base = syntheticReport(2);
   const overviewWith = (extras: object) =>
     buildDashboardOverview(
-      withProblems({ ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base),
+      fromServedReport(
+        withProblems({ ...base, WeaveNet: { ...base.WeaveNet, ...extras } } as typeof base),
+      ),
       [],
     );
   const reason = 'no workload or host is called bd';
@@ -130,7 +133,7 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
 test("the dashboard shows the router's problems with their hosts, most severe first", () => {
   const full = WARNING.create('storage', 'the disk is full');
   const report = withProblems(syntheticReport(5, { lossy: 1, stopped: 4 }), [full]);
-  const { problems, hosts } = buildDashboardOverview(report, []);
+  const { problems, hosts } = buildDashboardOverview(fromServedReport(report), []);
   assert.deepEqual(
     problems.map(({ host: _, ...problem }) => problem),
     report.WeaveNet?.problems,
@@ -147,14 +150,23 @@ test("the dashboard shows the router's problems with their hosts, most severe fi
 
 test('the dashboard limits the number of problems that it lists', () => {
   const many = Array.from({ length: 100 }, (_, at) => WARNING.create(`routes/${at}`, ''));
-  const { problems } = buildDashboardOverview(withProblems(syntheticReport(2), many), []);
+  const { problems } = buildDashboardOverview(
+    fromServedReport(withProblems(syntheticReport(2), many)),
+    [],
+  );
   assert.equal(problems.length, 20);
 });
 
 test('the dashboard of a large network omits healthy links but shows the address usage of every host', () => {
-  const small = buildDashboardOverview(syntheticReport(20, { oneWay: [3, 5] }), []);
+  const small = buildDashboardOverview(
+    fromServedReport(syntheticReport(20, { oneWay: [3, 5] })),
+    [],
+  );
   assert.equal(small.links.length / 3, (20 * 19) / 2);
-  const large = buildDashboardOverview(syntheticReport(60, { oneWay: [3, 5] }), []);
+  const large = buildDashboardOverview(
+    fromServedReport(syntheticReport(60, { oneWay: [3, 5] })),
+    [],
+  );
   assert.ok((60 * 59) / 2 > MAX_HEALTHY_LINKS_IN_OVERVIEW);
   const [from, to, state] = large.links;
   assert.deepEqual([large.links.length, state], [3, OverviewLinkState.oneWay]);
@@ -173,7 +185,7 @@ test('a problem points to the affected host even if another host has the same ni
   for (const lossy of [1, 2]) {
     const text = JSON.stringify(syntheticReport(3, { lossy }));
     const report = withProblems(JSON.parse(text.replaceAll(nicknameOf(2), nicknameOf(1))));
-    const { problems, hosts } = buildDashboardOverview(report, []);
+    const { problems, hosts } = buildDashboardOverview(fromServedReport(report), []);
     assert.deepEqual(
       problems.map(({ host }) => hosts[host]?.state),
       ['lossy'],
@@ -187,7 +199,7 @@ test('the dashboard highlights an unmatched rule only if weave doctor warns abou
     for (const cause of ['stopped', 'unreachable', 'unseen', 'untrusted'] as const) {
       const rules = { rules: ['a -> b'], unmatched: [{ rule: 'a -> b', side, cause, reason: '' }] };
       const report = withProblems(fake({ ...base, WeaveNet: { ...base.WeaveNet, rules } }));
-      const [rule] = buildDashboardOverview(report, []).rules;
+      const [rule] = buildDashboardOverview(fromServedReport(report), []).rules;
       assert.equal(rule?.level, report.WeaveNet?.problems[0]?.severity ?? 'ok', `${cause} ${side}`);
     }
   }

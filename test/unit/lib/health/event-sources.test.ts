@@ -9,6 +9,7 @@ import {
   type NetworkEvent,
 } from '../../../../lib/api/network-overview.js';
 import { formatEvent } from '../../../../lib/api/overview-format.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
@@ -23,7 +24,7 @@ const MAX_CHARS = 72;
 /** Matches a second clause, a quoted command or an instruction. */
 const ADVICE = /[;:'`\n]|\b(run|weave|check|see)\b/;
 const PROBLEM = OPERATION_FAILED.create('rules/db', "it failed: run 'weave allow --remove'");
-const SNAPSHOT = buildNetworkSnapshot(syntheticReport(3));
+const SNAPSHOT = buildNetworkSnapshot(fromServedReport(syntheticReport(3)));
 
 /** Returns the events of a network that alternates between health and each of the changes. */
 function logChanges(changes: readonly object[]): NetworkEvent[] {

@@ -6,7 +6,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { CUT_OFF } from '../../../../ipam/problems.js';
-import type { ClusterNodeReport, RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
+import type { ClusterNodeReport } from '../../../../lib/api/status-report.js';
 import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import {
   assessHostHealth,
@@ -17,6 +18,7 @@ import {
 import { assembleProblems, summarizeHealth } from '../../../../lib/health/problem-list.js';
 import { fake } from '../../../support/context.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
+import type { ServedReport } from '../../../support/served-report.js';
 
 interface Neighbour {
   readonly nickname: string;
@@ -35,7 +37,7 @@ interface Neighbour {
   readonly isUnknown?: boolean;
 }
 
-function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
+function reportOf(neighbours: readonly Neighbour[]): ServedReport {
   const base = emptyReport();
   const [self = assert.fail()] = base.Router.Peers ?? [];
   const all = neighbours.map((neighbour, index) => ({
@@ -44,7 +46,7 @@ function reportOf(neighbours: readonly Neighbour[]): RouterStatusReport {
     address: neighbour.address ?? `192.0.2.${index + 1}:6783`,
   }));
   const listed = all.filter(({ state }) => state !== undefined);
-  return fake<RouterStatusReport>({
+  return fake<ServedReport>({
     ...base,
     Router: {
       ...base.Router,
@@ -96,7 +98,9 @@ const established = { state: 'established' } as const;
 const refused = { state: 'failed', code: 'tcp-econnrefused' } as const;
 
 function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
-  const [self, other, ...more] = assessHostHealth(reportOf([{ nickname: 'two', ...neighbour }]));
+  const [self, other, ...more] = assessHostHealth(
+    fromServedReport(reportOf([{ nickname: 'two', ...neighbour }])),
+  );
   assert.equal(self?.state, 'self');
   assert.deepEqual(more, []);
   return other as HostHealth;
@@ -109,7 +113,7 @@ function assessOnNode(neighbours: readonly Neighbour[], node: Partial<ClusterNod
   const nodes = [{ ...home, hasOwnAddress: true, ...node }];
   const podNetwork = { role: 'only', pods: 0, waiting: 0, runtime: '', nodes } as const;
   const WeaveNet = { ...(report.WeaveNet ?? assert.fail()), podNetwork };
-  return assessHostHealth({ ...report, WeaveNet });
+  return assessHostHealth(fromServedReport({ ...report, WeaveNet }));
 }
 
 const findNodeFaults = (...args: Parameters<typeof assessOnNode>): string[] =>
@@ -169,7 +173,9 @@ test('a host with only a direct link is a warning, and one without says that it 
   const UnicastRoutes = [{ Dest: linked.Name, Via: linked.Name }];
   // The JSON report has null in place of an empty list.
   const Peers = [{ ...linked, Connections: null }];
-  const hosts = assessHostHealth({ ...report, Router: { ...report.Router, Peers, UnicastRoutes } });
+  const hosts = assessHostHealth(
+    fromServedReport({ ...report, Router: { ...report.Router, Peers, UnicastRoutes } }),
+  );
   assert.deepEqual(
     hosts.map(({ state, problem }) => [
       state,
@@ -186,7 +192,7 @@ test('a host with only a direct link is a warning, and one without says that it 
 
 test('the advice for a high round-trip time covers an upload that fills a modem', () => {
   const [host] = assessHostHealth(
-    reportOf([{ nickname: 'far', ...established, milliseconds: 450 }]),
+    fromServedReport(reportOf([{ nickname: 'far', ...established, milliseconds: 450 }])),
   ).slice(-1);
   assert.match(host?.problem?.fix?.text ?? '', /'weave ping [\d.]+'.* uploads.*\(SQM\)/);
 });
@@ -238,7 +244,7 @@ test('a connection that is still being set up is reported as encrypted if the ne
 
 test('the host health report ignores a peer address that points to the local host', () => {
   const own = { state: 'failed', code: 'connected-to-self', nickname: '' };
-  const hosts = assessHostHealth(reportOf([{ ...own, isUnknown: true }]));
+  const hosts = assessHostHealth(fromServedReport(reportOf([{ ...own, isUnknown: true }])));
   assert.deepEqual(
     hosts.map(({ state }) => state),
     ['self'],
@@ -254,7 +260,7 @@ test('the host health report shows the nickname of an offline member that this r
   const hosts = [{ peer: '82:00:00:00:01:00', nickname: 'two' }];
   const WeaveNet = { ...report.WeaveNet, members: { legacyPeers: [], hosts } };
   assert.equal(
-    assessHostHealth(fake<RouterStatusReport>({ ...report, WeaveNet }))[1]?.nickname,
+    assessHostHealth(fromServedReport(fake<ServedReport>({ ...report, WeaveNet })))[1]?.nickname,
     'two',
   );
 });
@@ -262,38 +268,46 @@ test('the host health report shows the nickname of an offline member that this r
 test('does not list a removed host that keeps trying to connect', () => {
   const calls = { state: 'failed', code: 'peer-removed', outbound: false };
   for (const nickname of ['attacker', '']) {
-    const hosts = assessHostHealth(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
+    const hosts = assessHostHealth(
+      fromServedReport(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }])),
+    );
     assert.equal(hosts.length, 1);
   }
 });
 
 test('does not list a configured peer that has left the network', () => {
   const left = { nickname: '', state: 'stopped', code: 'peer-left', isUnknown: true };
-  assert.equal(assessHostHealth(reportOf([left])).length, 1);
+  assert.equal(assessHostHealth(fromServedReport(reportOf([left]))).length, 1);
 });
 
 test('the host health report omits a non-member whose inbound connection was rejected', () => {
   const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
   for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
-    assert.equal(assessHostHealth(reportOf([{ ...calls, code }])).length, 1, code);
+    assert.equal(
+      assessHostHealth(fromServedReport(reportOf([{ ...calls, code }]))).length,
+      1,
+      code,
+    );
   }
 });
 
 test('the host health report lists each host once, even if it has several connections', () => {
   const hosts = assessHostHealth(
-    reportOf([
-      { nickname: 'zoe', ...established },
-      { nickname: 'ann', ...established },
-      { nickname: '', isUnknown: true, ...refused, address: '192.0.2.9:6783' },
-      // An inbound connection from the same host.
-      {
-        nickname: '',
-        isUnknown: true,
-        state: 'failed',
-        outbound: false,
-        address: '192.0.2.9:4711',
-      },
-    ]),
+    fromServedReport(
+      reportOf([
+        { nickname: 'zoe', ...established },
+        { nickname: 'ann', ...established },
+        { nickname: '', isUnknown: true, ...refused, address: '192.0.2.9:6783' },
+        // An inbound connection from the same host.
+        {
+          nickname: '',
+          isUnknown: true,
+          state: 'failed',
+          outbound: false,
+          address: '192.0.2.9:4711',
+        },
+      ]),
+    ),
   );
   assert.deepEqual(
     hosts.map(({ nickname }) => nickname),
@@ -307,9 +321,9 @@ test('the host health report lists each host once, even if it has several connec
     ...report,
     Router: { ...report.Router, Connections: [other, connection] },
     WeaveNet: { ...report.WeaveNet, connections: [{ ...extra, roundTrip: null }, extra] },
-  } as RouterStatusReport;
+  } as ServedReport;
   assert.deepEqual(
-    assessHostHealth(twice).map(({ state }) => state),
+    assessHostHealth(fromServedReport(twice)).map(({ state }) => state),
     ['self', 'connected'],
   );
 });
@@ -317,25 +331,27 @@ test('the host health report lists each host once, even if it has several connec
 test('the health report suggests weave rmpeer for an unreachable host whose nickname another host now uses', () => {
   const former = { nickname: 'two', absent: 60 };
   const [, first, second] = assessHostHealth(
-    reportOf([former, { nickname: 'two', ...established }]),
+    fromServedReport(reportOf([former, { nickname: 'two', ...established }])),
   );
   assert.match(
     `${first?.problem?.message} -> ${first?.problem?.fix?.text}`,
     /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
   assert.equal(second?.problem, null);
-  const [, alone] = assessHostHealth(reportOf([former, { nickname: 'x', ...established }]));
+  const [, alone] = assessHostHealth(
+    fromServedReport(reportOf([former, { nickname: 'x', ...established }])),
+  );
   assert.doesNotMatch(alone?.problem?.fix?.text ?? '', /rmpeer/);
 });
 
 test('the health report suggests weave forget for a configured peer that has never responded', () => {
   const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
-  const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
+  const [, unknown] = assessHostHealth(fromServedReport(reportOf([{ ...peer, isUnknown: true }])));
   assert.match(
     `${unknown?.problem?.fix?.text}`,
     /weave launch.* 'weave forget 192\.0\.2\.7' here$/,
   );
-  const [, known] = assessHostHealth(reportOf([peer]));
+  const [, known] = assessHostHealth(fromServedReport(reportOf([peer])));
   assert.match(
     `${known?.problem?.fix?.text}`,
     /weave launch.* 'weave join-token' here and the printed command there$/,
@@ -345,24 +361,26 @@ test('the health report suggests weave forget for a configured peer that has nev
 test('on a password mismatch, the health report advises the new host to join the existing network', () => {
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-remote']) {
-    const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
+    const alone = assessHostHealth(fromServedReport(reportOf([{ ...stranger, code }])));
     assert.match(
       `${alone[1]?.problem?.fix?.text}`,
       /join-token' on 192\.0\.2\.7; .* command on this host\./,
     );
     const left = { nickname: 'two', absent: 9 };
     const cutOff = assessHostHealth(
-      reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]),
+      fromServedReport(reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }])),
     );
     assert.match(
       `${cutOff[3]?.problem?.fix?.text}`,
       /whose network you want to keep \(this host or 192\.0\.2\.7\); /,
     );
     const both = assessHostHealth(
-      reportOf([
-        { nickname: 'two', ...established },
-        { ...stranger, code },
-      ]),
+      fromServedReport(
+        reportOf([
+          { nickname: 'two', ...established },
+          { ...stranger, code },
+        ]),
+      ),
     );
     assert.match(
       `${both[2]?.problem?.fix?.text}`,
@@ -382,11 +400,13 @@ test('the health report shows a fault when a stopped host comes back with a diff
     Attrs: null,
   };
   const extra = { address: call.Address, errorCode: 'wrong-password', peer: null };
-  const [, host] = assessHostHealth({
-    ...report,
-    Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
-    WeaveNet: { ...WeaveNet, connections: [...(WeaveNet?.connections ?? []), extra] },
-  } as RouterStatusReport);
+  const [, host] = assessHostHealth(
+    fromServedReport({
+      ...report,
+      Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
+      WeaveNet: { ...WeaveNet, connections: [...(WeaveNet?.connections ?? []), extra] },
+    } as ServedReport),
+  );
   assert.equal(host?.problem?.message, 'unreachable for 5 s: the peer has a different password');
 });
 
@@ -397,7 +417,7 @@ test("a worker's failed connection to Weave Net 2 is a fault only if no admin re
     const report = reportOf([{ ...failed, isUnknown: true }]);
     const members = { hosts: [], legacyPeers: [{ reachable: isReachable }] };
     const WeaveNet = { ...report.WeaveNet, members };
-    const hosts = assessHostHealth(fake<RouterStatusReport>({ ...report, WeaveNet }));
+    const hosts = assessHostHealth(fromServedReport(fake<ServedReport>({ ...report, WeaveNet })));
     return hosts.flatMap(({ problem }) => (problem === null ? [] : [problem.fix?.text ?? null]));
   };
   assert.deepEqual(faultsOf(true), []);
@@ -410,22 +430,26 @@ test("the advice for an inbound connection without UDP names this network's port
   const report = reportOf([
     { nickname: 'two', state: 'pending', outbound: false, address: '192.0.2.7:40000' },
   ]);
-  const [, host] = assessHostHealth({ ...report, Router: { ...report.Router, Port: 7000 } });
+  const [, host] = assessHostHealth(
+    fromServedReport({ ...report, Router: { ...report.Router, Port: 7000 } }),
+  );
   assert.match(host?.problem?.fix?.text ?? '', /open UDP port 7000/);
 });
 
 test('a stopped host is not confused with another host behind the same address', () => {
   const [, stopped] = assessHostHealth(
-    reportOf([
-      {
-        nickname: 'a',
-        state: 'stopped',
-        code: 'peer-stopped',
-        absent: 5,
-        address: '192.0.2.7:6783',
-      },
-      { nickname: 'b', ...established, outbound: false, address: '192.0.2.7:40000' },
-    ]),
+    fromServedReport(
+      reportOf([
+        {
+          nickname: 'a',
+          state: 'stopped',
+          code: 'peer-stopped',
+          absent: 5,
+          address: '192.0.2.7:6783',
+        },
+        { nickname: 'b', ...established, outbound: false, address: '192.0.2.7:40000' },
+      ]),
+    ),
   );
   assert.deepEqual([stopped?.state, stopped?.problem], ['stopped', null]);
 });
@@ -435,7 +459,11 @@ test('a host is found by its address although an earlier attempt from there has 
     { nickname: '', ...refused, isUnknown: true, address: '192.0.2.7:7000' },
     { nickname: 'two', ...established, address: '192.0.2.7:6783' },
   ]);
-  const found = findEndpoint('192.0.2.7', { report, attachments: [], podAddresses: () => [] });
+  const found = findEndpoint('192.0.2.7', {
+    report: fromServedReport(report),
+    attachments: [],
+    podAddresses: () => [],
+  });
   assert.equal(found.label, 'two');
 });
 
@@ -454,10 +482,14 @@ test('an IPv6-only workload is found by its name and by any spelling of its addr
   const cidrs = ['fd00::a20:5/108'];
   const attachments = [{ target: 'six', container: null, mac: '02:00:00:00:00:01', cidrs }];
   for (const name of ['six', 'fd00::a20:5', 'FD00:0::10.32.0.5']) {
-    const { address, peer } = findEndpoint(name, { report, attachments, podAddresses: () => [] });
+    const { address, peer } = findEndpoint(name, {
+      report: fromServedReport(report),
+      attachments,
+      podAddresses: () => [],
+    });
     assert.deepEqual([address, peer], ['fd00::a20:5', report.Router.Name]);
   }
-  const state = { report, attachments, podAddresses: () => [] };
+  const state = { report: fromServedReport(report), attachments, podAddresses: () => [] };
   assert.throws(() => findEndpoint('2001:db8::80', state), {
     code: 'endpoint-unknown',
     message: /probes only IPv4 addresses; test it with 'ping'/,
@@ -471,7 +503,10 @@ test('a home whose only server was stopped has one fault, whose fix is to start 
   ]);
   const symptom = CUT_OFF.create('addresses', 'this host cannot reach any other range owner');
   assert.deepEqual(
-    assembleProblems(report, [symptom]).map(({ subject, fix }) => [subject, fix?.text]),
+    assembleProblems(fromServedReport(report), [symptom]).map(({ subject, fix }) => [
+      subject,
+      fix?.text,
+    ]),
     [['host/home', "run 'weave launch' on server, whose router was stopped"]],
   );
 });
@@ -481,6 +516,9 @@ test('the headline counts a host once if it is listed by its name and by its add
     { nickname: 'two', absent: 20 },
     { nickname: '', ...refused, isUnknown: true },
   ]);
-  const { text } = summarizeHealth(assessHostHealth(report), assembleProblems(report, []));
+  const { text } = summarizeHealth(
+    assessHostHealth(fromServedReport(report)),
+    assembleProblems(fromServedReport(report), []),
+  );
   assert.match(text, /can't reach two$/);
 });

@@ -1,7 +1,8 @@
 /** Tests that attachments, container summaries and DNS records are merged into one list. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import type { WorkloadAttachmentInfo } from '../../../../lib/api/workload-endpoints.js';
 import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
 import { listWorkloads } from '../../../../lib/health/list-workloads.js';
@@ -11,6 +12,7 @@ import {
   dnsEntry,
   withWorkloads,
 } from '../../../support/fakes/workload-report.js';
+import type { ServedReport } from '../../../support/served-report.js';
 
 const [LOCAL, REMOTE, DEAD] = [0, 1, 2].map(nameOf) as [string, string, string];
 const BASE = syntheticReport(3, { stopped: 2 });
@@ -23,15 +25,17 @@ const attach = (target: string, ...cidrs: string[]): WorkloadAttachmentInfo => (
   cidrs,
 });
 
-const rowsOf = (report: RouterStatusReport, attachments: WorkloadAttachmentInfo[] = []) =>
-  listWorkloads(report, attachments).map(({ name, project, peer, state, addresses, dnsNames }) => [
-    name,
-    project,
-    peer,
-    state,
-    addresses.join(),
-    dnsNames[0],
-  ]);
+const rowsOf = (report: ServedReport, attachments: WorkloadAttachmentInfo[] = []) =>
+  listWorkloads(fromServedReport(report), attachments).map(
+    ({ name, project, peer, state, addresses, dnsNames }) => [
+      name,
+      project,
+      peer,
+      state,
+      addresses.join(),
+      dnsNames[0],
+    ],
+  );
 
 test('a Compose container is listed once, however many names, networks and IP families it has', () => {
   const local = composeContainer(LOCAL, 'shop', 'web', ['10.32.0.1', '10.33.0.1', 'fd00::1']);
@@ -63,7 +67,7 @@ test("a container's networks are in the order of its addresses, even if their su
     ...report.WeaveNet,
     docker: { containers: [], routedAddresses: [], networks },
   };
-  const [workload] = listWorkloads({ ...report, WeaveNet }, []);
+  const [workload] = listWorkloads(fromServedReport({ ...report, WeaveNet }), []);
   assert.deepEqual(workload?.addresses, ['10.36.8.2', '10.40.0.1', '10.48.7.2']);
   assert.deepEqual(workload.networks, ['own', 'weave', 'back']);
 });
@@ -125,7 +129,11 @@ test("a dead host's workloads are down, until it returns or leaves the network",
 
 test('a lookup of a stopped container says that it has stopped, not that it does not exist', () => {
   const db = composeContainer(REMOTE, 'shop', 'db', [], 'stopped');
-  const state = { report: withWorkloads(BASE, [db]), attachments: [], podAddresses: () => [] };
+  const state = {
+    report: fromServedReport(withWorkloads(BASE, [db])),
+    attachments: [],
+    podAddresses: () => [],
+  };
   for (const name of ['db.shop', 'db.shop.weave.local', 'shop-db-1'])
     assert.throws(() => findEndpoint(name, state), { message: RegExp(`^${name} has stopped on `) });
   assert.throws(() => findEndpoint('db.blog', state), { message: /^(?!.*has stopped)/ });

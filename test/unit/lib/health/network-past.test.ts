@@ -2,10 +2,12 @@
  * Tests the router's network history: the event log and the last hour of statistics for each
  * connection.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_STATES, type HostState } from '../../../../lib/api/network-overview.js';
 import { formatEvent } from '../../../../lib/api/overview-format.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { MAX_PEERS } from '../../../../lib/core/limits.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
 import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
@@ -27,7 +29,10 @@ function watcher(events: NetworkEventLog) {
   return (count: number, faults: SimulatedFaults = {}, looks = 2, change = {}): string[] =>
     Array.from({ length: looks }, () => {
       nowMs += POLL_INTERVAL_MS;
-      const glimpse = { ...buildNetworkSnapshot(syntheticReport(count, faults)), ...change };
+      const glimpse = {
+        ...buildNetworkSnapshot(fromServedReport(syntheticReport(count, faults))),
+        ...change,
+      };
       return events.update(glimpse, nowMs, 1000 + nowMs).map(formatEvent);
     }).flat();
 }
@@ -67,7 +72,7 @@ test('the event log records that a host joined once it has exchanged data, even 
     absent: false,
     unreachable: false,
   };
-  const [self, other] = buildNetworkSnapshot(syntheticReport(2)).hosts;
+  const [self, other] = buildNetworkSnapshot(fromServedReport(syntheticReport(2))).hosts;
   assert.ok(other?.name);
   for (const state of HOST_STATES.filter((name) => name !== 'self')) {
     for (const wasInTopology of [false, true]) {
@@ -128,7 +133,10 @@ test('the event log records a host as relayed only if its direct connection has 
 test('the dashboard keeps one hour of history per connection, storing the worst sample of each minute', () => {
   const history = new LinkHistory();
   const look = (minute: number, faults: SimulatedFaults = {}, seconds = 0): void =>
-    history.addSample(buildNetworkSnapshot(syntheticReport(3, faults, seconds)), minute * 60_000);
+    history.addSample(
+      buildNetworkSnapshot(fromServedReport(syntheticReport(3, faults, seconds))),
+      minute * 60_000,
+    );
   look(100);
   look(130, { lossy: 2 }, 1);
   look(130, {}, 1);
@@ -164,7 +172,7 @@ test('the event log does not record that a removed host has left', () => {
 
 test('a large network keeps history only for hosts with a direct link or a problem', () => {
   const history = new LinkHistory();
-  const snapshot = buildNetworkSnapshot(syntheticReport(300));
+  const snapshot = buildNetworkSnapshot(fromServedReport(syntheticReport(300)));
   const hosts = snapshot.hosts.map((host, index) => ({
     ...host,
     path: index === 1 ? host.path : null,
@@ -176,7 +184,7 @@ test('a large network keeps history only for hosts with a direct link or a probl
 
 /** Returns the fields of a two-host snapshot in which one host has the given identity. */
 function withIdentity(index: number, nickname: string, uid: string, bootId: string) {
-  const { hosts, runs } = buildNetworkSnapshot(syntheticReport(2));
+  const { hosts, runs } = buildNetworkSnapshot(fromServedReport(syntheticReport(2)));
   return {
     hosts: hosts.map((host, at) =>
       at === index ? { ...host, nickname, fingerprint: null } : host,
@@ -209,7 +217,7 @@ test('the event log records a rename and a reboot of the local host after its ro
 test('an event names its host by nickname, even if the nickname is learnt later or forgotten', () => {
   const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
-  const peer = buildNetworkSnapshot(syntheticReport(2)).hosts[1]?.name ?? '';
+  const peer = buildNetworkSnapshot(fromServedReport(syntheticReport(2))).hosts[1]?.name ?? '';
   const change = { atSeconds: 0, level: 'ok', host: peer, text: 'added rule a -> b' } as const;
   events.append([change]);
   see(2);
@@ -234,7 +242,7 @@ test('a problem of this host is logged by its area, once, and only if it lasts',
 
 /** Returns the field of a snapshot in which the third host runs services in the given states. */
 function withServices(...states: string[]) {
-  const db = buildNetworkSnapshot(syntheticReport(3)).workloads?.find(
+  const db = buildNetworkSnapshot(fromServedReport(syntheticReport(3))).workloads?.find(
     ({ service }) => service === 'db',
   );
   return {

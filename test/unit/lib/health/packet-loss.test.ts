@@ -1,7 +1,8 @@
 /** Tests which loss is shown for a connection, and when `--force-tcp` is suggested. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+
 import {
   adviseForcingTcp,
   describeThrottling,
@@ -66,8 +67,8 @@ test('random loss, which also affects probes, counts as loss but not as throttli
 });
 
 test('the advice keeps the listed hosts, and names the peer in a way that the option accepts', () => {
-  const advise = (nickname: string, WeaveNet: object) =>
-    adviseForcingTcp(connection({ nickname }), { WeaveNet } as RouterStatusReport);
+  const advise = (nickname: string, report: object) =>
+    adviseForcingTcp(connection({ nickname }), fake(report));
   assert.match(advise('host2', { forceTcp: ['db'] }), /'weave launch --force-tcp=db,host2'$/);
   for (const nickname of ['all', '192.0.2.2', ''])
     assert.match(advise(nickname, {}), /--force-tcp=82:00:00:00:00:02'$/);

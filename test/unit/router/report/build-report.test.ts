@@ -2,7 +2,6 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
 import { fixByCommand } from '../../../../lib/core/problem.js';
@@ -16,6 +15,7 @@ import { renderStatus, statusViewRenderers } from '../../../../router/report/sta
 import { findSources } from '../../../../scripts/reference/sources.js';
 import { newHealth } from '../../../support/env.js';
 import { problemLines } from '../../../support/problems.js';
+import { type ServedReport, serve } from '../../../support/served-report.js';
 import { loadVectors, projectRoot } from '../../../support/vectors.js';
 import {
   connection,
@@ -118,7 +118,7 @@ test('RTT and packet loss appear in weave report, weave status and the metrics',
   assert.match(page?.(report) ?? '', / encrypted=true mtu=1414 rtt=0.314ms loss=2%\n$/);
   const silent = buildReport(sampleReportInput(measured({ roundTripMs: null, lost: 150 })));
   assert.match(page?.(silent) ?? '', / rtt=unknown loss=100%\n$/);
-  assert.equal(silent.WeaveNet?.connections[0]?.roundTrip?.roundTripMs, null);
+  assert.equal(silent.connections[0]?.roundTrip?.roundTripMs, null);
   const legacy = buildReport(sampleReportInput(measured({ answersByDatagram: false })));
   assert.match(page?.(legacy) ?? '', / probe-loss=2%\n$/);
   const text = await renderSampleMetrics(measured({}));
@@ -133,10 +133,10 @@ test('RTT and packet loss appear in weave report, weave status and the metrics',
 
 test('the JSON report has the same keys as in Weave Net 2, in the same order', () => {
   const vectors = loadVectors<{ cases: { report: string }[] }>('status-pages.json');
-  const original = JSON.parse(vectors.cases[4]?.report ?? '') as RouterStatusReport;
+  const original = JSON.parse(vectors.cases[4]?.report ?? '') as ServedReport;
   const ours = JSON.parse(
-    stringifyReportJson(buildReport(sampleReportInput())),
-  ) as RouterStatusReport;
+    stringifyReportJson(serve(buildReport(sampleReportInput()))),
+  ) as ServedReport;
   const keys = (value: unknown): string[] => Object.keys(value as object);
   const known = keys(original).filter((key) => key !== 'IPAM' && key !== 'DNS');
   assert.deepEqual(keys(ours), [...known, 'WeaveNet']);
@@ -154,7 +154,7 @@ test('the JSON report has the same keys as in Weave Net 2, in the same order', (
 
 test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except for TrustedSubnets', () => {
   const text = stringifyReportJson(
-    buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })),
+    serve(buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) }))),
     4,
   );
   assert.ok(text.includes('"UID": 18446744073709551615'));
@@ -179,7 +179,7 @@ test('the report matches output captured from Weave Net 2 byte for byte', () => 
       const big = typeof value === 'string' ? /^u64 (\d+)$/.exec(value)?.[1] : undefined;
       return big === undefined ? value : BigInt(big);
     });
-    const subnets = (parsed as RouterStatusReport).Router.TrustedSubnets ?? [];
+    const subnets = (parsed as ServedReport).Router.TrustedSubnets ?? [];
     const expected =
       subnets.length > 0
         ? report
@@ -237,15 +237,15 @@ test('the router metrics include all those that Weave Net 2 exported', async () 
 
 test('the router builds its status report even if the data plane does not respond', async () => {
   const report = buildReport(sampleReportInput({ dataPlane: null }));
-  assert.equal(report.WeaveNet?.dataPlane, null);
-  assert.deepEqual(report.Router.MACs, []);
+  assert.equal(report.dataPlane, null);
+  assert.deepEqual(report.macs, []);
   assert.ok((await renderSampleMetrics({ dataPlane: null })).includes('weave_connections{'));
   const unknown: PeerName = parsePeerName('::9');
   const stray = {
     ...dataPlane,
     macs: [{ mac: parseMac('96:5b:87:6b:08:a4'), peer: unknown, ageMs: 0 }],
   };
-  assert.equal(buildReport(sampleReportInput({ dataPlane: stray })).Router.MACs?.[0]?.NickName, '');
+  assert.equal(buildReport(sampleReportInput({ dataPlane: stray })).macs[0]?.nickname, '');
 });
 
 test('control characters in peer nicknames are escaped in weave status and weave report', () => {
@@ -277,7 +277,7 @@ test('control characters in peer nicknames are escaped in weave status and weave
     }),
   );
   const pages = [...statusViewRenderers.values()].map((render) => render(report) ?? '');
-  const texts = [renderStatus(report), ...pages, stringifyReportJson(report, 4)].join('');
+  const texts = [renderStatus(report), ...pages, stringifyReportJson(serve(report), 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));
   // The only remaining control characters are the output's own newlines.
   assert.doesNotMatch(texts.replaceAll('\n', ''), /[\p{Cc}\u202e]/u);
@@ -306,6 +306,6 @@ test('the advice for a relayed peer names the configured port, unless none can b
   const faults = ['ports-here', 'ports-there', 'ports-both', 'silent', 'carrier-both'] as const;
   const holePunchFailures = faults.map((fault) => ({ peer: HOST2_PEER, fault }));
   const report = buildReport(sampleReportInput({ port: 443, mesh: mesh({ holePunchFailures }) }));
-  const ports = report.WeaveNet?.relayedPeers?.map(({ reason }) => /port (\d+)/.exec(reason)?.[1]);
+  const ports = report.relayedPeers?.map(({ reason }) => /port (\d+)/.exec(reason)?.[1]);
   assert.deepEqual(ports, ['443', '443', '443', '443', undefined]);
 });

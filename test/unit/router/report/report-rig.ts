@@ -1,6 +1,5 @@
 /** Sample mesh and data plane status for the report tests. */
 
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
 import { parseMac } from '../../../../lib/core/mac.js';
 import { parsePeerName } from '../../../../lib/core/peer-name.js';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
@@ -11,6 +10,7 @@ import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
 import { buildReport, type ReportInput } from '../../../../router/report/build-report.js';
 import { RouterMetrics } from '../../../../router/report/metrics.js';
 import { failingLogger } from '../../../support/metrics.js';
+import type { ServedReport } from '../../../support/served-report.js';
 
 export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');
 export const HOST2_PEER = parsePeerName('82:00:00:00:00:02');
@@ -131,7 +131,7 @@ export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInp
 
 export function renderSampleMetrics(
   changed: Partial<ReportInput> = {},
-  parts: Partial<RouterStatusReport> = {},
+  parts: Partial<ServedReport> = {},
 ): Promise<string> {
   const report = { ...buildReport(sampleReportInput(changed)), ...parts };
   const features = [

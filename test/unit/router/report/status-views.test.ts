@@ -1,9 +1,11 @@
 /** Compares the status output with output recorded from Weave Net 2 for the same reports. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
 import { emptyReport } from '../../../support/fakes/reporter.js';
+import { listOwners, type ServedReport } from '../../../support/served-report.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Case {
@@ -35,13 +37,16 @@ const normal = (page: string): string =>
 
 for (const { title, report, pages } of cases) {
   test(`status output matches output captured from Weave Net 2: ${title}`, () => {
-    const data = JSON.parse(report) as RouterStatusReport;
-    // The allocator supplies this line, which Weave Net 2's report lacks.
+    const data = JSON.parse(report) as ServedReport;
+    // The allocator supplies the summary and the owners, which Weave Net 2's report lacks.
     const summary = /Status: (.*)/.exec(pages['/status']?.body ?? '')?.[1];
-    const withSummary = { ...data, WeaveNet: { ipam: { summary } } } as RouterStatusReport;
+    const ours = fromServedReport({
+      ...data,
+      WeaveNet: { ipam: data.IPAM && { summary, owners: listOwners(data) } },
+    });
     for (const [path, expected] of Object.entries(pages)) {
       const render = path === '/status' ? renderStatus : statusViewRenderers.get(path.slice(8));
-      const page = render?.(path === '/status' ? withSummary : data);
+      const page = render?.(ours);
       if (expected.status === 500) {
         assert.equal(page, null, path);
         continue;
@@ -69,8 +74,8 @@ for (const { title, report, pages } of cases) {
 
 test('weave status formats a single protocol version and the plugin section', () => {
   const report = emptyReport();
-  const page = (changed: Partial<RouterStatusReport>): string =>
-    renderStatus({ ...report, ...changed });
+  const page = (changed: Partial<ServedReport>): string =>
+    renderStatus(fromServedReport({ ...report, ...changed }));
   const singleVersion = { ...report.Router, ProtocolMinVersion: 2 };
   assert.match(page({ Router: singleVersion }), /Protocol: weave 2\n/);
   const plugin = page({ Plugin: { Config: {}, DriverName: 'weave' } });

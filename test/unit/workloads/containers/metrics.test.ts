@@ -1,6 +1,8 @@
 /** Tests the metric of this host's containers. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { registerContainerMetrics } from '../../../../workloads/containers/metrics.js';
 import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
 import { composeContainer, withWorkloads } from '../../../support/fakes/workload-report.js';
@@ -12,8 +14,11 @@ test("the metrics show the state of this host's containers, and not those of oth
     composeContainer(nameOf(0), 'shop', 'web', ['10.32.0.6']),
     composeContainer(nameOf(1), 'shop', 'db', ['10.32.0.7'], 'unhealthy'),
   ]);
-  assert.deepEqual((await scrapeReport(report, registerContainerMetrics)).match(/^weave.*/gm), [
-    'weave_containers{project="shop",service="db",state="unhealthy"} 1',
-    'weave_containers{project="shop",service="web",state="running"} 1',
-  ]);
+  assert.deepEqual(
+    (await scrapeReport(fromServedReport(report), registerContainerMetrics)).match(/^weave.*/gm),
+    [
+      'weave_containers{project="shop",service="db",state="unhealthy"} 1',
+      'weave_containers{project="shop",service="web",state="running"} 1',
+    ],
+  );
 });

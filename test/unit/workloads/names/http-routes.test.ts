@@ -1,14 +1,17 @@
 /**
  * Tests the DNS HTTP API with requests recorded from Weave Net 2, and with the new record types.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import { createApiHandler, selectRoutesForListener } from '../../../../router/http/server.js';
 import { FakeNames } from '../../../support/fakes/names.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
+import { serve } from '../../../support/served-report.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Call {
@@ -34,7 +37,10 @@ function start() {
     },
   );
   const send = async (options: Pick<Call, 'method' | 'path'> & Partial<Call>) => {
-    control.reporter.base = { ...control.reporter.base, DNS: names.report() };
+    control.reporter.base = serve({
+      ...fromServedReport(control.reporter.base),
+      dns: names.report(),
+    });
     const { form, headers = {} } = options;
     const { status, type, body } = await inject(app, {
       method: options.method,
