@@ -6,21 +6,10 @@
  */
 
 import type { LinkSummary } from '../lib/api/network-overview.js';
-import { PING_ENDPOINT } from '../lib/api/probe-endpoints.js';
 import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
-import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.js';
-import { joinLabels } from '../lib/core/untrusted-text.js';
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
-import {
-  formatHostLabel,
-  type Replica,
-  type ResolvedEndpoint,
-} from '../lib/health/find-endpoint.js';
+import { formatHostLabel } from '../lib/health/find-endpoint.js';
 import { summarizeLink } from '../lib/health/host-health.js';
-import { listConnections } from '../lib/health/list-connections.js';
-import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 
 /** One hop between two adjacent hosts. */
 interface PathHop {
@@ -51,15 +40,15 @@ const THROUGH_NAT: LinkDetails = {
 export function findMeshRoute(
   from: string,
   to: string,
-  { Router: router }: RouterStatusReport,
+  report: RouterStatusReport,
 ): string[] | null {
-  const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
+  const peers = new Map(report.peers.map((peer) => [peer.name, peer]));
   const hops = [from];
   for (let at = from; at !== to; ) {
     // For the hop from this host, use the local routing table. For all other hops, compute the next
     // hop from the topology.
     const local =
-      at === router.Name ? router.UnicastRoutes?.find(({ Dest }) => Dest === to)?.Via : null;
+      at === report.localPeer ? report.unicastRoutes.find(({ dest }) => dest === to)?.via : null;
     const next = local ?? nextHop(at, to, peers);
     if (next === null || hops.includes(next)) return null;
     hops.push(next);
@@ -71,9 +60,9 @@ export function findMeshRoute(
 /** Returns a peer's neighbours. A connection only counts if both ends report it as established. */
 function listNeighbours(name: string, peers: ReadonlyMap<string, PeerStatusReport>): string[] {
   const works = (from: string, to: string): boolean =>
-    peers.get(from)?.Connections?.some((link) => link.Name === to && link.Established) === true;
-  return (peers.get(name)?.Connections ?? [])
-    .map(({ Name }) => Name)
+    peers.get(from)?.connections.some((link) => link.peer === to && link.established) === true;
+  return (peers.get(name)?.connections ?? [])
+    .map(({ peer }) => peer)
     .filter((other) => works(name, other) && works(other, name))
     .sort();
 }
@@ -104,7 +93,7 @@ function nextHop(
 }
 
 export function buildPathHops(hops: readonly string[], report: RouterStatusReport): PathHop[] {
-  const { Name: local } = report.Router;
+  const { localPeer: local } = report;
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
     const other = from === local ? to : to === local ? from : null;
@@ -114,15 +103,14 @@ export function buildPathHops(hops: readonly string[], report: RouterStatusRepor
 
 /** Returns the details of the local link to a neighbour, or null if none is established. */
 export function getLinkDetails(neighbour: string, report: RouterStatusReport): LinkDetails | null {
-  const { Router } = report;
-  const connection = listConnections(report).find(
+  const connection = report.connections.find(
     ({ peer, state }) => peer === neighbour && state === 'established',
   );
-  const route = Router.UnicastRoutes?.find(({ Dest }) => Dest === neighbour);
-  if (connection === undefined) return route?.Via === neighbour ? THROUGH_NAT : null;
+  const route = report.unicastRoutes.find(({ dest }) => dest === neighbour);
+  if (connection === undefined) return route?.via === neighbour ? THROUGH_NAT : null;
   if (connection.attributes === null) return null;
   return {
-    ...summarizeLink(connection, Router.Encryption),
+    ...summarizeLink(connection, report.encryption),
     ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),
   };
 }
@@ -138,13 +126,13 @@ export function getLinkDetails(neighbour: string, report: RouterStatusReport): L
 export function describeRelays(hops: readonly string[], report: RouterStatusReport): string | null {
   const relays = hops.slice(1, -1).map((peer) => formatHostLabel(peer, report));
   if (relays.length === 0) return null;
-  const members = report.WeaveNet?.members ?? null;
+  const { members } = report;
   const ends = [hops[0], hops.at(-1)] as [string, string];
   const keyless = ends.find((end) => members?.hosts.every(({ peer }) => peer !== end) ?? true);
   const by = `relayed by ${relays.join(' and ')}`;
   if (keyless === undefined)
     return `${by}, encrypted end to end to ${formatHostLabel(ends[1], report)}`;
-  const reason = members === null ? '' : `: ${formatHostLabel(keyless, report)} has no host key`;
+  const reason = members ? `: ${formatHostLabel(keyless, report)} has no host key` : '';
   return `${by}, which can read the traffic${reason}`;
 }
 
@@ -161,59 +149,4 @@ export function describeLink(details: LinkDetails | null): string {
     ...(mtu === null ? [] : [`MTU ${mtu}`]),
     ...(loss === null ? [] : [ms === null ? 'no reply to probes' : `${ms} ms`, `${loss} % loss`]),
   ].join(', ');
-}
-
-// Detects the addresses that `weave ping` and `weave trace` cannot probe.
-
-const PROBE_COUNT = 2;
-
-/**
- * Refuses an address outside the overlay, such as one on the Internet. The router probes with ARP,
- * so the silence of such an address says nothing about the path to it.
- * @throws {CliCommandError} If no known subnet or workload has the address, and nothing answers.
- */
-export async function assertOnOverlay(
-  { address, peer, label }: ResolvedEndpoint,
-  { IPAM, DNS, WeaveNet }: RouterStatusReport,
-  { router }: CommandContext,
-): Promise<void> {
-  if (address === null || peer !== null || !IPAM) return;
-  const ip = parseIp(address);
-  const contains = (cidr: string): boolean => cidrContains(parseCidr(cidr), ip);
-  const isWorkload = DNS?.Entries?.some(
-    ({ Address, ContainerID }) => Address === address && ContainerID !== EXTERNAL_ADDRESS_ID,
-  );
-  if (isWorkload || isIpv6(ip) || contains(IPAM.Range)) return;
-  const { attachments } = await router.call(WorkloadEndpoints.attachments, {});
-  if (attachments.some(({ cidrs }) => cidrs.some(contains))) return;
-  // Another host may have attached a workload in a subnet that this host does not know.
-  for (let probe = 0; probe < PROBE_COUNT; probe++) {
-    if ((await router.call(PING_ENDPOINT, { address })).milliseconds !== null) return;
-  }
-  const exit = WeaveNet?.exitNodes?.summary;
-  throw new CliCommandError(
-    `cannot probe ${label}: it is outside the overlay's subnets, and no workload answers for it; test it with 'ping' instead${exit ? `. On this host, ${exit}` : ''}`,
-    EXIT_CODES.badInput,
-  );
-}
-
-// Says which workload `weave ping` and `weave trace` test when several have the given name.
-
-const MAX_NAMED_REPLICAS = 5;
-
-/** Returns lines of text, or an empty string if the name has only one workload. */
-export function describeReplicas(
-  { replicas }: ResolvedEndpoint,
-  report: RouterStatusReport,
-): string {
-  if (replicas === undefined) return '';
-  const { name, tested, others } = replicas;
-  const describe = ({ name, peer, state }: Replica): string =>
-    `${name} on ${formatHostLabel(peer, report)}${state === 'running' ? '' : `, ${state}`}`;
-  // Container names do not identify a replica, because Compose repeats them on each host.
-  const choices = others.map((other) => `${other.address} (${describe(other)})`);
-  return (
-    `${name} has ${others.length + 1} replicas; testing ${describe(tested)}\n` +
-    `  To test another, use its address: ${joinLabels(choices, MAX_NAMED_REPLICAS)}\n`
-  );
 }

@@ -14,11 +14,12 @@ import {
 } from 'node:fs';
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
-import { waitAndDescribeOverlayAddress, waitForFirstPeerConnection } from '../cli/after-launch.js';
+import { waitForFirstPeerConnection } from '../cli/after-launch.js';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
 import { inviteNextHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { installFromSource } from '../deploy/package/source-installation.js';
@@ -85,7 +86,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 /** Returns the dashboard URL, or the reason why there is no dashboard. */
 async function describeDashboard(routerArgs: readonly string[]): Promise<string> {
-  const failure = (await context.router.report()).WeaveNet?.problems.find(
+  const failure = (await context.router.report()).problems?.find(
     ({ code, subject }) => code === 'listener-failed' && subject === 'router/status-addr',
   );
   if (failure !== undefined) return formatProblem(failure);
@@ -93,7 +94,7 @@ async function describeDashboard(routerArgs: readonly string[]): Promise<string>
 }
 
 async function joinInstructions(): Promise<string> {
-  const members = (await context.router.report()).WeaveNet?.members;
+  const { members } = await context.router.report();
   if (members?.role === 'worker') {
     return "This host is a worker. To add a host, run 'npm start -- join-token' on an admin.";
   }
@@ -124,7 +125,7 @@ async function printSummary(headline: string, routerArgs: readonly string[]): Pr
 }
 
 async function reportConnection(): Promise<void> {
-  const { Targets: targets } = (await context.router.report()).Router;
+  const { targets } = await context.router.report();
   if (targets === null || targets.length === 0) return;
   const problem = await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS);
   if (problem !== null)

@@ -1,6 +1,7 @@
 /**
  * Tests which packets `weave doctor` checks against the firewall, and the fixes that it suggests.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -9,9 +10,10 @@ import {
   type FirewallProbeInputs,
 } from '../../../cli/doctor/firewall-checks.js';
 import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import { fake } from '../../support/context.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
+import type { ServedReport } from '../../support/served-report.js';
 
 const connection = (Address: string, State: string) => ({
   Address,
@@ -21,7 +23,7 @@ const connection = (Address: string, State: string) => ({
   Attrs: null,
 });
 const base = emptyReport();
-const report: RouterStatusReport = {
+const report: ServedReport = {
   ...base,
   Router: {
     ...base.Router,
@@ -39,7 +41,7 @@ const view = (target: string, cidr: string) => ({
   cidrs: [cidr],
 });
 const FACTS: FirewallProbeInputs = {
-  report,
+  report: fromServedReport(report),
   attachments: [view('weave:expose', '10.2.1.254/24'), view('web', '10.2.1.253/24')],
   listeningPorts: () => [22],
   isGateway: true,
@@ -88,7 +90,10 @@ test('weave doctor checks whether the firewall blocks peers, local services, ext
       'tcp 10.2.1.252 10.2.1.253 443',
     ],
   );
-  assert.deepEqual(buildFirewallProbes({ ...FACTS, report: base, attachments: [] }), []);
+  assert.deepEqual(
+    buildFirewallProbes({ ...FACTS, report: fromServedReport(base), attachments: [] }),
+    [],
+  );
 });
 
 test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
@@ -98,7 +103,7 @@ test('weave doctor checks the fastdp UDP port when no fastdp heartbeats arrive f
   };
   const trials = buildFirewallProbes({
     ...FACTS,
-    report: fake<RouterStatusReport>(inKernel),
+    report: fromServedReport(fake<ServedReport>(inKernel)),
     attachments: [],
   });
   assert.deepEqual(trials[4]?.packet, {
@@ -204,7 +209,7 @@ test('the router accepts all the probes of a host that has every problem', () =>
     WeaveNet: { connections: extras },
   };
   const probes = buildFirewallProbes({
-    report: fake<RouterStatusReport>(troubled),
+    report: fromServedReport(fake<ServedReport>(troubled)),
     attachments: [
       { ...view('weave:expose', ''), cidrs: ['10.2.1.1/24', 'fd00::1/120'] },
       { ...view('web', ''), cidrs: ['10.2.1.2/24', 'fd00::2/120'] },

@@ -1,4 +1,5 @@
 /** Tests `weave launch`, `weave stop` and `weave reset` against a fake host. */
+
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -9,13 +10,14 @@ import { test } from 'node:test';
 import { launchDaemon } from '../../../cli/io/launch-daemon.js';
 import { runCli } from '../../../cli/run.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import { RouterClient } from '../../../lib/api/router-client.js';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
 import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-  RouterUnreachableError,
-} from '../../../lib/api/transport.js';
+} from '../../../lib/api/router-address.js';
+import { RouterClient } from '../../../lib/api/router-client.js';
+import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
@@ -50,7 +52,7 @@ test('weave launch waits for a router that restarts itself after its first respo
   host.onSleep = onSleep;
   t.mock.method(control.reporter, 'report').mock.mockImplementationOnce(async () => {
     await stopRouter();
-    return control.reporter.base;
+    return fromServedReport(control.reporter.base);
   }, 1);
   const { code, stderr } = await weave(['launch', '192.0.2.2']);
   assert.equal(code, 0, stderr);

@@ -1,8 +1,10 @@
 /**
  * Tests the DNS HTTP API with requests recorded from Weave Net 2, and with the new record types.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { fromServedReport } from '../../../../lib/api/report-layout.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
 import {
@@ -12,6 +14,7 @@ import {
 import { FakeNames } from '../../../support/fakes/names.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
+import { serve } from '../../../support/served-report.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Call {
@@ -37,7 +40,10 @@ function start() {
     },
   );
   const send = async (options: Pick<Call, 'method' | 'path'> & Partial<Call>) => {
-    control.reporter.base = { ...control.reporter.base, DNS: names.report() };
+    control.reporter.base = serve({
+      ...fromServedReport(control.reporter.base),
+      dns: names.report(),
+    });
     const { form, headers = {} } = options;
     const { status, type, body } = await inject(app, {
       method: options.method,
