@@ -48,8 +48,9 @@ export function buildBridgeTable(
   };
   const chains = {
     prerouting: {
-      // Run before br_netfilter (priority 0), which invokes the IP prerouting hook.
-      hook: hook('prerouting', -100),
+      // Run before br_netfilter (priority 0), which invokes the IP prerouting hook, and after the
+      // table of 3.0.0-rc.3 (-100), which would overwrite the mark.
+      hook: hook('prerouting', -99),
       rules: [
         ...renderAttachedMarkRules(host.lans.attachedPorts ?? [], host.lans.remoteLans ?? []),
         ...served.map((match) => `${match} accept`),

@@ -129,6 +129,8 @@ export class FlushGuard {
   /** The fingerprint of the canaries that the router last put into effect. */
   #fingerprint: string | null = null;
   #mayBeFlushed = true;
+  /** How often another program has changed the canaries. */
+  #externalChanges = 0;
   #lastError: unknown = null;
   #backoffMs = 0;
   #timer: NodeJS.Timeout | undefined;
@@ -161,6 +163,7 @@ export class FlushGuard {
       socket: nft.openSocket(netns.host),
       stopWatch: nft.watch(netns.host, this.#canaries, () => {
         this.#mayBeFlushed = true;
+        this.#externalChanges += 1;
         this.#schedule();
       }),
       stopReporting: env.health.watch(() => this.#findFailure()),
@@ -307,6 +310,7 @@ export class FlushGuard {
     const { canary } = this.#names;
     const read = (): string => nft.fingerprint(netns.host, this.#canaries);
     if (this.#listUnrepaired().length > 0) return false;
+    const changesBefore = this.#externalChanges;
     const isIntact = read() === this.#fingerprint;
     const hooks = this.#hooks.filter(({ isArmed }) => !isIntact || !isArmed);
     for (const family of FAMILIES) {
@@ -323,7 +327,9 @@ export class FlushGuard {
       socket.commit(batch.addRule(vouch, setPriorityBit(CANARY_BIT, true)));
     }
     const fingerprint = read();
-    if (this.#listUnrepaired().length > 0) return false;
+    // Only a commit reveals a flush that came before this read, which then saw no canaries.
+    socket.commit(new NftablesBatch(NFT_FAMILIES.inet).addTable(canary));
+    if (this.#externalChanges !== changesBefore || this.#listUnrepaired().length > 0) return false;
     for (const hook of hooks) hook.isArmed = true;
     this.#fingerprint = fingerprint;
     return true;

@@ -152,7 +152,10 @@ export class HostFirewall {
     await this.#context.nftTables.flushGuard.start();
   }
 
-  /** Deletes the former tables only after their successors are in force, which leaves no gap. */
+  /**
+   * Deletes the former tables only after their successors are in force, which leaves no gap. A saved
+   * ruleset can bring them back.
+   */
   async #removeFormerTables(): Promise<void> {
     const { nft, netns } = this.#context;
     if (this.#bridgeTable.lastError === null && nft.fingerprint(netns.host, FORMER_TABLES) !== '')
@@ -168,6 +171,7 @@ export class HostFirewall {
       this.#dnsRedirectError = null;
     await this.#managedTables.settle();
     await this.applyTransitRules();
+    await this.#removeFormerTables();
     return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
   }
 

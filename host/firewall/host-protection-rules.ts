@@ -88,7 +88,9 @@ export function renderForgedIcmpRules({ neighbours }: HostRulesetInput) {
     const destination = isV6 ? '@th,256,128' : '@th,192,32';
     return list.length === 0
       ? []
-      : [`${errors} ${destination} { ${list.join(', ')} } ${drop('forged')}`];
+      : [
+          `${errors} ${destination} { ${list.join(', ')} } ${drop('forged')} comment "about a peer"`,
+        ];
   };
   const code = '@th,8,8';
   const mtu = '@th,48,16';

@@ -5,7 +5,7 @@
  *
  *   before-defrag   -450   drops what no later chain could recognise
  *   after-defrag    -390   records which MAC addresses are members'
- *   after-dnat       200   flags foreign sources, and checks the address on which a port is published
+ *   after-dnat       200   flags foreign sources, and checks published ports
  *   input            110   ┐ apply the zones' rows
  *   forward          -10   ┘
  *
@@ -179,11 +179,9 @@ function buildForwardChains(host: HostRulesetInput, optional: NftChains): NftCha
   const keepPodSource = renderKeepPodSourceRules(host);
   const { isSuspectReply } = renderForeignSource(host, 'overlay');
   return {
-    // This runs before other programs' chains, which accept the packets that `local-transit` marks.
     forward: {
       hook: hook('forward', -10),
       rules: [
-        ...jumpIfPresent('', 'local-transit'),
         `iifname ${bridge} goto from-overlay`,
         `oifname ${bridge} ${clampMss}`,
         `oifname ${bridge} jump outside-to-overlay`,

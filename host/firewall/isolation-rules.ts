@@ -45,7 +45,7 @@ const dropOverlaySources = (host: HostRulesetInput, addresses = host.exposures):
     (match) => `${match} ${drop('forged')}`,
   );
 
-/** Returns expressions that match each LAN that is routed without masquerading, on its interface. */
+/** Returns expressions that match each `--no-masquerade` LAN, on its own interface. */
 const fromRoutedLans = ({ lans }: HostRulesetInput): string[] =>
   matchServedLans(lans.unmasqueraded).map(({ from }) => from);
 
@@ -120,7 +120,7 @@ export function buildIsolationChains(host: HostRulesetInput): NftChains {
         ...host.localBridges.flatMap(({ name, addresses }) =>
           matchNetworks('saddr', addresses).map((from) => `iifname "${name}" ${from} return`),
         ),
-        renderForeignSource(host, 'container').setFlag,
+        `${renderForeignSource(host, 'container').setFlag} comment "its replies may be forged"`,
       ),
     },
     // Docker has a similar rule, but does not restore it after a firewall reload. A workload's

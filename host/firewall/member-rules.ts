@@ -17,7 +17,8 @@ import { drop, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule
 import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import { allow, isAllowed } from './zones.js';
 
-export const MEMBER_MARK = '0x574e5452';
+/** It differs from the mark of 3.0.0-rc.3, whose tables a saved ruleset can bring back. */
+export const MEMBER_MARK = '0x574e4d42';
 export const MEMBER_SETS = { members: dynamicSet('ether_addr', '2s') };
 /** The destinations that belong to the bridge itself, whichever subnets it has. */
 export const ON_LINK_NETWORKS = [MULTICAST_NETWORK, '255.255.255.255', 'ff00::/8', 'fe80::/10'];
@@ -32,6 +33,7 @@ export const matchServedZones = (field: 'saddr' | 'daddr', host: HostRulesetInpu
   'offered-lan': matchNetworks(field, host.lans.offeredLans),
 });
 
+const IS_IPV4_FRAGMENT = 'ip frag-off & 0x3fff != 0';
 const INTERNET = [`ip daddr != ${NON_PUBLIC_SET}`, 'ip6 daddr 2000::/3'];
 
 /** Returns the chains `record-member`, `member-to-elsewhere` and `overlay-to-address`. */
@@ -44,8 +46,8 @@ export function buildMemberChains(host: HostRulesetInput): NftChains {
     'record-member': {
       rules: [
         // Without conntrack, fragments are reassembled later, when the record may have expired.
-        `ip frag-off & 0x3fff != 0 ${drop('unfiltered')}`,
-        'update @members { ether saddr } meta mark set 0 accept',
+        `${IS_IPV4_FRAGMENT} ${drop('unfiltered')}`,
+        'update @members { ether saddr } meta mark set 0 accept comment "for the next hooks"',
         `${drop('unfiltered')} comment "the set is full"`,
       ],
     },
@@ -101,7 +103,12 @@ function buildHostAddressChains(host: HostRulesetInput): NftChains {
         'ct status dnat ct direction original goto overlay-to-published-port',
       ],
     },
-    'flag-overlay-source': { rules: [...servedSources.map((match) => `${match} return`), setFlag] },
+    'flag-overlay-source': {
+      rules: [
+        ...servedSources.map((match) => `${match} return`),
+        `${setFlag} comment "its replies may be forged"`,
+      ],
+    },
     'overlay-to-published-port': {
       rules: rules.map((rule) => rule.replace(/ip6? daddr/g, 'ct original $&')),
     },

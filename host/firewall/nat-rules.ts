@@ -55,9 +55,12 @@ export const listRedirectedAddresses = (server: DnsRedirect | null): string[] =>
  * port on all addresses. These chains run before the container engine's DNAT rules.
  */
 function buildDnsRedirectChains(server: DnsRedirect | null): NftChains {
-  const rules = matchAddresses('daddr', listRedirectedAddresses(server)).map(
-    (to) => `${to} meta l4proto { 6, 17 } th dport ${server?.clientPort} dnat to :${server?.port}`,
-  );
+  // Before 0.9.9, `nft` cannot translate only the port in an `inet` table.
+  const rules = listRedirectedAddresses(server).map((address) => {
+    const ip = ipKeyword(address);
+    const to = `${ip === 'ip' ? address : `[${address}]`}:${server?.port}`;
+    return `${ip} daddr ${address} meta l4proto { 6, 17 } th dport ${server?.clientPort} dnat ${ip} to ${to}`;
+  });
   if (rules.length === 0) return {};
   return {
     'redirect-dns': { hook: hook('prerouting', -150, 'nat'), rules },

@@ -51,6 +51,7 @@ export function buildLocalTransitChains(
   const mark = `meta mark set meta mark | ${LOCAL_TRANSIT_MARK}`;
   return {
     'local-transit': {
+      hook: 'type filter hook forward priority -200; policy accept;',
       rules: [
         ...served.flatMap(({ from, to }) => [
           // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.

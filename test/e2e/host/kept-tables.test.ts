@@ -30,14 +30,22 @@ interface Kept {
 }
 
 /** Starts managing the table `inet kept`, whose set contains the `wanted` addresses. */
-function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept {
+function keep(
+  t: { after(end: () => Promise<void>): void },
+  netns: string,
+  beforeRead = (_table: string): void => {},
+): Kept {
   let aheadMs = 0;
   const clock = { ...systemClock, nowMs: () => systemClock.nowMs() + aheadMs };
   const deps = createHostDeps(
     { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
     testEnv({ clock }),
   );
-  const writer = new NftTableManager(deps);
+  const fingerprint: typeof deps.nft.fingerprint = (host, tables) => {
+    beforeRead(tables[0]?.name ?? '');
+    return deps.nft.fingerprint(host, tables);
+  };
+  const writer = new NftTableManager({ ...deps, nft: { ...deps.nft, fingerprint } });
   const observer: NftRuleObserver<readonly string[]> = {
     onRepaired: () => {
       kept.repairs += 1;
@@ -183,4 +191,28 @@ test('after a flush, traffic stays blocked for as long as a table cannot be rest
   await kept.writer.stop();
   lab.nft(netns, `flush ruleset\n${saved}`);
   assert.ok(await passes());
+});
+
+test('a second flush during the repair of the guard does not block traffic for good', async (t) => {
+  if (!requireNetns(t) || !requireTool(t, 'nft')) return;
+  const lab = Lab.forTest(t);
+  const netns = lab.addNetns('kept');
+  let readsUntilFlush = 0;
+  const kept = keep(t, netns, (table) => {
+    if (table.includes('canary') && --readsUntilFlush === 0) lab.nft(netns, 'flush ruleset');
+  });
+  const { flushGuard } = kept.writer;
+  kept.rules.handleSynced();
+  kept.rules.start();
+  await kept.rules.settle();
+  flushGuard.setRules(kept, [{ family: 'inet', hook: 'input', match: [] }]);
+  await flushGuard.start();
+  // The guard reads its canaries before and after it restores them.
+  for (const reads of [1, 2]) {
+    readsUntilFlush = reads;
+    lab.nft(netns, 'flush ruleset');
+    await waitFor('the repair', LIMIT_MS, () => readsUntilFlush <= 0 && flushGuard.isInEffect);
+    const { stdout } = await lab.exec(netns, ['ping', '-c1', '-W1', '127.0.0.1']);
+    assert.match(stdout, /1 received/);
+  }
 });

@@ -73,7 +73,7 @@ test('the DNS redirect is given up only if the kernel refuses it', async (t) => 
   const redirect = (port: number) =>
     network.setDnsRedirect({ addresses: ['10.2.1.100'], port, clientPort: 53 });
   const hasRedirect = (): boolean =>
-    real.nft.listChains(real.netns.host).some(({ name }) => name === 'names-output');
+    real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns');
 
   // The incremental update and the replacement that follows it both fail.
   let failures = 2;
@@ -86,7 +86,7 @@ test('the DNS redirect is given up only if the kernel refuses it', async (t) => 
   assert.equal(hasRedirect(), true);
 
   deps.nft.apply = (netns, script) =>
-    real.nft.apply(netns, script.replaceAll(/dnat to :\d+/g, 'jump missing'));
+    real.nft.apply(netns, script.replaceAll(/dnat ip6? to \S+/g, 'jump missing'));
   await redirect(5354);
   assert.equal(hasRedirect(), false);
   assert.match(problemLines(health).join(), /rejected the rule that redirects port 53/);
@@ -97,14 +97,14 @@ test('the DNS redirect is tried again after the kernel has refused it', async (t
   const { real, deps, health, network } = createHost(t);
   await network.setUp();
   deps.nft.apply = (netns, script) =>
-    real.nft.apply(netns, script.replaceAll(/dnat to :\d+/g, 'jump missing'));
+    real.nft.apply(netns, script.replaceAll(/dnat ip6? to \S+/g, 'jump missing'));
   await network.setDnsRedirect({ addresses: ['10.2.1.100'], port: 5353, clientPort: 53 });
   assert.match(problemLines(health).join(), /redirects port 53/);
   deps.nft.apply = real.nft.apply;
   t.mock.method(real.env.clock, 'nowMs', () => performance.now() + 60_000);
   await network.reconcile();
   assert.deepEqual(problemLines(health), []);
-  assert.ok(real.nft.listChains(real.netns.host).some(({ name }) => name === 'names-output'));
+  assert.ok(real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns'));
 });
 
 test('routing rules that failed to install are retried without a route change', async (t) => {
