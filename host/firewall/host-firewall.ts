@@ -153,8 +153,8 @@ export class HostFirewall {
   }
 
   /**
-   * Deletes the former tables only after their successors are in force, which leaves no gap. A saved
-   * ruleset can bring them back.
+   * Deletes the former tables only after their successors are in force, which leaves no gap. A
+   * saved ruleset can bring them back.
    */
   async #removeFormerTables(): Promise<void> {
     const { nft, netns } = this.#context;

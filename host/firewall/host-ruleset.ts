@@ -100,7 +100,7 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
   ];
   return {
     // A reassembled packet has the Ethernet header of its first fragment and the interface of the
-    // fragment that arrived last. DNAT would also hide a port that is published on one address only.
+    // fragment that arrived last. DNAT would also hide the original destination.
     'before-defrag': {
       hook: hook('prerouting', -450),
       rules: [
