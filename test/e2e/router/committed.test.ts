@@ -165,7 +165,7 @@ const VOLATILE = new Set([
   'newForMs',
 ]);
 /** Matches the ICMP rules that list the current neighbours, which follow the mesh. */
-const NEIGHBOUR_RULE = /"chain":"input".*"icmp(v6)?".*"base":"th"/;
+const NEIGHBOUR_RULE = /"comment":"about a peer"/;
 const parseStable = (text: string) =>
   JSON.parse(text, (key, value) => (VOLATILE.has(key) ? undefined : value));
 
