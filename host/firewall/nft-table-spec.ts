@@ -130,6 +130,10 @@ function diffTable(before: Pick<NftTableSpec, 'sets' | 'chains'>, after: NftTabl
   );
   const removedChains = Object.keys(before.chains).filter((name) => !(name in after.chains));
   const removedSets = Object.keys(before.sets).filter((name) => !(name in after.sets));
+  const oldChains = [...changedChains.map(([name]) => name), ...removedChains];
+  const removedCounters = listCounters(
+    oldChains.flatMap((name) => before.chains[name] ?? []),
+  ).filter((name) => !listCounters(Object.values(after.chains)).includes(name));
   return [
     ...changedChains.flatMap(([name, chain]) =>
       resetChain(`${table} ${name}`, before.chains[name], chain),
@@ -137,7 +141,9 @@ function diffTable(before: Pick<NftTableSpec, 'sets' | 'chains'>, after: NftTabl
     ...entriesOf(after.sets).flatMap(([name, set]) =>
       updateSet(`${table} ${name}`, before.sets[name], set),
     ),
-    ...listCounters(changedChains).map((name) => `add counter ${table} ${name}`),
+    ...listCounters(changedChains.map(([, chain]) => chain)).map(
+      (name) => `add counter ${table} ${name}`,
+    ),
     ...changedChains.flatMap(([name, { rules }]) =>
       rules.map((rule) => `add rule ${table} ${name} ${rule}`),
     ),
@@ -145,12 +151,13 @@ function diffTable(before: Pick<NftTableSpec, 'sets' | 'chains'>, after: NftTabl
     ...removedChains.map((name) => `flush chain ${table} ${name}`),
     ...removedChains.map((name) => `delete chain ${table} ${name}`),
     ...removedSets.map((name) => `delete set ${table} ${name}`),
+    ...removedCounters.map((name) => `delete counter ${table} ${name}`),
   ];
 }
 
 /** Returns the named counters that the chains use. Adding one that exists keeps its value. */
-function listCounters(chains: readonly [string, NftChainSpec][]): string[] {
-  const text = chains.map(([, { rules }]) => rules).join();
+function listCounters(chains: readonly NftChainSpec[]): string[] {
+  const text = chains.map(({ rules }) => rules).join();
   return [...new Set(text.match(/(?<=counter name ")[^"]+/g))];
 }
 

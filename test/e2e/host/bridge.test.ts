@@ -55,7 +55,7 @@ test('a new bridge has the documented MAC address, MTU and options', async (t) =
   const link = await linkOf(rig, 'weave');
   assert.match(link, /mtu 1376 .*state (UP|DOWN|UNKNOWN)/);
   assert.match(link, new RegExp(`link/ether ${PEER_MAC} .* stp_state 0 .* mcast_snooping 0`));
-  assert.match(await rig.rules(), /ip daddr 127\.0\.0\.0\/8 iif != "?lo"? goto loopback/);
+  assert.match(await rig.rules(), /ip daddr 127\.0\.0\.0\/8 iif != "?lo"? jump to-api/);
   const { mac, mtu, cidrs } = await network.bridgeState();
   assert.deepEqual([mac, mtu, cidrs], [0x820000000001, 1376, []]);
   await network.setUp();

@@ -48,7 +48,7 @@ test('an update between any two versions gives the same tables as a fresh instal
       table({
         chains: {
           input: { hook, rules: ['jump a'] },
-          b: { rules: ['drop'] },
+          b: { rules: ['counter name "denied" drop'] },
           a: { rules: ['jump b'] },
         },
       }),
