@@ -99,7 +99,13 @@ export function listConnections(situation: Situation): Question[] {
   }
   for (const from of containers) {
     add(from, 'the outside', () => [OUTSIDE_ADDRESS]);
-    add(from, 'its host', (site) => [site.machineOf(from.replica.host).address]);
+    // Old engines give an internal bridge network a default route. Ours never has one.
+    const isConfined = situation.application.networks.every(
+      ({ name, isInternal }) => isInternal || !from.addresses.has(name),
+    );
+    add(from, 'its host', (site) => [site.machineOf(from.replica.host).address], {
+      isOptional: isConfined && from.addresses.size > 0,
+    });
     const bridges = (site: Site): string[] =>
       situation.application.hosts
         .flatMap((host) => listInterfaces(netnsOf(site.machineOf(host))))
