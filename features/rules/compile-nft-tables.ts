@@ -32,7 +32,7 @@ import {
   OIF,
   toIndexKey,
 } from '../../host/firewall/nft-table-spec.js';
-import { fromLocalBridge } from '../../host/firewall/rule-syntax.js';
+import { drop, fromLocalBridge } from '../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import {
   ALLOW_RULES_NFT_TABLE,
@@ -293,8 +293,8 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
     'filter-by-address': { rules: ['jump always-allow', ...targetJumps, 'goto log-drop'] },
     // Don't log dropped broadcast or multicast packets, because they were not addressed
     // specifically to the protected workload.
-    'log-drop': { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
-    spoofed: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, 'drop'] },
+    'log-drop': { rules: [`meta pkttype != 1-2 ${LOG}`, drop('no-rule')] },
+    spoofed: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, drop('forged')] },
   };
 }
 
@@ -404,6 +404,14 @@ function hostTable(
   const dropSpoofedLans = routed.matches.map(
     (match) => `${match} fib saddr . iif oif missing goto spoofed`,
   );
+  const afterSnat = [
+    ...routed.matches.map((match) => `${match} ${to} goto routed-source`),
+    ...(isSource
+      ? perFamily(
+          (ip, f) => `${ip} saddr @self${f} ct direction original ${from} ${to} goto masqueraded`,
+        )
+      : []),
+  ];
   const betweenLans = betweenLansChains(evaluator, state.routes);
   return {
     sets: { ...sets, ...addressSets('self', ownedAddresses) },
@@ -503,15 +511,7 @@ function hostTable(
       'routed-source': {
         rules: [...routed.fromOwnLans, `iif != 0 ${notFrom} ct direction original goto spoofed`],
       },
-      ...hook('postrouting', 110, [
-        ...routed.matches.map((match) => `${match} ${to} goto routed-source`),
-        ...(isSource
-          ? perFamily(
-              (ip, f) =>
-                `${ip} saddr @self${f} ct direction original ${from} ${to} goto masqueraded`,
-            )
-          : []),
-      ]),
+      ...(afterSnat.length > 0 && hook('postrouting', 110, afterSnat)),
     },
   };
 }
@@ -569,7 +569,7 @@ function portTable(
       ...filterChains,
       'always-allow': {
         rules: [
-          'ether type { 0x8100, 0x88a8 } drop',
+          `ether type { 0x8100, 0x88a8 } ${drop('unfiltered')}`,
           ...perFamily(
             (ip, f) => `${PRIORITY} ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
           ),
@@ -584,7 +584,7 @@ function portTable(
           ...ALWAYS,
         ],
       },
-      closed: { rules: ['jump always-allow', `${PRIORITY} ${REPLY} accept`, 'drop'] },
+      closed: { rules: ['jump always-allow', `${PRIORITY} ${REPLY} accept`, drop('no-rule')] },
       // This chain handles packets from a new workload whose IP addresses are not known yet. It
       // accepts them, so that the workload can announce its addresses to the network.
       'from-new': {
@@ -614,9 +614,9 @@ function portTable(
           // Drop frames that have two VLAN tags if the outer VLAN ID is 0. These rules cannot
           // inspect the packet behind two tags, but the receiver would strip the tags and accept
           // it.
-          `${HAS_STACKED_PRIORITY_TAG} drop`,
+          `${HAS_STACKED_PRIORITY_TAG} ${drop('unfiltered')}`,
           `${IIF} != @known goto from-new`,
-          `${matchProtocol('arp')} arp saddr ip @protected4 ${IIF} . arp saddr ip != @port-addresses4 drop`,
+          `${matchProtocol('arp')} arp saddr ip @protected4 ${IIF} . arp saddr ip != @port-addresses4 ${drop('forged')}`,
         ],
       },
       leave: {

@@ -17,6 +17,11 @@ type DropReason =
   | 'forged'
   /** The packet has evaded the bridge's filters, or cannot be classified. */
   | 'unfiltered'
+  /** No allow rule admits the packet, or it belongs to another Docker network. */
+  | 'no-rule'
+  | 'other-network'
+  /** The packet would leave by the local uplink, although this host uses an exit node. */
+  | 'exit-leak'
   | 'icmp-redirect'
   | 'dns-flood';
 

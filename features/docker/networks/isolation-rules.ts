@@ -14,8 +14,10 @@
  * hosts have exchanged records. `buildBindingTables` keeps containers from forging any of these
  * addresses.
  */
+
 import { hashForNftName } from '../../../host/filter/filter-rule.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { drop } from '../../../host/firewall/rule-syntax.js';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   OVERLAY_INTERFACE_GROUP,
@@ -141,14 +143,14 @@ function buildCommonChains(access: HostAccess | null): NftChains {
         rules: [
           // A VM or another host could answer the host's ARP request for a container.
           'oifname . ip daddr @owners accept',
-          `meta mark ${HOST_MARK} ether type ip drop`,
+          `meta mark ${HOST_MARK} ether type ip ${drop('other-network')}`,
           `arp saddr ip ${access.host} oifname ${ownPorts} meta mark set ${HOST_MARK}`,
         ],
       },
     }),
     outside: {
       rules: AUTOMATIC_RANGES.map(
-        (range) => `ether saddr ${formatMacRange(AUTOMATIC, range)} drop`,
+        (range) => `ether saddr ${formatMacRange(AUTOMATIC, range)} ${drop('other-network')}`,
       ),
     },
   };
@@ -158,7 +160,7 @@ function buildCommonChains(access: HostAccess | null): NftChains {
 const buildOpenRules = (subnets: readonly string[]): string[] => [
   `ether saddr != ${EXPLICIT_MACS} goto outside`,
   ...subnets.flatMap((subnet) => [`ip saddr ${subnet} accept`, `arp saddr ip ${subnet} accept`]),
-  'drop',
+  drop('other-network'),
 ];
 
 function buildNetworkChains(
@@ -171,13 +173,14 @@ function buildNetworkChains(
   const ownMacs = formatMacRange(identity, subnet);
   // Checking the destination too covers a sender that has a fixed MAC address.
   const dropOtherNetworks = ['saddr', 'daddr'].map(
-    (field) => `ether ${field} ${EXPLICIT_MACS} ether ${field} != ${ownMacs} drop`,
+    (field) =>
+      `ether ${field} ${EXPLICIT_MACS} ether ${field} != ${ownMacs} ${drop('other-network')}`,
   );
   const checkFrame = [
     // A receiver treats VLAN 0 as untagged, but the other hosts' rules may not look behind a tag.
-    'ether type { 0x8100, 0x88a8 } drop',
+    `ether type { 0x8100, 0x88a8 } ${drop('other-network')}`,
     ...(identity.kind === 'automatic'
-      ? [`ether saddr != ${ownMacs} drop`]
+      ? [`ether saddr != ${ownMacs} ${drop('other-network')}`]
       : [...dropOtherNetworks, 'jump outside']),
   ];
   const acceptArp = `arp saddr ip { ${own}, 0.0.0.0 } accept`;
@@ -189,7 +192,7 @@ function buildNetworkChains(
         `ip saddr ${own} ip daddr ${own} accept`,
         `ip saddr ${own} ip daddr { 224.0.0.0/4, 255.255.255.255 } accept`,
         acceptArp,
-        'drop',
+        drop('other-network'),
       ],
     },
     [`to-${id}`]: {
@@ -203,7 +206,7 @@ function buildNetworkChains(
         ...checkFrame,
         `ip saddr ${own} accept`,
         acceptArp,
-        'drop',
+        drop('other-network'),
       ],
     },
   };
@@ -260,7 +263,7 @@ export function buildHostAccessTable(access: HostAccess | null): NftTableSpec {
         rules: [
           `meta mark != ${HOST_MARK} accept`,
           `ct direction reply ${isOwn} meta mark set 0 accept`,
-          'drop',
+          drop('other-network'),
         ],
       },
     },

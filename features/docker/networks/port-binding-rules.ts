@@ -8,8 +8,10 @@
  * addresses from that bridge, only its own port may use a bound MAC address, and an unbound port
  * cannot send ARP from the bridge's subnet.
  */
+
 import type { NftChainSpec, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
+import { drop } from '../../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
 import { DOCKER_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import {
@@ -75,24 +77,27 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
     },
     'from-unbound': {
       rules: [
-        'ether saddr @bound-macs drop',
+        `ether saddr @bound-macs ${drop('forged')}`,
         // A receiver treats VLAN 0 as untagged, but Docker's rules don't look behind a tag.
-        'ether type { 0x8100, 0x88a8 } @ll,116,12 0 drop',
+        `ether type { 0x8100, 0x88a8 } @ll,116,12 0 ${drop('forged')}`,
         'arp saddr ether . arp saddr ip @foreign accept',
-        ...subnets.map((subnet) => `arp saddr ip ${subnet} drop`),
+        ...subnets.map((subnet) => `arp saddr ip ${subnet} ${drop('forged')}`),
       ],
     },
     between: {
       hook: hook('forward', -246),
-      rules: ['iifname @gateway-ports drop', 'oifname @gateway-ports drop'],
+      rules: [
+        `iifname @gateway-ports ${drop('gateway-container')}`,
+        `oifname @gateway-ports ${drop('gateway-container')}`,
+      ],
     },
     // The bridge floods the host's frames if it has not learnt their destination.
     'from-host': {
       hook: hook('output', -246),
       rules: [
         'oifname . ether daddr @destinations accept',
-        `${matchDockerVeth('oifname')} ether daddr @bound-macs drop`,
-        'oifname @bound-ports ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 drop',
+        `${matchDockerVeth('oifname')} ether daddr @bound-macs ${drop('gateway-container')}`,
+        `oifname @bound-ports ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ${drop('gateway-container')}`,
       ],
     },
   };
@@ -134,7 +139,7 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
 
 function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpec {
   const elements = [...bindings.values(), ...foreign].map(({ mac }) => formatMac(mac));
-  const rules = [`iifname "${name}" ether saddr != @macs drop`];
+  const rules = [`iifname "${name}" ether saddr != @macs ${drop('forged')}`];
   return {
     ...BINDING_TABLES[1],
     sets: { macs: { declaration: 'type ether_addr;', elements } },
@@ -145,11 +150,11 @@ function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpe
 
 function buildPortRules({ mac, ipv4, ipv6 }: PortAddresses): string[] {
   return [
-    `ether saddr != ${formatMac(mac)} drop`,
+    `ether saddr != ${formatMac(mac)} ${drop('forged')}`,
     `ether type ip ip saddr ${ipv4} accept`,
     `ether type arp arp saddr ether ${formatMac(mac)} arp saddr ip { ${ipv4}, 0.0.0.0 } accept`,
     ...(ipv6 === null ? [] : buildIpv6Rules([ipv6, ipFromBytes(deriveLinkLocalAddress(mac))])),
-    'drop',
+    drop('forged'),
   ];
 }
 
@@ -158,13 +163,13 @@ function buildIpv6Rules(addresses: readonly Ip[]): string[] {
     .map((address) => `@th,64,128 != 0x${Buffer.from(ipBytes(address)).toString('hex')}`)
     .join(' ');
   return [
-    'ether type != ip6 drop',
-    `ip6 saddr != { ${addresses.join(', ')} } drop`,
+    `ether type != ip6 ${drop('forged')}`,
+    `ip6 saddr != { ${addresses.join(', ')} } ${drop('forged')}`,
     'icmpv6 type { echo-request, echo-reply } accept',
     // Fragments other than TCP (6), UDP (17) and pings could hide a neighbour advertisement.
-    'frag frag-off 0 frag nexthdr != { 6, 17 } drop',
-    'icmpv6 type { nd-router-advert, nd-redirect } drop',
-    `icmpv6 type nd-neighbor-advert ${hasOtherTarget} drop`,
+    `frag frag-off 0 frag nexthdr != { 6, 17 } ${drop('forged')}`,
+    `icmpv6 type { nd-router-advert, nd-redirect } ${drop('forged')}`,
+    `icmpv6 type nd-neighbor-advert ${hasOtherTarget} ${drop('forged')}`,
     'accept',
   ];
 }

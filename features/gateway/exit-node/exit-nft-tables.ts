@@ -3,9 +3,11 @@
  * would bypass the exit node, redirect DNS queries, and masquerade workloads behind this host's
  * overlay address.
  */
+
 import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
 import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { drop } from '../../../host/firewall/rule-syntax.js';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
@@ -159,21 +161,21 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
         `oifname { "lo", "${bridge.name}" } accept`,
         `${matchPeerLookup(plan)} accept`,
-        `${TCP_OR_UDP} th dport { 53, 853 } counter drop`,
+        `${TCP_OR_UDP} th dport { 53, 853 } ${drop('exit-leak')}`,
         ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
         // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
         // direction alone does not prove that a packet is a reply. NAT has already rewritten the
         // source of a workload's genuine replies to a host address, so drop packets that still have
         // an internal source.
-        ...perNetwork(family, 'saddr', internalNetworks, 'counter drop'),
+        ...perNetwork(family, 'saddr', internalNetworks, drop('exit-leak')),
         // A TCP packet from this host counts as a reply only if its source is a server port, or if
         // its connection was opened by an inbound SYN.
         `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
-        `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 counter drop`,
+        `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 ${drop('exit-leak')}`,
         'ct direction reply accept',
         // Allow DHCP renewals and IPv6 neighbour discovery, which may be sent to public addresses.
         `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
-        'counter drop',
+        drop('exit-leak'),
       ],
     },
     mesh: {
@@ -181,7 +183,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
         // Packets sent after a socket is closed have no UID. They match neither `skuid` rule, and
         // are therefore accepted.
         `meta skuid != ${routerUid} return`,
-        `meta skuid ${routerUid} oifname "${bridge.name}" counter drop`,
+        `meta skuid ${routerUid} oifname "${bridge.name}" ${drop('exit-leak')}`,
         'accept',
       ],
     },
@@ -266,7 +268,7 @@ function natChains(plan: ExitPlan): NftChains {
     // An ICMP redirect would make a workload keep using a host that is no longer the exit node.
     'no-redirects': {
       hook: 'type filter hook output priority 0; policy accept;',
-      rules: [`icmp type redirect oifname "${bridge.name}" drop`],
+      rules: [`icmp type redirect oifname "${bridge.name}" ${drop('icmp-redirect')}`],
     },
   };
 }
