@@ -14,6 +14,7 @@ import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
 import { removeNetworks } from '../features/docker/remove-networks.js';
 import {
+  COMPOSE_MARKER_DIR,
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_DB_PREFIX,
   DEFAULT_LOG_PATH,
@@ -100,6 +101,7 @@ function removeRemainingFiles(): void {
     `${DEFAULT_DB_PREFIX}${StateFileName.lock}`,
   ];
   for (const file of files) rmSync(file, { force: true });
+  rmSync(COMPOSE_MARKER_DIR, { force: true, recursive: true });
   const parents = [DEFAULT_PASSWORD_PATH, DEFAULT_DB_PREFIX, DEFAULT_SOCKET_PATH].map(dirname);
   for (const directory of [DEFAULT_CNI_SPOOL_DIR, ...parents].filter((path) => existsSync(path))) {
     const names = readdirSync(directory);

@@ -1,10 +1,10 @@
 /**
- * `weave compose` writes an override file that puts a Compose project's networks on Weave Net, and
- * prints the command that applies it. It changes no container or network itself.
+ * `weave compose` writes an override file that puts a Compose project's networks on Weave Net and
+ * says which services run here, and prints the command that applies it. It changes no container or network itself.
  */
 import { sh } from '../../lib/core/shell.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { list, repeatedValue, value } from '../argument-types.js';
+import { flag, list, repeatedValue, value } from '../argument-types.js';
 import {
   CliCommandError,
   CommandUsageError,
@@ -13,11 +13,16 @@ import {
   joinLines,
 } from '../command-interface.js';
 import {
-  type ComposeNetwork,
-  type ComposeProject,
-  readProject,
-  writeOverride,
-} from '../io/compose-project.js';
+  findSplitContainers,
+  findSplitStorage,
+  formatPlacement,
+  hostsOf,
+  listMounts,
+  type Placement,
+  parsePlacement,
+} from '../compose-placement.js';
+import { type Split, writeOverride } from '../io/compose-override.js';
+import { type ComposeNetwork, type ComposeProject, readProject } from '../io/compose-project.js';
 
 const BRIDGE_NAME = 'com.docker.network.bridge.name';
 const GATEWAY_BRIDGE = 'docker_gwbridge';
@@ -32,60 +37,144 @@ const GATEWAY_OPTIONS = [
 const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
 
 export const compose = defineChangeCommand({
-  command: 'compose [NETWORK..]',
-  describe: 'write an override that moves the Compose project in this directory to Weave Net',
+  command: 'compose [PLACE..]',
+  describe: 'write an override that spreads the Compose project in this directory across hosts',
   builder: (yargs) =>
     yargs
-      .positional('NETWORK', list('a network in the Compose file (default: all)'))
+      .positional(
+        'PLACE',
+        list(
+          'HOST=SERVICE,SERVICE for every host (default: as before), or a network that must move',
+        ),
+      )
       .option('f', repeatedValue('FILE: a Compose file, as for docker compose'))
       .option('p', value("NAME: the project's name, as for docker compose"))
-      .option('env-file', repeatedValue('FILE: an environment file, as for docker compose')),
+      .option('env-file', repeatedValue('FILE: an environment file, as for docker compose'))
+      .option(
+        'force',
+        flag('accept a placement that splits a volume, or a network that cannot move'),
+      ),
   resultFields: ['networks', 'next'],
-  async handler({ context, NETWORK: named, f = [], p, 'env-file': envFiles = [] }) {
+  async handler({ context, PLACE: words, f = [], p, 'env-file': envFiles = [], force }) {
+    const report = await context.router.report();
     // Without the plugin, the printed command would stop the project and fail to start it.
-    if (!(await context.router.report()).plugin)
+    if (!report.plugin)
       throw new CliCommandError("the router's Docker plugin is not running", EXIT_CODES.absent);
     const project = readProject(f, envFiles, p);
     const keys = Object.keys(project.networks);
+    const named = words.filter((word) => !word.includes('='));
     if (!named.every((key) => keys.includes(key)))
-      throw new CommandUsageError(`the project's networks are ${keys.join(', ')}`);
+      throw new CommandUsageError(
+        `the project's networks are ${keys.join(', ')}; to place services, write HOST=SERVICE,SERVICE for every host`,
+      );
+    const given = words.filter((word) => word.includes('='));
+    const places = given.length > 0 ? given : project.recorded.placement;
+    const host = report.nickname;
+    const placement = places.length > 0 ? parsePlacement(places, project, host) : null;
+    const split = placement && {
+      placement: formatPlacement(placement),
+      host,
+      services: placement.get(host) ?? [],
+    };
 
-    const networks: string[] = [];
-    const lines: string[] = [];
-    for (const [key, network] of Object.entries(project.networks)) {
-      const isWanted = named.length === 0 || named.includes(key) || network.driver === 'weavemesh';
-      const obstacle = isWanted ? findObstacle(key, network, project) : 'you did not name it';
-      if (obstacle !== null) {
-        lines.push(`Network ${key} stays as it is: ${obstacle}.`);
-        continue;
-      }
-      networks.push(key);
-      lines.push(`Network ${key} will span the hosts on which it is named ${network.name}.`);
-      if (network.ipam?.config)
-        lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
-      const bridge = network.driver_opts?.[BRIDGE_NAME];
-      if (bridge)
-        lines.push(
-          `  Firewall rules for the interface ${toSafeWord(bridge)} will no longer apply.`,
+    const { networks, lines, splitNetworks } = chooseNetworks(project, named, placement);
+    if (placement !== null) {
+      const impossible = findSplitContainers(placement, project);
+      const harmful = [...findSplitStorage(placement, project), ...splitNetworks];
+      if (impossible.length > 0 || (harmful.length > 0 && !force))
+        throw new CliCommandError(
+          `this placement would break the project.\n${joinLines([...impossible, ...harmful])}Nothing was written. Change the placement${impossible.length > 0 ? '' : ', or add --force if you accept that'}.`,
         );
+      lines.push(...describeData(project, placement, host));
     }
-    for (const [name, { network_mode: mode }] of Object.entries(project.services)) {
-      if (mode && !/^(none$|service:)/.test(mode))
-        lines.push(
-          `Service ${name} is on none of these networks: it has network_mode ${toSafeWord(mode)}.`,
-        );
-    }
-    if (networks.length === 0) throw new CliCommandError(`${joinLines(lines)}No network can move.`);
+    lines.push(...describeServices(project, networks, split));
+    if (networks.length === 0 && split === null)
+      throw new CliCommandError(`${joinLines(lines)}No network can move.`);
 
-    const { changed, options, note } = writeOverride(project, networks);
-    const next = planMove(project, networks, ['docker', 'compose', ...options])
-      .map((words) => sh`${words}`)
+    const { changed, options, note } = writeOverride(project, networks, split);
+    const next = planMove(project, networks, split, ['docker', 'compose', ...options])
+      .map((command) => sh`${command}`)
       .join(' && ');
-    lines.push(note, 'Next, run this, which recreates the services that it names:', `  ${next}`);
-    lines.push('Leave out those that belong on another host, and repeat these steps there.');
+    lines.push(note);
+    if (next !== '')
+      lines.push('Next, run this, which recreates the services that it names:', `  ${next}`);
+    lines.push(
+      split === null
+        ? "Every service runs here. To spread them, run 'weave compose HOST=SERVICE,SERVICE HOST=…' instead."
+        : `Then plain 'docker compose' commands manage only this host's services. Run 'weave compose ${split.placement}' on the other hosts too.`,
+    );
     return { changed, text: joinLines(lines), fields: { networks, next } };
   },
 });
+
+/**
+ * Decides which networks move, and explains it. `splitNetworks` explains those that have services
+ * on several hosts, but cannot move.
+ */
+function chooseNetworks(project: ComposeProject, named: string[], placement: Placement | null) {
+  const networks: string[] = [];
+  const lines: string[] = [];
+  const splitNetworks: string[] = [];
+  for (const [key, network] of Object.entries(project.networks)) {
+    const users = Object.entries(project.services).flatMap(([name, service]) =>
+      key in (service.networks ?? {}) ? name : [],
+    );
+    const spansHosts = placement !== null && hostsOf(placement, users).length > 1;
+    // Another project, on any host, may use a network that has a name of its own.
+    const isDoubtful =
+      placement === null ? named.length === 0 : network.name !== `${project.name}_${key}`;
+    const hasMoved = network.driver === 'weavemesh' || project.recorded.networks.includes(key);
+    const reason = placement === null ? 'you did not name it' : 'its services are on one host';
+    const isWanted = spansHosts || isDoubtful || hasMoved || named.includes(key);
+    const obstacle = isWanted ? findObstacle(key, network, project) : reason;
+    if (obstacle !== null) {
+      lines.push(`Network ${key} stays as it is: ${obstacle}.`);
+      if (spansHosts)
+        splitNetworks.push(
+          `${users.join(', ')} would not reach each other on the network ${key}: ${obstacle}.`,
+        );
+      continue;
+    }
+    networks.push(key);
+    lines.push(`Network ${key} will span the hosts on which it is named ${network.name}.`);
+    if (network.ipam?.config)
+      lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
+    const bridge = network.driver_opts?.[BRIDGE_NAME];
+    if (bridge)
+      lines.push(`  Firewall rules for the interface ${toSafeWord(bridge)} will no longer apply.`);
+  }
+  return { networks, lines, splitNetworks };
+}
+
+/** Says what happens to the data of the services that leave this host, or arrive on it. */
+function describeData(project: ComposeProject, placement: Placement, host: string): string[] {
+  const mounts = listMounts(project);
+  return Object.keys(project.services).flatMap((name) => {
+    const hosts = hostsOf(placement, [name]);
+    const container = project.containers.find(({ service }) => service === name);
+    if (!hosts.includes(host))
+      return container
+        ? `Service ${name} stops here, and its data stays here, with the container ${container.name}. If it needs that data, copy it to ${hosts.join(', ')} before you start it there.`
+        : [];
+    return !container && mounts.some(({ service, hasData }) => service === name && hasData)
+      ? `Service ${name} is new here. If it has run on another host, copy its data before you start it.`
+      : [];
+  });
+}
+
+/** Warns about the local services that the moved networks leave out, or whose routing they change. */
+function describeServices(project: ComposeProject, moved: string[], split: Split | null): string[] {
+  return Object.entries(project.services).flatMap(([name, service]) => {
+    const { network_mode: mode, privileged, cap_add = [], networks = {} } = service;
+    if (split?.services.includes(name) === false) return [];
+    if (mode && !/^(none$|service:)/.test(mode))
+      return `Service ${name} is on none of these networks: it has network_mode ${toSafeWord(mode)}.`;
+    const mayRoute = privileged || cap_add.some((each) => /^(CAP_)?(NET_ADMIN|ALL)$/i.test(each));
+    return mayRoute && moved.some((key) => key in networks)
+      ? `Service ${name} will no longer reach the Internet through eth0. If it masquerades, as a VPN server does, replace eth0 with eth+ in its iptables rules (for wg-easy, in its device setting).`
+      : [];
+  });
+}
 
 /** Returns the reason why a network cannot move, or null if it can. */
 function findObstacle(
@@ -146,15 +235,27 @@ function explainExternal(name: string, { containers, outsiders, drivers }: Compo
  * volumes, and `up` reconnects containers without their aliases. `up --force-recreate` fails halfway
  * if a service that it does not name is running, and old versions keep the bridge.
  */
-function planMove(project: ComposeProject, keys: string[], compose: string[]): string[][] {
-  const { containers, drivers, services } = project;
+function planMove(
+  project: ComposeProject,
+  keys: string[],
+  split: Split | null,
+  compose: string[],
+): string[][] {
+  const { drivers, services } = project;
+  const isLocal = (service: string): boolean => split?.services.includes(service) ?? true;
+  const containers = project.containers.filter(({ service }) => isLocal(service));
+  // These are stopped, not removed, because that would orphan their anonymous volumes.
+  const leaving = project.containers.flatMap(({ service, name }) => (isLocal(service) ? [] : name));
   const listServices = (isRunning: boolean) => [
     ...new Set(containers.flatMap((each) => (each.isRunning === isRunning ? each.service : []))),
   ];
   const [running, stopped] = [listServices(true), listServices(false)];
   // Compose orders only the services that it starts, so the jobs that they wait for run again.
-  // Any other stopped dependency may now run on another host.
-  const started = new Set(running.length > 0 ? running : project.enabledServices);
+  const startsAll = split !== null || running.length === 0;
+  const started = new Set([
+    ...running,
+    ...(startsAll ? project.enabledServices.filter(isLocal) : []),
+  ]);
   for (const service of started) {
     for (const job of stopped) {
       if (services[service]?.depends_on?.[job]?.condition === 'service_completed_successfully')
@@ -180,11 +281,12 @@ function planMove(project: ComposeProject, keys: string[], compose: string[]): s
       ['docker', 'network', 'create', ...GATEWAY_OPTIONS],
       needsGateway ? [GATEWAY_BRIDGE] : [],
     ),
-    // This names no service, because one that the user leaves out must still release its bridge.
+    ...step(['docker', 'update', '--restart=no'], leaving),
+    ...step(['docker', 'stop'], leaving),
     ...step([...compose, '--profile=*'], bridges.length > 0 ? ['stop'] : []),
     ...step(['docker', 'network', 'rm'], bridges),
     // A stopped container refers to its network by ID, so it could never start again.
     ...step([...up, '--no-start'], stopped.filter((each) => !started.has(each)).flatMap(withScale)),
-    [...up, '-d', ...[...started].flatMap(withScale)],
+    ...step([...up, '-d'], [...started].flatMap(withScale)),
   ];
 }

@@ -1,33 +1,25 @@
 /**
- * Reads the Compose project in the working directory through the `docker` command, and writes its
- * override file. The resolved configuration contains secrets, so only its names are printed.
+ * Reads the Compose project in the working directory through the `docker` command. The resolved
+ * configuration contains secrets, so only its names are printed.
  *
- * This runs as root, and the project's author may be hostile. Names must match a grammar, no file is
- * written through a link, and the project cannot choose the directory that is written to. Reading
+ * This runs as root, and the project's author may be hostile. Names must match a grammar. Reading
  * is not confined: Compose opens any file that the project names, and its errors may quote that
  * file. Only a `.env` that leads out of the project is refused.
  */
 
 import { spawnSync } from 'node:child_process';
-import {
-  closeSync,
-  constants,
-  existsSync,
-  fchownSync,
-  fstatSync,
-  ftruncateSync,
-  lstatSync,
-  openSync,
-  readFileSync,
-  realpathSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs';
-import { basename, dirname } from 'node:path';
+import { existsSync, realpathSync } from 'node:fs';
 import { parseEnv } from 'node:util';
 import { sh } from '../../lib/core/shell.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
-import { CliCommandError, joinLines } from '../command-interface.js';
+import {
+  ELSEWHERE_PROFILE,
+  fail,
+  isGenerated,
+  read,
+  readOverride,
+  repeat,
+} from './compose-override.js';
 
 export interface ComposeNetwork {
   /** The name in Docker, which normally starts with the project's. */
@@ -39,11 +31,19 @@ export interface ComposeNetwork {
   readonly ipam?: { readonly driver?: string; readonly config?: unknown };
 }
 
-interface ComposeService {
+export interface ComposeService {
   readonly scale?: number;
   readonly deploy?: { readonly replicas?: number };
   readonly depends_on?: Record<string, { readonly condition: string }>;
   readonly network_mode?: string;
+  readonly ipc?: string;
+  readonly pid?: string;
+  readonly links?: readonly string[];
+  readonly volumes_from?: readonly string[];
+  readonly volumes?: readonly { type: string; source?: string; read_only?: boolean }[];
+  readonly labels?: Record<string, string>;
+  readonly privileged?: boolean;
+  readonly cap_add?: readonly string[];
   readonly ports?: readonly { readonly host_ip?: string }[];
   readonly mac_address?: string;
   readonly networks?: Record<string, { readonly mac_address?: string } | null>;
@@ -53,6 +53,7 @@ interface ComposeConfig {
   readonly name: string;
   readonly networks?: Record<string, ComposeNetwork>;
   readonly services: Record<string, ComposeService>;
+  readonly volumes?: Record<string, Pick<ComposeNetwork, 'driver' | 'driver_opts'>>;
 }
 
 export type ComposeProject = ReturnType<typeof readProject>;
@@ -63,48 +64,8 @@ const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
   `${stem}.override.yml`,
   `${stem}.override.yaml`,
 ]);
-const HEADER = "# Written by 'weave compose'.\nnetworks:\n";
-const formatEntry = (key = '') => `  "${key}": { driver: weavemesh, ipam: { driver: weavemesh } }`;
 /** Matches a name that means nothing to YAML or a shell, and that is not an option. */
 const NAME = /^[\w.][\w.-]*$/;
-
-/** The message may quote the project, so it is kept to one line, which cannot imitate advice. */
-const fail = (message: string) =>
-  new CliCommandError(truncateText(message, 1000).replace(/\s+/g, ' '));
-const repeat = (option: string, values: string[]) => values.flatMap((value) => [option, value]);
-
-/**
- * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the directory
- * of a Python environment. FIFOs, devices and files in /proc, which can block, have a size of zero.
- */
-function read(path: string): string {
-  const stats = statSync(path, { throwIfNoEntry: false });
-  return stats?.isFile() && stats.size > 0 && stats.size < 1e6 ? readFileSync(path, 'utf8') : '';
-}
-
-/** Returns whether a file is absent, or is a regular file that has no other name. */
-function isWritable(path: string, stats = lstatSync(path, { throwIfNoEntry: false })): boolean {
-  return stats === undefined || (stats.isFile() && stats.nlink === 1);
-}
-
-/**
- * Writes a file, and checks it again once it is open, because another user may have swapped it. A
- * new file in the working directory belongs to that directory's owner.
- */
-function write(path: string, text: string, mode: 'replace' | 'append'): void {
-  const { O_WRONLY, O_APPEND, O_NOFOLLOW, O_NONBLOCK } = constants;
-  const isNew = !existsSync(path);
-  const fd = openSync(path, isNew ? 'wx' : O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK);
-  try {
-    if (!isWritable(path, fstatSync(fd))) throw fail(sh`${path} was replaced; try again`);
-    const { uid, gid } = statSync('.');
-    if (isNew && dirname(path) === '.' && process.geteuid?.() === 0) fchownSync(fd, uid, gid);
-    if (mode === 'replace') ftruncateSync(fd);
-    writeFileSync(fd, text);
-  } finally {
-    closeSync(fd);
-  }
-}
 
 /**
  * Runs `docker`, and returns the lines of its output. Compose reads every file that a project names,
@@ -143,14 +104,6 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     docker('compose', ...options, ...repeat('-f', files), ...args);
   const render = (files: string[]) =>
     query(files, '--profile=*', 'config', '--format=json').join('');
-  const config = render(givenFiles);
-  const { name, services, networks = {} } = JSON.parse(config) as ComposeConfig;
-  const invalid = [
-    ...Object.keys(services),
-    ...Object.entries(networks).flatMap(([key, network]) => [key, network.name]),
-  ].find((each) => !NAME.test(each));
-  if (invalid !== undefined)
-    throw fail(sh`cannot use the name ${invalid}; use letters, digits and _.-, and no leading -`);
 
   // Compose does not say which files it read, so repeat its search, and compare the results.
   const envFile = envFiles.at(-1) ?? '.env';
@@ -159,8 +112,30 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
   const files = listed
     ? listed.split(':')
     : [BASE_FILES, OVERRIDE_FILES].flatMap((names) => names.find(existsSync) ?? []);
-  if (files.length === 0 || render(files) !== config)
+  // Our override is left out, because it may have been copied from another host.
+  const override = files.find((file) => existsSync(file) && isGenerated(file));
+  const ownFiles = files.filter((file) => file !== override);
+  const config = render(ownFiles);
+  if (ownFiles.length === 0 || (override === undefined && render(givenFiles) !== config))
     throw fail("cannot find the project's files; run this in its directory, or pass them with -f");
+  if (config.includes(`"${ELSEWHERE_PROFILE}"`))
+    throw fail(
+      "a file that 'weave compose' wrote has been edited; move your changes to another file, and delete it",
+    );
+
+  const { name, services, networks = {}, volumes = {} } = JSON.parse(config) as ComposeConfig;
+  const invalid = [
+    ...Object.keys(services),
+    ...Object.entries(networks).flatMap(([key, network]) => [key, network.name]),
+  ].find((each) => !NAME.test(each));
+  if (invalid !== undefined)
+    throw fail(sh`cannot use the name ${invalid}; use letters, digits and _.-, and no leading -`);
+
+  const recorded = readOverride(override);
+  if ((recorded.project ?? name) !== name)
+    throw fail(
+      sh`${override ?? ''} places the project ${recorded.project ?? ''}, not ${name}; use the same project name on every host, and one directory for each project`,
+    );
 
   const all = listContainers();
   const containers = all.filter((each) => each.project === name && each.service in services);
@@ -188,10 +163,13 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     name,
     services,
     networks,
+    volumes,
+    /** What an earlier run wrote. */
+    recorded,
     containers,
     /** The containers that `docker compose stop` leaves alone. */
     outsiders: all.filter((each) => !containers.includes(each)),
-    enabledServices: query(givenFiles, 'config', '--services').sort(),
+    enabledServices: query(ownFiles, 'config', '--services').sort(),
     /** The drivers of the existing networks, by name. */
     drivers: mapNetworks('.Driver'),
     /** The project that created each existing network, or an empty string if Compose did not. */
@@ -227,54 +205,4 @@ function listContainers() {
       files: files.join().split(',').filter(existsSync),
     };
   });
-}
-
-/** Returns the lines of an override file that set a network's drivers. */
-const readEntries = (file: string): string[] =>
-  read(file)
-    .split('\n')
-    .filter((line) => line === formatEntry(/"([\w.-]+)"/.exec(line)?.[1]));
-
-/** Returns whether a file is absent, or has nothing but what this command writes. */
-const isGenerated = (file: string): boolean =>
-  isWritable(file) && (!existsSync(file) || read(file) === HEADER + joinLines(readEntries(file)));
-
-/**
- * Adds networks to the override file, and makes later Compose commands read it where possible.
- * Returns the options that they need, and a note for the user.
- */
-export function writeOverride({ invocation, networks }: ComposeProject, keys: string[]) {
-  const { options, files, envFile, isExplicit, isListed } = invocation;
-  const [base = '', override = base.replace(/\.ya?ml$/, '.override$&')] = files;
-  // Compose finds only one override file automatically.
-  const isAutomatic = !isListed && isGenerated(override);
-  // A path from the project's own COMPOSE_FILE could lead anywhere.
-  const sibling = isExplicit ? base : basename(base);
-  const file = isAutomatic ? override : sibling.replace(/(\.ya?ml)?$/, '.weave$&');
-  if (!isGenerated(file)) throw fail(sh`${file} is a link or has your own changes; rename it`);
-  const added = keys.filter((key) => !networks[key]?.external).map(formatEntry);
-  const entries = [...new Set([...readEntries(file), ...added])];
-  if (entries.length === 0)
-    return {
-      changed: false,
-      options: [...options, ...repeat('-f', files)],
-      note: 'No override is needed.',
-    };
-  const text = HEADER + joinLines(entries);
-  const changed = read(file) !== text;
-  write(file, text, 'replace');
-
-  const all = [...files.filter((each) => each !== file), file];
-  if (!isExplicit && (isAutomatic || files.at(-1) === file))
-    return { changed, options, note: sh`Wrote ${file}.` };
-  // Other projects may share an environment file in another directory, and lack these files.
-  const isOwn = isWritable(envFile) && realpathSync(dirname(envFile)) === process.cwd();
-  // Compose would interpret other characters in the value, such as `$` and quotes.
-  if (isExplicit || !isOwn || /[^\w ./:-]/.test(all.join(':'))) {
-    const note = sh`Wrote ${file}. Always include it in -f or COMPOSE_FILE, or Compose moves the project back.`;
-    return { changed, options: [...options, ...repeat('-f', all)], note };
-  }
-  // Appending preserves the file's mode and owner, and the last assignment wins.
-  write(envFile, `\nCOMPOSE_FILE="${all.join(':')}"\n`, 'append');
-  return { changed: true, options, note: sh`Wrote ${file}, and set COMPOSE_FILE in ${envFile}.` };
 }

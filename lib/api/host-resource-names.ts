@@ -25,6 +25,8 @@ export const DEFAULT_CNI_SPOOL_DIR = '/var/lib/weave/cni';
 
 /** Root-only file in which `npm start` and `weave join` store the network password. */
 export const DEFAULT_PASSWORD_PATH = '/etc/weave/password';
+/** Holds the files by which the overrides of `weave compose` recognise this host. */
+export const COMPOSE_MARKER_DIR = '/etc/weave/compose';
 export const DEFAULT_CONFIG_PATH = '/etc/weave/weave.yaml';
 /** Path prefix of the router's state files. See `StateFileName` in host-resource-names.ts. */
 export const DEFAULT_DB_PREFIX = '/var/lib/weave/weave';

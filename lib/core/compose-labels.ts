@@ -6,6 +6,9 @@ import { MAX_LABEL_CHARS } from './domain-name.js';
 
 type Labels = Readonly<Record<string, string>>;
 
+/** Marks a service whose replicas are meant to keep separate data, as in a database cluster. */
+export const REPLICATED_LABEL = 'works.weave.replicated';
+
 /** A container's place in its Compose project. */
 export interface ComposeReplica {
   /** The project's name, as a DNS label. */

@@ -5,7 +5,7 @@
  */
 
 import type { DnsNameTable } from '../../dns/name-table.js';
-import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { parseComposeReplica, REPLICATED_LABEL } from '../../lib/core/compose-labels.js';
 import { isContainerId } from '../../lib/core/containers.js';
 import { errorText } from '../../lib/core/errors.js';
 import { RateLimitedLog } from '../../lib/core/log.js';
@@ -23,8 +23,6 @@ import type { ContainerDirectory } from './container-directory.js';
 const KILL_MS = 5_000;
 /** The interval between scans for address changes that no event reports, like `ip address add`. */
 const ADDRESS_SCAN_INTERVAL_MS = 60_000;
-/** The label that marks a Compose service as meant to have a separate volume on each host. */
-const REPLICATED_LABEL = 'works.weave.replicated';
 
 interface TrackerContext extends RegistryContext {
   readonly containers: ContainerDirectory;
@@ -171,7 +169,7 @@ export class LocalContainerTracker implements WorkloadListener {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/${service}`,
         `the service ${service} has a writable volume on this host, but also runs on another host, so its name may resolve to containers with different data`,
-        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run '${sh`docker stop ${name} && docker rm ${name}`}' on the wrong host, which keeps its volumes, and always pass --no-deps to Compose`,
+        `if the replicas are intended, give the service the label ${REPLICATED_LABEL}; otherwise find them with 'weave ps', run '${sh`docker stop ${name} && docker rm ${name}`}' on the wrong host, which keeps its volumes, and say where each service runs with 'weave compose HOST=SERVICE,…'`,
       );
     });
   }

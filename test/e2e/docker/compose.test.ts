@@ -209,7 +209,10 @@ e2e(
       await waitRecovered();
 
       await step('second project', async () => {
-        const up = 'PORT=8082 docker compose -p blog up -d --no-deps';
+        const inCopy = 'cp -r . ../blog; cd ../blog; rm compose.override.yaml';
+        for (const host of [host1, host3])
+          await type(host, `${inCopy}; weave compose -p blog host1=web,app,db host3=app`);
+        const up = 'cd ../blog; PORT=8082 docker compose -p blog up -d';
         await type(host1, `${up} db`);
         await waitFor("blog's database", SOON_MS, async () => {
           const set = `printf 'SET visits ${BLOG_FIRST_VISIT}\\r\\nQUIT\\r\\n'`;

@@ -5,11 +5,13 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { mkdirSync, writeFileSync } from 'node:fs';
 import { e2e } from '../../support/e2e.js';
 import {
   bootDockerHosts,
   connectHosts,
+  createProject,
+  move,
+  type ProjectShell,
   problemsOn,
   removeContainers,
   requireCompose,
@@ -53,23 +55,7 @@ networks:
   proxy: { external: true }
   loopback: { driver_opts: { com.docker.network.bridge.host_binding_ipv4: 127.0.0.1 } }`;
 
-type Shell = (script: string) => Promise<string>;
-
-/** Writes a project's files, and returns a shell in its directory. */
-function createProject(host: WholeHost, name: string, files: Record<string, string>): Shell {
-  mkdirSync(host.pathOf(`/root/${name}`));
-  for (const [file, text] of Object.entries(files))
-    writeFileSync(host.pathOf(`/root/${name}/${file}`), text);
-  return (script) => host.ok(`set -e; cd /root/${name}; ${script}`);
-}
-
-async function move(shell: Shell, args = ''): Promise<string> {
-  const output = await shell(`weave compose ${args} 2>&1`);
-  await shell(/^ {2}(docker .*)/m.exec(output)?.[1] ?? assert.fail(output));
-  return output;
-}
-
-const listMoved = async (shell: Shell, project: string): Promise<string[]> =>
+const listMoved = async (shell: ProjectShell, project: string): Promise<string[]> =>
   (await shell(`docker network ls -f driver=weavemesh -f name=${project} --format '{{.Name}}'`))
     .trim()
     .split('\n');
@@ -78,7 +64,7 @@ const waitForProblem = (host: WholeHost) =>
   waitFor('a problem', 40_000, async () => (await problemsOn(host))[0]);
 
 /** Returns which services run, which names each one reaches, and the database's data and settings. */
-const observe = (shop: Shell): Promise<string> =>
+const observe = (shop: ProjectShell): Promise<string> =>
   shop(`docker ps -a --format '{{.Names}} {{eq .State "running"}}' | sort
     for from in web app db debug; do
       docker exec shop-$from-1 sh -c 'for to in web app db sql debug; do
@@ -156,14 +142,18 @@ e2e('weave compose', [], async (lab, t) => {
     );
   });
 
-  await t.test('a service can be left out of the command, and stays stopped', async () => {
-    const split = createProject(host2, 'split', {
-      'compose.yaml': `services: { db: { ${IDLE} }, web: { ${IDLE} } }`,
+  await t.test("a VPN server gets a warning, whose remedy keeps its clients' uplink", async () => {
+    const vpn = createProject(host2, 'vpn', {
+      'compose.yaml': `services: { wg: { ${IDLE}, cap_add: [NET_ADMIN], sysctls: [net.ipv4.ip_forward=1] } }`,
     });
-    const { next } = JSON.parse(await split('docker compose up -d; weave compose --output=json'));
-    await split(next.replaceAll(' web', ''));
-    assert.deepEqual(await listMoved(split, 'split'), ['split_default']);
-    assert.equal((await split('docker compose ps --services')).trim(), 'db');
+    const device =
+      /replace eth0 with (\S+)/.exec(await move(vpn))?.[1] ?? assert.fail('no warning');
+    const inServer = `nsenter -n -t $(docker inspect -f '{{.State.Pid}}' vpn-wg-1)`;
+    const pingAsClient = (out: string) => `${inServer} sh -c 'iptables -t nat -F POSTROUTING
+      iptables -t nat -A POSTROUTING -s 10.8.0.0/24 -o ${out} -j MASQUERADE
+      sysctl -w net.ipv4.conf.all.arp_announce=2; ip neigh flush all
+      ip addr replace 10.8.0.2/32 dev lo; ping -c1 -w3 -I 10.8.0.2 192.0.2.1'`;
+    await vpn(`if ${pingAsClient('eth0')}; then false; fi; ${pingAsClient(device)}`);
   });
 
   await t.test(
@@ -275,7 +265,7 @@ networks:
     assert.match(output, /busy stays.*guest.*lan stays.*macvlan.*loopback stays.*host_binding/s);
     assert.match(output, /mac stays.*proxy stays.*external.*six stays.*IPv4 only.*agent.*host/s);
     await odd('weave compose default');
-    assert.deepEqual(await listWritten(), ['second', 'default']);
+    assert.deepEqual(await listWritten(), ['default', 'second']);
     assert.match(await odd('docker network disconnect busy guest; weave compose'), /busy will/);
     await odd(
       "echo '# mine' >>compose.override.yml; weave compose; grep mine compose.override.yml",

@@ -18,6 +18,7 @@ import {
   connectHosts,
   inspect,
   installCompose,
+  move,
   printLogs,
   readGuideCommands,
   removeContainers,
@@ -155,7 +156,7 @@ e2e(
 
       await t.test("a replica next to the other project's database uses its own", async () => {
         await host1.ok('curl -sSf http://wiki.localhost');
-        await type(host3, 'docker compose -f site.yaml -p wiki up -d --no-deps app');
+        await move((script) => type(host3, script), '-f site.yaml -p wiki host2=db,app host3=app');
         const get = 'docker exec wiki-app-1 wget -q -O - http://127.0.0.1:8000/health';
         assert.match(await waitFor('the replica', SOON_MS, () => host3.ok(get)), /^visit 4,/);
       });

@@ -1,6 +1,6 @@
 /** Hosts with Docker, on which tests type the commands of docs/guides/docker.md. */
 import assert from 'node:assert/strict';
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import type { Problem } from '../../../lib/core/problem.js';
@@ -31,9 +31,9 @@ export function readGuideCommands(testName: string): { index: number; command: s
 }
 
 /** Returns the path of Docker Compose, or skips the test and returns null. */
-export function requireCompose(t: TestContext): string | null {
+export function requireCompose(t: TestContext, version = '5'): string | null {
   if (!requireDocker(t)) return null;
-  const [folder] = installFromCondaForge('compose-5', ['docker-compose=5']);
+  const [folder] = installFromCondaForge(`compose-${version}`, [`docker-compose=${version}`]);
   if (folder !== undefined) return join(folder, 'docker-compose');
   t.skip('needs micromamba, to install Docker Compose');
   return null;
@@ -63,6 +63,27 @@ export async function installCompose(
   await host.ok(`set -e; cd /tmp; ${imports.join('; ')}; rm *.tar
     mkdir -p /root/.docker/cli-plugins
     ln -sf ${compose} /root/.docker/cli-plugins/`);
+}
+
+export type ProjectShell = (script: string) => Promise<string>;
+
+/** Writes a project's files, and returns a shell in its directory. */
+export function createProject(
+  host: WholeHost,
+  name: string,
+  files: Record<string, string>,
+): ProjectShell {
+  mkdirSync(host.pathOf(`/root/${name}`));
+  for (const [file, text] of Object.entries(files))
+    writeFileSync(host.pathOf(`/root/${name}/${file}`), text);
+  return (script) => host.ok(`set -e; cd /root/${name}; ${script}`);
+}
+
+/** Runs `weave compose`, pastes the command that it prints, and returns its output. */
+export async function move(shell: ProjectShell, args = ''): Promise<string> {
+  const output = await shell(`weave compose ${args} 2>&1`);
+  await shell(/^ {2}(docker .*)/m.exec(output)?.[1] ?? assert.fail(output));
+  return output;
 }
 
 /** Launches a network on the first host, and joins the others to it. */

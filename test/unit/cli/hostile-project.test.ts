@@ -28,7 +28,7 @@ const PROGRAM = `
 const { COMMANDS } = await import(process.argv[1] + '/command-list.js');
 const { dispatchCommand } = await import(process.argv[1] + '/command-line-parser.js');
 const print = (text) => console.log(text);
-const context = { router: { report: () => ({ plugin: {} }) }, stdout: print, printNote: print };
+const context = { router: { report: () => ({ plugin: {}, nickname: 'home' }) }, stdout: print, printNote: print };
 await dispatchCommand(COMMANDS, ['compose'], () => context).catch(({ message }) => print(message));`;
 
 /**

@@ -1,0 +1,67 @@
+/** Tests which placements `weave compose` accepts. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  findSplitContainers,
+  findSplitStorage,
+  parsePlacement,
+} from '../../../cli/compose-placement.js';
+import type { ComposeService } from '../../../cli/io/compose-project.js';
+
+const VOLUMES = { nas: { driver_opts: { type: 'nfs4' } } };
+const mount = (source: string, mode = 'rw'): ComposeService => ({
+  volumes: [{ type: source.startsWith('/') ? 'bind' : 'volume', source, read_only: mode === 'ro' }],
+});
+
+function check(words: string, a: ComposeService, b: ComposeService): string {
+  const project = { services: { a, b }, volumes: VOLUMES };
+  const placement = parsePlacement(words.split(' '), project, 'home');
+  return [
+    ...findSplitContainers(placement, project),
+    ...findSplitStorage(placement, project),
+  ].join();
+}
+
+test('services that share data or a namespace must share a host', () => {
+  const pairs: [ComposeService, ComposeService][] = [
+    [mount('html'), mount('html', 'ro')],
+    [mount('html', 'ro'), mount('html', 'ro')],
+    [mount('/srv/files'), mount('/srv/files/', 'ro')],
+    [mount('/srv/files/new'), mount('/srv/files', 'ro')],
+    [mount('/srv/files'), mount('/srv/files/new', 'ro')],
+    [{ volumes_from: ['b:ro'] }, {}],
+    [{ network_mode: 'service:b' }, {}],
+    [{ ipc: 'service:b' }, {}],
+    [{ links: ['b:sql'] }, {}],
+  ];
+  for (const [a, b] of pairs) {
+    assert.match(check('home=a cloud=b', a, b), /^a(,| and) b belong on/, JSON.stringify(a));
+    assert.equal(check('home=a,b cloud=', a, b), '');
+  }
+});
+
+test("services may be apart if they share only configuration, a host's own files or a file server", () => {
+  const pairs: [ComposeService, ComposeService][] = [
+    [mount('/srv/app.conf', 'ro'), mount('/srv/app.conf', 'ro')],
+    [mount('/srv/a'), mount('/srv/ab')],
+    [mount('/etc/localtime'), mount('/etc/localtime')],
+    [mount('/var/run/docker.sock'), mount('/var/run/docker.sock')],
+    [mount('/', 'ro'), mount('/srv/a')],
+    [mount('nas'), mount('nas')],
+    [{ links: ['b', 'b:b'] }, {}],
+  ];
+  for (const [a, b] of pairs) assert.equal(check('home=a cloud=b', a, b), '', JSON.stringify(a));
+});
+
+test('a service with data runs on several hosts only if it is labelled as replicated', () => {
+  assert.match(check('home=a,b cloud=a', mount('data'), {}), /^a belongs on one host/);
+  const labels = { 'works.weave.replicated': '' };
+  assert.equal(check('home=a,b cloud=a', { ...mount('data'), labels }, {}), '');
+});
+
+test('a placement must name this host, every service, and nothing else', () => {
+  assert.throws(() => check('home=a', {}, {}), /no host runs b/);
+  assert.throws(() => check('hmoe=a cloud=b', {}, {}), /leaves out this host; add home=/);
+  for (const word of ['home=a,c', '../x=a', '$X=a'])
+    assert.throws(() => check(`${word} cloud=b`, {}, {}), /cannot use the placement/);
+});
