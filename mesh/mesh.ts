@@ -61,6 +61,7 @@ import {
   PeerPresenceTracker,
 } from './records/peer-presence-tracker.js';
 import { RecordStore } from './records/record-store.js';
+import { selectSavedRecords } from './records/select-saved-records.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
 import { SessionGossipAdapter } from './session-gossip-adapter.js';
 import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionManager } from './session-manager.js';
@@ -766,17 +767,17 @@ export class Mesh {
     this.#neighbours.dialer.restoreNeighbours(peers);
   }
 
-  /** Returns the signed announcements of the hosts that have left, as gossip messages in hex. */
-  listDepartures(): string[] {
-    return [...encodeSignedRecords(this.#peerStates.listDepartures())].map(toHex);
+  /** Returns the other hosts' records that should survive a restart, as gossip messages in hex. */
+  listRecordsToSave(): string[] {
+    return [...encodeSignedRecords(selectSavedRecords(this.records, this.#peerStates))].map(toHex);
   }
 
   /**
-   * Restores the result of `listDepartures`. The announcements are verified and gossiped like any
-   * others, so hosts that join later learn of them too. Call before `start`.
+   * Restores the result of `listRecordsToSave`. The records are verified, superseded, expired and
+   * gossiped like any others. Call before `start`.
    * @throws {DecodeError} If a message is malformed.
    */
-  restoreDepartures(messages: readonly string[]): void {
+  restoreRecords(messages: readonly string[]): void {
     for (const hex of messages)
       this.records.onGossip(fromHex(hex), this.#options.name, this.#nowMs);
   }

@@ -28,7 +28,7 @@ export function startMembership(
   context: MembershipContext & { readonly networkOptions: NetworkWideOptions },
   features: Pick<MemberChangeContext, 'rules' | 'onRemoved'>,
 ): RemovalAndRotationService | null {
-  const { config, env, store, mesh, runner, membershipStore } = context;
+  const { config, env, runner, membershipStore } = context;
   const joinService = new JoinService(context, context.networkOptions);
   runner.acceptJoinClients(joinService.protocol);
   runner.addCounters(() => joinService.counters);
@@ -42,11 +42,7 @@ export function startMembership(
   const expiry = new ExpiryService(context, isLinkUp);
   env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
   confirmOwnNameWhenSynced(context);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => {
-    monitor.poll();
-    const departures = mesh.listDepartures();
-    if (departures.join() !== store.state.departures.join()) store.update({ departures });
-  });
+  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
   env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
     membershipStore.updatePasswordFile();
     // This saves the nicknames of the hosts that are online.

@@ -18,11 +18,6 @@ export const membershipStateSchema = z.object({
     )
     .default([]),
   /**
-   * The signed announcements of the members that have run `weave reset`, from
-   * `Mesh.listDepartures`. They would otherwise be lost once all routers have restarted.
-   */
-  departures: z.array(z.string()).default([]),
-  /**
    * The last public CA key for which this host had the password, or null if it has never been an
    * admin. If that key is retired, a rotation has made this host a worker.
    */

@@ -136,6 +136,8 @@ export const StateFileName = {
    * workloads/registry/workload-store.ts.
    */
   workloads: 'workloads.json',
+  /** A cache of other hosts' signed records. See router/peers/persist-records.ts. */
+  records: 'records.json',
   /**
    * An nftables script that exists while this host uses an exit node. It blocks Internet traffic
    * at boot, and its presence keeps that traffic blocked if `state.json` is lost.

@@ -18,7 +18,7 @@
  */
 import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub, type SignedRecord } from './signed-record.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
 
 /**
  * The presence of a peer:
@@ -47,13 +47,11 @@ const GRACE_MS = 3600_000;
 const MAX_DISMISSED = 256;
 /** Maximum number of hosts in a roll call, which must fit in one record. */
 const MAX_CALLED = 5_000;
-/** Maximum size of an announcement that is saved. Later versions may add fields to its 9 bytes. */
-const MAX_SAVED_BYTES = 64;
 
 interface HostStateRecord {
   readonly uid: bigint;
   readonly state: AnnouncedHostState;
-  readonly record: SignedRecord;
+  readonly version: number;
   /** The time at which this record was received. */
   readonly receivedAtMs: number;
 }
@@ -106,10 +104,10 @@ export class PeerPresenceTracker {
       onChange();
     };
     records.subscribe(HOST_RECORD_TYPE.host, {
-      decode: (content, record): HostStateRecord => {
+      decode: (content, { version }): HostStateRecord => {
         const reader = new ByteReader(content);
         const uid = reader.u64be();
-        return { uid, state: STATES[reader.u8()] ?? 'here', record, receivedAtMs: nowMs() };
+        return { uid, state: STATES[reader.u8()] ?? 'here', version, receivedAtMs: nowMs() };
       },
       onRecords: (host, [record]) => keep(this.#announcedStates, host, record),
     });
@@ -170,14 +168,6 @@ export class PeerPresenceTracker {
     return this.#announcedStates.get(host)?.state === 'left' && this.presenceOf(host) !== 'here';
   }
 
-  /** Returns the signed announcements of the hosts that have left. */
-  listDepartures(): SignedRecord[] {
-    return [...this.#announcedStates]
-      .filter(([host]) => this.hasAnnouncedDeparture(host))
-      .map(([, { record }]) => record)
-      .filter(({ content }) => content.length <= MAX_SAVED_BYTES);
-  }
-
   /** Publishes the state of the local host. */
   publishState(state: AnnouncedHostState): void {
     const { localPeer, records, uidOf } = this.#deps;
@@ -190,7 +180,7 @@ export class PeerPresenceTracker {
    * Records that the local operator has run `weave forget` or `weave rmpeer` for an absent host.
    */
   recordDeparture(host: PeerName, kind: PeerDepartureKind): void {
-    const version = this.#announcedStates.get(host)?.record.version ?? 0;
+    const version = this.#announcedStates.get(host)?.version ?? 0;
     const others = [...this.#localDismissals].filter(([name]) => name !== host);
     this.#publishDismissals([...others, [host, { kind, version }]]);
   }
@@ -233,7 +223,7 @@ export class PeerPresenceTracker {
     // The announcement may have expired. It may also still be on its way, so another host's
     // dismissal, which could be outdated, is not enough.
     if (announced === undefined && origin === this.#deps.localPeer) return true;
-    return dismissal.version === (announced?.record.version ?? 0);
+    return dismissal.version === (announced?.version ?? 0);
   }
 }
 

@@ -237,9 +237,15 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   publishesRecords(host: PeerName): boolean {
     const { keys, localPeer } = this.#deps;
-    return (
-      host === localPeer || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null)
-    );
+    if (host === localPeer) return true;
+    if (keys !== null) return keys.keyOf(host) !== null;
+    // Saved records prove nothing, because their host may have gone back to Weave Net 2 since.
+    return this.#origins.get(host)?.slots.has(slotKey(HOST_RECORD_TYPE.host, 0)) === true;
+  }
+
+  /** Lists the other hosts whose records are stored. */
+  listRemoteOrigins(): PeerName[] {
+    return [...this.#origins.keys()].filter((name) => name !== this.#deps.localPeer);
   }
 
   /** Lists the other hosts that have published a record which this version does not understand. */
@@ -447,15 +453,15 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const origin = this.#getOrCreateOrigin(record.origin);
     const at = slotKey(record.recordType, record.number);
     const slot = origin.slots.get(at) ?? { record, digest: 0n, decodedContent: null };
-    const before = origin.slots.has(at) ? sizeOf(slot.record) : 0;
+    const before = origin.slots.has(at) ? sizeOfRecord(slot.record) : 0;
     const digest = computeRecordDigest(record);
     this.#toggleDigest(record.origin, slot.digest ^ digest);
     slot.record = record;
     slot.digest = digest;
     this.#decode(slot);
     origin.slots.set(at, slot);
-    origin.bytes += sizeOf(record) - before;
-    this.#totalBytes += sizeOf(record) - before;
+    origin.bytes += sizeOfRecord(record) - before;
+    this.#totalBytes += sizeOfRecord(record) - before;
     return slot;
   }
 
@@ -579,8 +585,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#unreadableSlots.delete(slot);
       origin.slots.delete(slotKey(record.recordType, record.number));
       this.#toggleDigest(name, digest);
-      origin.bytes -= sizeOf(record);
-      this.#totalBytes -= sizeOf(record);
+      origin.bytes -= sizeOfRecord(record);
+      this.#totalBytes -= sizeOfRecord(record);
     }
     for (const recordType of this.#subscribers.keys()) this.#notifySubscriber(name, recordType);
   }
@@ -619,7 +625,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
     if (this.#unverifiedRecords.has(id)) return;
     this.#unverifiedRecords.set(id, waiting);
-    this.#unverifiedBytes += sizeOf(record);
+    this.#unverifiedBytes += sizeOfRecord(record);
     this.#retryBy(waiting.queuedAtMs + RETRY_MS);
     for (const oldest of this.#unverifiedRecords.keys()) {
       if (this.#unverifiedBytes <= MAX_WAITING_BYTES) break;
@@ -629,7 +635,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #dequeue(id: string): void {
     const waiting = this.#unverifiedRecords.get(id);
-    if (waiting !== undefined) this.#unverifiedBytes -= sizeOf(waiting.record);
+    if (waiting !== undefined) this.#unverifiedBytes -= sizeOfRecord(waiting.record);
     this.#unverifiedRecords.delete(id);
   }
 
@@ -671,7 +677,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 }
 
 const slotKey = (recordType: number, number: number): number => recordType * 0x1_0000 + number;
-const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + content.length;
+/** Returns the size with which a record counts towards the storage limits. */
+export const sizeOfRecord = ({ content }: SignedRecord): number =>
+  RECORD_OVERHEAD_BYTES + content.length;
 
 /**
  * A pending record update. Records are encoded at send time, so a neighbour always receives the

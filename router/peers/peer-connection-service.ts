@@ -8,7 +8,7 @@ import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostContext } from '../../host/context.js';
 import { isWorkloadInterface } from '../../host/index.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { WeaveError } from '../../lib/core/errors.js';
 import { cidrContains, parseEndpointIp } from '../../lib/core/ip.js';
 import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { parseTargetPort } from '../../lib/core/peer-target-address.js';
@@ -35,6 +35,7 @@ import {
 import { startPortMapping } from './nat-pmp-port-mapper.js';
 import { HostNetworkChangeWatcher } from './network-change-watcher.js';
 import { PeerHostnameResolver } from './peer-hostname-resolver.js';
+import { persistRecords } from './persist-records.js';
 import { isPoweringOff } from './power-off.js';
 import { readMachineFingerprint } from './system-ids.js';
 
@@ -97,14 +98,7 @@ export class PeerConnectionService {
     this.#machineBinding = this.#bindToMachine();
     this.mesh = this.#makeMesh();
     this.mesh.rememberNeighbours(neighbours);
-    try {
-      this.mesh.restoreDepartures(context.store.state.departures);
-    } catch (error) {
-      context.env.log.warn(
-        'the saved list of hosts that have left is damaged; they may be reported as missing',
-        { error: errorText(error) },
-      );
-    }
+    persistRecords(context, this.mesh);
     this.runner = this.#makeRunner();
     this.hostnameResolver = new PeerHostnameResolver({
       log: context.env.log,

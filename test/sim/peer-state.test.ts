@@ -198,20 +198,6 @@ test('the old address of a configured peer that moved is still attributed to it 
   });
 });
 
-test('a host cannot make the others save a padded announcement that it left', () => {
-  forSeeds(925, 1, (random) => {
-    const { network, nodes } = mesh(random, 2);
-    const [first, leaver] = nodes as [SimNode, SimNode];
-    const padded = new ByteWriter().u64be(1n).u8(2).bytes(new Uint8Array(10_000)).finish();
-    leaver.mesh.records.publish(HOST_RECORD_TYPE.host, 0, padded);
-    network.run(MINUTE);
-    leaver.kill();
-    network.run(2 * MINUTE);
-    assert.ok(first.mesh.hasLeftPermanently(leaver.name));
-    assert.deepEqual(first.mesh.listDepartures(), []);
-  });
-});
-
 test('old and new hosts know that a host left after all routers restart, until it returns', () => {
   forSeeds(924, 2, (random) => {
     const { network, nodes } = mesh(random, 3);
@@ -219,15 +205,15 @@ test('old and new hosts know that a host left after all routers restart, until i
     stop(leaver, true);
     network.run(MINUTE);
     leaver.kill();
-    const saved = first.mesh.listDepartures();
+    const saved = first.mesh.listRecordsToSave();
     const again = [first, second].map((node) => network.restart(node));
-    again[0]?.mesh.restoreDepartures(saved);
+    again[0]?.mesh.restoreRecords(saved);
     again.push(network.addNode({ name: 9 as PeerName }));
     for (const node of again.slice(1)) node.connect([first]);
     network.run(HOUR + MINUTE);
     for (const node of again) {
       assert.ok(node.mesh.hasLeftPermanently(leaver.name));
-      assert.deepEqual(node.mesh.listDepartures(), saved);
+      assert.deepEqual(node.mesh.listRecordsToSave(), saved);
     }
     const returned = network.restart(leaver);
     returned.connect([first]);

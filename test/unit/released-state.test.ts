@@ -71,6 +71,8 @@ const LOADERS: Record<keyof typeof StateFileName, ((dbPrefix: string) => unknown
       ...new WorkloadStore({ dbPrefix, localPeer: peerName, sections }, env).loaded,
     };
   },
+  records: (dbPrefix) =>
+    new DurableFile(dbPrefix + StateFileName.records, z.array(z.string()), env).load(),
   joinTokens: (dbPrefix) =>
     new DurableFile(dbPrefix + StateFileName.joinTokens, z.array(issuedTokenSchema), env).load(),
   pendingJoin: readPendingJoin,

@@ -14,7 +14,7 @@ import { DnsDiversion, DOCKER_RESOLVER } from '../../../features/docker/resolver
 import { parseIp } from '../../../lib/core/ip.js';
 import { openInetSocket } from '../../../lib/sys/inet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e } from '../../support/e2e.js';
+import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -223,5 +223,55 @@ resolverTest(
         assert.match((await h1.weave('status')).stdout, /Service: router/);
       });
     }
+  },
+);
+
+e2e(
+  "an offline host's containers resolve after a restart, until that host is removed",
+  ['nsenter', 'tar', 'unshare'],
+  async (lab, t: TestContext) => {
+    const [server, home] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await DockerHost.with(t, server, (docker) =>
+      DockerHost.with(t, home, async (homeDocker) => {
+        const options = { password: PASSWORD, args: [...RANGE, ...docker.routerArgs] };
+        await server.startRouter(options);
+        const homeArgs = [...RANGE, ...homeDocker.routerArgs, server.address];
+        await home.startRouter({ password: PASSWORD, args: homeArgs });
+        await server.waitEstablished(home);
+        for (const engine of [docker, homeDocker])
+          await engine.ok(
+            'network',
+            'create',
+            '-d',
+            'weavemesh',
+            '--ipam-driver=weavemesh',
+            'blog',
+          );
+        await docker.run('proxy', '--net=blog');
+        await homeDocker.run('blog-db-1', ...service('blog', 'db', 'blog'));
+        const db = [await homeDocker.addressOf('blog-db-1', 'blog')];
+        const resolve = async (name: string) =>
+          (await lookUp(await docker.pidOf('proxy'), name, 'udp', underLoad(1000))) ?? [];
+        await waitFor('the name', SOON_MS, async () => `${await resolve('db')}` === `${db}`);
+
+        await home.stopRouter('SIGKILL');
+        await homeDocker.cutPower();
+        for (const signal of ['SIGTERM', 'SIGKILL'] as const) {
+          await server.stopRouter(signal);
+          await server.startRouter(options);
+          await docker.ok('restart', '-t', '0', 'proxy');
+          for (const name of ['db', 'blog-db-1']) assert.deepEqual(await resolve(name), db, signal);
+          // Access rules use these names, so they must not outlast their host.
+          assert.doesNotMatch(await server.weaveOk('status', 'dns'), /blog-db|db\.blog/);
+        }
+
+        // The router is killed before it can update the file.
+        await server.weaveOk('remove', 'host2', '--yes');
+        await server.stopRouter('SIGKILL');
+        await server.startRouter(options);
+        await waitFor('a local name', SOON_MS, async () => (await resolve('proxy')).length > 0);
+        assert.deepEqual(await resolve('db'), []);
+      }),
+    );
   },
 );

@@ -434,3 +434,27 @@ test("a forgotten host stays forgotten after that host's own records have expire
   assert.deepEqual(bob.book.recordsFrom(ALICE, HOST_RECORD_TYPE.host), []);
   assert.equal(tracker.presenceOf(ALICE), 'left');
 });
+
+test("without a password, saved records last a week, and do not hide Weave Net 2's names", () => {
+  const world = new SharedState();
+  world.hasKeys = false;
+  const alice = new Host(world, ALICE);
+  alice.write('db', 0, HOST_RECORD_TYPE.dockerNetworks);
+  const saved = alice.state();
+  const restartAfter = (days: number): Host => {
+    world.wallMs += days * 24 * 3600_000;
+    const bob = new Host(world, BOB);
+    bob.receive(...saved);
+    return bob;
+  };
+  world.present.delete(ALICE);
+  const bob = restartAfter(6);
+  assert.equal(bob.pages().length, 1);
+  assert.equal(bob.book.publishesRecords(ALICE), false);
+  assert.equal(restartAfter(2).pages().length, 0);
+
+  world.present.add(ALICE);
+  alice.write('running', 0, HOST_RECORD_TYPE.host);
+  bob.receive(...alice.state());
+  assert.equal(bob.book.publishesRecords(ALICE), true);
+});

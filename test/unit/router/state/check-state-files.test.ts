@@ -22,6 +22,7 @@ import { parseCidr } from '../../../../lib/core/ip.js';
 import { silentLogger as log } from '../../../../lib/core/log.js';
 import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
 import { systemRandom as random } from '../../../../lib/sys/random.js';
+import { persistRecords } from '../../../../router/peers/persist-records.js';
 import {
   checkStateFiles,
   findDamagedStateFiles,
@@ -86,6 +87,8 @@ async function writeAll(dbPrefix: string): Promise<void> {
     validMs: 60_000,
     uses: 1,
   });
+  persistRecords(context, fake({ restoreRecords: () => {}, listRecordsToSave: () => ['00'] }));
+  await context.scope.stop();
   const host = new NodeFileManager({
     dbPrefix,
     log,

@@ -38,7 +38,6 @@ test('the state store starts empty and restores saved state when reopened', asyn
     peerName: '82:00:00:00:00:01',
     targets: ['192.0.2.1', 'host2:6000'],
     neighbours: [],
-    departures: [],
     configuredTargets: [],
     exposures: null,
     externalPorts: [],

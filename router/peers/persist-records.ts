@@ -1,0 +1,42 @@
+/**
+ * Keeps some of the other hosts' records in `records.json`, so that their containers' names resolve
+ * after a restart while they are offline. The file is only a cache of what peers would send.
+ */
+import * as z from 'zod';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { errorFields } from '../../lib/core/errors.js';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
+import { DurableFile } from '../../lib/core/io/durable-file.js';
+import type { Mesh } from '../../mesh/mesh.js';
+import type { RouterContext } from '../context.js';
+
+/** The file is written at most this often, and when the router stops. */
+const SAVE_INTERVAL_MS = 10_000;
+
+/** Restores the saved records, and keeps the file up to date. Call this before the mesh starts. */
+export function persistRecords({ config, env, scope }: RouterContext, mesh: Mesh): void {
+  const path = `${config.dbPrefix}${StateFileName.records}`;
+  const file = new DurableFile(path, z.array(z.string()), env);
+  let saved: string[] = [];
+  try {
+    saved = file.load() ?? [];
+    mesh.restoreRecords(saved);
+  } catch (error) {
+    env.log.warn("failed to restore other hosts' records", errorFields(error));
+  }
+  const saver = new DebouncedSaver("other hosts' names", {
+    save: () => file.replace(saved),
+    health: env.health,
+  });
+  const update = (): void => {
+    const messages = mesh.listRecordsToSave();
+    if (messages.join() !== saved.join()) saver.markChanged();
+    saved = messages;
+  };
+  env.scheduler.every(SAVE_INTERVAL_MS, 'saved records', update);
+  scope.add('saved records', async () => {
+    update();
+    await saver.flush();
+    await saver.end();
+  });
+}
