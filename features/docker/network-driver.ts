@@ -100,8 +100,11 @@ export class NetworkDriver {
   }
 
   /**
-   * Handles Docker's CreateEndpoint request by creating a veth pair. Returns the MAC address of the
-   * new interface, unless Docker has already chosen it.
+   * Handles Docker's CreateEndpoint request by creating a veth pair.
+   *
+   * The engine must not learn the MAC address that is derived from the IP address. Updaters such as
+   * Watchtower copy it from `docker inspect` to a container's successor, which may get another IP
+   * address. The isolation rules would drop that MAC address, or a later container would share it.
    * @param wanted The addresses that Docker chose. It is null if the network has no IPAM driver,
    *   and the request then fails.
    * @throws {RequestError} If the address is in use or the interface cannot be created.
@@ -109,7 +112,7 @@ export class NetworkDriver {
   async createEndpoint(
     { NetworkID, EndpointID }: DockerEndpointRequest,
     wanted: DockerInterfaceAddresses | null,
-  ): Promise<{ readonly MacAddress?: string }> {
+  ): Promise<void> {
     const { leases, veths, networks } = this.#context;
     if (wanted === null) {
       const text =
@@ -146,8 +149,6 @@ export class NetworkDriver {
         if (own === null || !isOpen(this.#context, own)) throw error;
       });
       await Promise.all([bound, this.#coordinator.waitUntilIsolated()]);
-      // The engine rejects a response that includes a field that the engine has already set.
-      return given === null ? { MacAddress: mac } : {};
     } catch (error) {
       await this.deleteEndpoint(EndpointID);
       if (cidr !== null && !isAllocated) await this.#ipamDriver.release(cidr.address);

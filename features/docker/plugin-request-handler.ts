@@ -102,10 +102,9 @@ function networkRoutes(
       Options,
     })),
     '/NetworkDriver.FreeNetwork': () => ({}),
-    '/NetworkDriver.CreateEndpoint': handler(createEndpoint, async (request) => ({
-      Err: '',
-      Interface: await network.createEndpoint(request, request.Interface),
-    })),
+    '/NetworkDriver.CreateEndpoint': handler(createEndpoint, (request) =>
+      network.createEndpoint(request, request.Interface),
+    ),
     '/NetworkDriver.Join': handler(join, (request) => ({
       Err: '',
       ...network.join(request, request.SandboxKey),

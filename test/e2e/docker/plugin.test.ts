@@ -13,6 +13,7 @@ import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../lib/sys/netns.js';
+import { sendContainerEngineRequest } from '../../../workloads/registry/container-engine-api.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
@@ -303,6 +304,36 @@ pluginTest("no port can use another container's addresses", async ({ host, docke
     shellIn(gateway, 'nft list ruleset').includes(`!= ${blog.mac}`),
   );
   assertCannotForge(blog, proxy, gateway, gateway);
+});
+
+pluginTest('an updater can recreate a container from its settings', async ({ docker }) => {
+  await docker.ok('network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh', 'closed');
+  for (const network of ['closed', 'weave']) {
+    const [app, other] = [`app-${network}`, `other-${network}`];
+    await docker.run(app, `--net=${network}`);
+    const [{ Config, HostConfig, NetworkSettings }] = JSON.parse(await docker.ok('inspect', app));
+    await docker.ok('rm', '-f', app);
+    // Another container can take over the IP address, and with it the derived MAC address.
+    await docker.run(other, `--net=${network}`);
+    const address = await docker.addressOf(other, network);
+    const NetworkingConfig = { EndpointsConfig: NetworkSettings.Networks };
+    const { status, body } = await sendContainerEngineRequest(docker.socket, {
+      method: 'POST',
+      path: `/containers/create?name=${app}`,
+      json: { ...Config, HostConfig, NetworkingConfig },
+      timeoutMs: SOON_MS,
+    });
+    assert.equal(status, 201, body);
+    await docker.ok('start', app);
+    const macOf = async (name: string): Promise<string> => {
+      const subnet = address.replace(/\d+$/, '0/24');
+      return findNic(`/proc/${await docker.pidOf(name)}/ns/net`, subnet).mac;
+    };
+    assert.notEqual(await macOf(app), await macOf(other), SAFETY_VIOLATION);
+    assert.ok(await reaches(docker, app, address), network);
+    // Engines before Docker 25 ignore a copied MAC address, so the checks above cannot fail there.
+    assert.equal(NetworkSettings.Networks[network].MacAddress, '');
+  }
 });
 
 pluginTest('DNS leaves out starting, paused and stopping containers', async ({ host, docker }) => {

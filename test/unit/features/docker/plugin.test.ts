@@ -297,10 +297,9 @@ test('the Docker network and IPAM drivers respond in the format that container e
   assert.equal(Address, '10.36.0.1/16');
   const endpoint = { NetworkID, EndpointID };
   const create = { ...endpoint, Interface: { Address, AddressIPv6: '', MacAddress: '' } };
-  assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {
-    Err: '',
-    Interface: { MacAddress: '0e:77:0a:24:00:01' },
-  });
+  // An updater would copy a reported MAC address to a container that has another IP address.
+  assert.deepEqual(await rig.ask('NetworkDriver.CreateEndpoint', create), {});
+  assert.equal(rig.links.get(EndpointID), '0e:77:0a:24:00:01');
   assert.deepEqual(await rig.ask('NetworkDriver.Join', { ...endpoint, SandboxKey: '/run/a' }), {
     Err: '',
     InterfaceName: { SrcName: 'vethweg77777777', DstName: '', DstPrefix: 'ethwe' },
@@ -685,14 +684,13 @@ test('an address chosen by the Docker engine is reserved in IPAM until its endpo
       EndpointID: endpointId(digit),
       Interface: { Address: '10.36.7.2/24', MacAddress: '0E:00:00:00:00:07' },
     });
-  const taken = { Err: '', Interface: {} };
-  assert.deepEqual(await create(1), taken);
+  assert.deepEqual(await create(1), {});
   assert.equal(rig.links.get(endpointId(1)), '0E:00:00:00:00:07');
   assert.match(String((await create(2))['Err']), /already in use on this host/);
   const endpoint = { NetworkID: NETWORK, EndpointID: endpointId(1) };
   await rig.ask('NetworkDriver.DeleteEndpoint', endpoint);
   assert.equal(rig.addresses.held.size, 0);
-  assert.deepEqual(await create(2), taken);
+  assert.deepEqual(await create(2), {});
 });
 
 test("the Docker plugin adds a multicast route only for a container's first multicast-enabled network", async () => {
