@@ -136,7 +136,8 @@ function compile(files, scope) {
   }
   const bundler = join(dist, 'scripts/bundle.js');
   // esbuild may not have been installed yet when this module was loaded.
-  createRequire(import.meta.url)('esbuild').buildSync({
+  const esbuild = createRequire(import.meta.url)('esbuild');
+  esbuild.buildSync({
     entryPoints: [join(projectRoot, 'scripts/bundle.ts')],
     outfile: bundler,
     bundle: true,
@@ -144,6 +145,8 @@ function compile(files, scope) {
     platform: 'node',
     format: 'esm',
   });
+  // Free the memory of its thread and process, which would otherwise last until the router runs.
+  void esbuild.stop();
   if (!runStep(process.execPath, [bundler])) return false;
   writeFileSync(STAMP, `${scope} ${digest}`);
   return true;

@@ -8,7 +8,7 @@
 import { copyFileSync, readFileSync } from 'node:fs';
 import { isBuiltin } from 'node:module';
 import { dirname, join } from 'node:path';
-import { type BuildOptions, build, type Plugin } from 'esbuild';
+import { type BuildOptions, build, type Plugin, stop } from 'esbuild';
 import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.js';
 
 const dist = dirname(import.meta.dirname);
@@ -163,6 +163,9 @@ copyFileSync(
   join(dist, 'features/dashboard/browser/index.html'),
 );
 
+// esbuild keeps its heap until it exits. A host with 512 MB has no room for that next to the running
+// router and the second one that fills the code cache.
+await stop();
 writeCodeCaches(process.execPath, dist);
 
 // For `npm run coverage`, run the router and the CLI from their separate modules. In a bundle, code

@@ -153,6 +153,17 @@ e2e('npm start explains a full disk, and gives the space back', ['unshare'], asy
   assert.ok(Number(usedKb) < 100, usedKb);
 });
 
+e2e('npm start ends esbuild before it runs a router for the code cache', ['unshare'], async () => {
+  // Both together do not fit next to a running router on a host with 512 MB.
+  const [, processes] = await onNewHost(`mount -t tmpfs dist dist; npm start --check-config &
+    while kill -0 $! 2>/dev/null; do
+      ps -eww -o rss,args > /run/now; sleep 0.02
+      if grep -q 'write-code-cache[.]js .*weaver' /run/now; then mv /run/now /run/last; fi
+    done; echo ==; grep -v 'sh -c' /run/last`);
+  assert.match(`${processes}`, /^ *\d+ \S+ \S+write-code-cache.js/m);
+  assert.doesNotMatch(`${processes}`, /esbuild --service/);
+});
+
 e2e('npm start with an unknown option leaves no password file behind', ['unshare'], async () => {
   const [output, traces] = await onNewHost('npm start --no-such-option; echo ==; traces');
   assert.match(`${output}`, /unknown option/);
