@@ -64,6 +64,8 @@ interface TrafficClass {
   readonly alsoAllows?: string;
   /** Whether the administrator may be blocking this traffic on purpose. */
   readonly mayBeBlockedOnPurpose?: boolean;
+  /** Whether the traffic arrives at the port on which the router accepts other hosts. */
+  readonly isToMeshPort?: boolean;
 }
 
 export interface FirewallProbe {
@@ -134,6 +136,7 @@ export function buildJoinProbes(toPort: number, underlayCidr: string | null): Fi
         match: { direction: 'in', service: { protocol, ports: [toPort] } },
         alsoAllows: 'every source address, because those of new hosts are unknown',
         mayBeBlockedOnPurpose: protocol === 'udp',
+        isToMeshPort: true,
       },
     );
   });
@@ -267,8 +270,11 @@ function blockedLanes(
 
 const serviceOf = ({ protocol, toPort }: ProbePacket) => ({ protocol, ports: [toPort] });
 
-/** Builds a firewall probe for traffic to this host, by default from another host. */
-const inboundProbe = (packet: ProbePacket, changes: Partial<TrafficClass> = {}): FirewallProbe => {
+/** Builds a firewall probe for traffic to this host, by default from a peer to the mesh port. */
+const inboundProbe = (
+  packet: ProbePacket,
+  changes: Partial<TrafficClass> = { isToMeshPort: true },
+): FirewallProbe => {
   const { protocol, from, toPort } = packet;
   const traffic: TrafficClass = {
     problemSubject: `to ${from}`,
@@ -533,7 +539,7 @@ interface DropExplanation {
 }
 
 function explainDrop(
-  { match, alsoAllows }: TrafficClass,
+  { match, alsoAllows, isToMeshPort }: TrafficClass,
   refusal: FirewallDrop,
   host: Firewall,
 ): DropExplanation {
@@ -552,6 +558,19 @@ function explainDrop(
   const by = `${rule ?? 'the chain policy'} (${chain})`;
   const firewall = detectFirewall(chain, match, host);
   const allow = (matched: RuleMatch) => ALLOW_COMMANDS[firewall](matched, refusal);
+  // Unless a rule singles out the peer or the port, the port has never been opened. A rule for one
+  // source would stop working when that host's address changes, as a home's does.
+  if (isToMeshPort && !/saddr|dport/.test(rule ?? '')) {
+    const ports = match.service?.ports ?? [];
+    const commands = (['tcp', 'udp'] as const).map((protocol) =>
+      allow({ direction: 'in', service: { protocol, ports } }),
+    );
+    return {
+      by,
+      fix: commands.join(' && '),
+      alsoAllows: 'TCP and UDP from every address, because those of other hosts can change',
+    };
+  }
   if (firewall === 'firewalld' && involvesBridge(match))
     return { by, fix: allow(match), alsoAllows: 'all other traffic from the overlay' };
   // Before routing, the output interface is unknown, so a rule that names it would never match.

@@ -129,8 +129,8 @@ test('weave doctor names the risk of loosening the reverse-path filter', () => {
 test('weave doctor suggests a fix in the syntax of whichever firewall is blocking the traffic', () => {
   const input = policyOf('ip filter INPUT');
   const output = policyOf('ip filter OUTPUT');
-  assert.equal(fixFor(3, input), 'iptables -I INPUT -s 192.0.2.3 -p udp --dport 6783 -j ACCEPT');
-  assert.equal(fixFor(3, input, true), 'ufw allow in from 192.0.2.3 to any port 6783 proto udp');
+  const ofPeer = { ...input, rule: 'ip saddr 192.0.2.0/24 drop' };
+  assert.equal(fixFor(3, ofPeer), 'iptables -I INPUT -s 192.0.2.3 -p udp --dport 6783 -j ACCEPT');
   assert.equal(fixFor(2, output, true), 'ufw allow out to 192.0.2.3 port 7000 proto udp');
   const denied = {
     isReply: false,
@@ -140,7 +140,7 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   };
   assert.match(fixFor(3, denied, true), /^ufw prepend allow in from /);
   assert.equal(
-    fixFor(1, policyOf('inet firewalld filter_INPUT')),
+    fixFor(1, { ...ofPeer, chain: 'inet firewalld filter_INPUT' }),
     'firewall-cmd --permanent "--add-rich-rule=rule family=ipv4 source address=192.0.2.3 port port=6783 protocol=tcp accept" && firewall-cmd --reload',
   );
   assert.equal(
@@ -161,6 +161,26 @@ test('weave doctor suggests a fix in the syntax of whichever firewall is blockin
   // Weave Net's own rules, such as network policies, reject packets on purpose, so no fix is
   // suggested.
   assert.equal(fixFor(4, policyOf('ip weave peers')), '');
+});
+
+test('the fix for a closed mesh port opens TCP and UDP to every address', () => {
+  const input = policyOf('ip filter INPUT');
+  const both = (command: string): string => `${command} && ${command.replace('tcp', 'udp')}`;
+  const ufw = both('ufw allow in to any port 6783 proto tcp');
+  for (const index of [1, 3]) assert.equal(fixFor(index, input, true), ufw);
+  assert.match(findingFor(1, input, true)?.message ?? '', /also allows TCP and UDP from every/);
+  assert.equal(fixFor(1, input), both('iptables -I INPUT -p tcp --dport 6783 -j ACCEPT'));
+  assert.equal(
+    fixFor(1, { ...policyOf('inet firewalld filter_INPUT'), rule: 'reject' }),
+    both('firewall-cmd --permanent --add-port=6783/tcp && firewall-cmd --reload'),
+  );
+  // A host that has peers probes only TCP on behalf of new hosts.
+  const [join] = diagnoseFirewallDrops(
+    buildFirewallProbes({ ...FACTS, underlayCidr: '192.0.2.1/24' }),
+    [{ source: null, refusal: input }],
+    { hasUfw: () => true, hasStrictRpFilter: () => false, disabledForwardingSysctl: () => null },
+  );
+  assert.equal(join?.fix?.text, ufw);
 });
 
 test('a command that may be pasted blindly allows no more than the probe found blocked', () => {
