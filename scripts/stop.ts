@@ -4,7 +4,7 @@
  */
 
 import { spawnSync } from 'node:child_process';
-import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
+import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
@@ -26,6 +26,7 @@ import {
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.js';
 import { errorCode } from '../lib/core/errors.js';
+import { readOrNull, readTextOrNull } from '../lib/core/io/tolerant-read.js';
 import { sh } from '../lib/core/shell.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
@@ -131,7 +132,28 @@ async function confirmPurge(): Promise<void> {
     throw new CliCommandError('Nothing was changed.');
 }
 
-async function purge(isRunning: boolean): Promise<number> {
+/**
+ * Explains how to recreate the containers of the projects that `weave compose` has moved, whose
+ * override files make Compose fail without the plugin.
+ */
+function explainComposeOverrides(): void {
+  const format = '--format={{.Label "com.docker.compose.project.config_files"}}';
+  const { stdout } = spawnSync('docker', ['ps', '-a', format], {
+    encoding: 'utf8',
+    timeout: 10_000,
+  });
+  for (const file of new Set(stdout?.split(/[,\n]/))) {
+    // An image can set the label. FIFOs, devices and files in /proc, which can block, have no size.
+    const size = readOrNull(() => statSync(file).size);
+    if (!size || size > 1e6 || !readTextOrNull(file)?.startsWith("# Written by 'weave compose'."))
+      continue;
+    console.log(
+      `A Compose project still needs Weave Net. To change that, run '${sh`rm ${file}`}', and delete any COMPOSE_FILE line in its .env that names that file. Then run 'docker compose up -d --force-recreate' in its directory, with your other -f and -p options. All of its services then run on this host, without the data that is on other hosts.`,
+    );
+  }
+}
+
+async function purge(isRunning: boolean): Promise<void> {
   // A running router must first leave the network, but a failing one must not restart meanwhile.
   if (!isRunning) disableService();
   const isOwnInstallation = readServiceUnit() !== null && existsSync(LINK_FILES_PATH);
@@ -143,7 +165,7 @@ async function purge(isRunning: boolean): Promise<number> {
     console.log(
       'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );
-    return EXIT_CODES.ok;
+    return;
   }
   if (isRunning) await confirmPurge();
   // Do not report where the default file's password went, because it is deleted below.
@@ -157,7 +179,6 @@ async function purge(isRunning: boolean): Promise<number> {
   if (isOwnInstallation) linkFiles('remove');
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
-  return EXIT_CODES.ok;
 }
 
 async function main(): Promise<number> {
@@ -175,7 +196,11 @@ async function main(): Promise<number> {
     throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
   if (hasService) await warnIfDockerIsStopped();
-  if (isPurge) return await purge(isRunning);
+  if (isPurge) {
+    await purge(isRunning);
+    explainComposeOverrides();
+    return EXIT_CODES.ok;
+  }
   if (hasService) await retireService(isRunning);
   if (await context.router.isRunning()) await dispatchCommand([stop], ['stop'], () => context);
   console.log(

@@ -60,7 +60,8 @@ export async function installCompose(
   images: readonly StandInImage[],
 ): Promise<void> {
   const imports = packStandInImages(host.pathOf('/tmp'), images);
-  await host.ok(`set -e; cd /tmp; ${imports.join('; ')}; rm *.tar
+  await host.ok(`set -e; cd /tmp; ${imports.join('\n')}
+    rm -f *.tar
     mkdir -p /root/.docker/cli-plugins
     ln -sf ${compose} /root/.docker/cli-plugins/`);
 }
