@@ -163,8 +163,8 @@ copyFileSync(
   join(dist, 'features/dashboard/browser/index.html'),
 );
 
-// esbuild keeps its heap until it exits. A host with 512 MB has no room for that next to the running
-// router and the second one that fills the code cache.
+// esbuild keeps its heap until it exits. A host with 512 MB has no room for that next to the
+// running router and the second one that fills the code cache.
 await stop();
 writeCodeCaches(process.execPath, dist);
 
