@@ -81,15 +81,15 @@ function listLocalDependencies(service: ComposeService): [setting: string, other
   );
 }
 
-/** Returns the named volumes and bind mounts whose data is on the host. */
+/** Returns the volumes and bind mounts whose data is on the host. */
 export function listMounts({ services, volumes }: Project) {
   const isRemote = (key: string): boolean => {
     const { driver = 'local', driver_opts } = volumes[key] ?? {};
     return driver !== 'local' || /^(nfs|cifs|ceph)/.test(driver_opts?.['type'] ?? '');
   };
   return Object.entries(services).flatMap(([service, { volumes: mounts = [] }]) =>
-    mounts.flatMap(({ type, source, read_only }) => {
-      if (!source || !(type === 'bind' || (type === 'volume' && !isRemote(source)))) return [];
+    mounts.flatMap(({ type, target, source = `${service}:${target}`, read_only }) => {
+      if (!(type === 'bind' || (type === 'volume' && !isRemote(source)))) return [];
       const path = source.replace(/(?<=.)\/+$/, '');
       // A volume is not copied with the project, so it counts even if no service writes to it.
       return HOST_PATH.test(path)

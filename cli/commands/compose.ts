@@ -80,7 +80,11 @@ export const compose = defineChangeCommand({
     const { networks, lines, splitNetworks } = chooseNetworks(project, named, placement);
     if (placement !== null) {
       const impossible = findSplitContainers(placement, project);
-      const harmful = [...findSplitStorage(placement, project), ...splitNetworks];
+      const known = (report.members?.hosts ?? report.peers).map(({ nickname }) => nickname);
+      const unknown = [...placement.keys()].flatMap((each) =>
+        known.includes(each) ? [] : `${each} is not a host of this network.`,
+      );
+      const harmful = [...unknown, ...findSplitStorage(placement, project), ...splitNetworks];
       if (impossible.length > 0 || (harmful.length > 0 && !force))
         throw new CliCommandError(
           `this placement would break the project.\n${joinLines([...impossible, ...harmful])}Nothing was written. Change the placement${impossible.length > 0 ? '' : ', or add --force if you accept that'}.`,
@@ -101,7 +105,7 @@ export const compose = defineChangeCommand({
     lines.push(
       split === null
         ? "Every service runs here. To spread them, run 'weave compose HOST=SERVICE,SERVICE HOST=…' instead."
-        : `Then plain 'docker compose' commands manage only this host's services. Run 'weave compose ${split.placement}' on the other hosts too.`,
+        : sh`Then '${['docker', 'compose', ...options]}' manages only this host's services. Run the same 'weave compose' on the other hosts.`,
     );
     return { changed, text: joinLines(lines), fields: { networks, next } };
   },
@@ -154,10 +158,10 @@ function describeData(project: ComposeProject, placement: Placement, host: strin
     const container = project.containers.find(({ service }) => service === name);
     if (!hosts.includes(host))
       return container
-        ? `Service ${name} stops here, and its data stays here, with the container ${container.name}. If it needs that data, copy it to ${hosts.join(', ')} before you start it there.`
+        ? `Service ${name} stops here, and its data stays here${container.volumes.length > 0 ? `, in ${container.volumes.join(', ')}` : ''}. If it needs that data, copy it to ${hosts.join(', ')} before you start it there.`
         : [];
     return !container && mounts.some(({ service, hasData }) => service === name && hasData)
-      ? `Service ${name} is new here. If it has run on another host, copy its data before you start it.`
+      ? `Service ${name} is new here. If it runs on another host, first apply this placement there, and copy its data.`
       : [];
   });
 }

@@ -55,10 +55,10 @@ const formatEntry = (key = '') => `  "${key}": { driver: weavemesh, ipam: { driv
 export const ELSEWHERE_PROFILE = 'on-another-host';
 /**
  * The settings of a service that runs elsewhere. The profile hides it from `up`, `pull` and `logs`,
- * and spares its old container. The scale applies if the user names the service or the profile.
+ * and spares its old container. The scale applies if the user names the service or every profile.
  * Compose requires `scale` and `replicas` to agree.
  */
-const ELSEWHERE = { profiles: [ELSEWHERE_PROFILE], scale: 0, deploy: { replicas: 0 } };
+const ELSEWHERE = `profiles: !override [${ELSEWHERE_PROFILE}], scale: 0, deploy: { replicas: 0 }`;
 
 /**
  * Returns a file that exists only on this host. The override includes it, so Compose refuses a copy
@@ -115,8 +115,8 @@ export const isGenerated = (file: string): boolean =>
   (!existsSync(file) || read(file) === withChecksum(read(file).replace(/# Checksum: \w+\n$/, '')));
 
 /** Returns what an override file records. The networks and the placement are not validated. */
-export function readOverride(file: string | undefined) {
-  const text = file === undefined ? '' : read(file);
+export function readOverride(file: string) {
+  const text = isGenerated(file) ? read(file) : '';
   const [, project, placement] = /^# Placement of ([\w-]+): (.*)/m.exec(text) ?? [];
   return {
     networks: text.match(/(?<=^ {2}")[\w.-]+(?=": \{ driver)/gm) ?? ([] as string[]),
@@ -133,11 +133,11 @@ function formatSplit(project: ComposeProject, { placement, host, services }: Spl
     const remote = Object.keys(depends_on)
       .filter((other) => !services.includes(other))
       .map((other) => [other, { condition: 'service_started', required: false }]);
-    const settings = {
-      ...(!services.includes(name) && ELSEWHERE),
-      ...(remote.length > 0 && { depends_on: Object.fromEntries(remote) }),
-    };
-    return Object.keys(settings).length > 0 ? `  "${name}": ${JSON.stringify(settings)}` : [];
+    const settings = [
+      ...(services.includes(name) ? [] : [ELSEWHERE]),
+      ...(remote.length > 0 ? [`depends_on: ${JSON.stringify(Object.fromEntries(remote))}`] : []),
+    ];
+    return settings.length > 0 ? `  "${name}": { ${settings.join(', ')} }` : [];
   });
   return [
     `# Placement of ${project.name}: ${placement}`,
@@ -146,18 +146,26 @@ function formatSplit(project: ComposeProject, { placement, host, services }: Spl
   ];
 }
 
+/** Returns the override file of a project, and whether Compose finds it automatically. */
+export function chooseOverride({ name, invocation }: Pick<ComposeProject, 'name' | 'invocation'>) {
+  const { options, files, isExplicit, isListed } = invocation;
+  const [base = '', override = base.replace(/\.ya?ml$/, '.override$&')] = files;
+  // Compose finds only one override file automatically.
+  if (!isListed && isGenerated(override)) return { file: override, isAutomatic: true };
+  // A path from the project's own COMPOSE_FILE could lead anywhere.
+  const sibling = isExplicit ? base : basename(base);
+  // One file can serve several projects, each with its own placement.
+  const infix = isExplicit && options.includes('-p') ? `.${name}.weave` : '.weave';
+  return { file: sibling.replace(/(\.ya?ml)?$/, `${infix}$&`), isAutomatic: false };
+}
+
 /**
  * Writes the override file, and makes later Compose commands read it where possible. Returns
  * the options that they need, and a note for the user.
  */
 export function writeOverride(project: ComposeProject, keys: string[], split: Split | null) {
-  const { options, files, envFile, isExplicit, isListed } = project.invocation;
-  const [base = '', override = base.replace(/\.ya?ml$/, '.override$&')] = files;
-  // Compose finds only one override file automatically.
-  const isAutomatic = !isListed && isGenerated(override);
-  // A path from the project's own COMPOSE_FILE could lead anywhere.
-  const sibling = isExplicit ? base : basename(base);
-  const file = isAutomatic ? override : sibling.replace(/(\.ya?ml)?$/, '.weave$&');
+  const { options, files, envFile, isExplicit } = project.invocation;
+  const { file, isAutomatic } = chooseOverride(project);
   if (!isGenerated(file)) throw fail(sh`${file} is a link or has your own changes; rename it`);
   const body = joinLines([
     ...formatSection(

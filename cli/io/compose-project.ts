@@ -13,6 +13,7 @@ import { parseEnv } from 'node:util';
 import { sh } from '../../lib/core/shell.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import {
+  chooseOverride,
   ELSEWHERE_PROFILE,
   fail,
   isGenerated,
@@ -40,7 +41,12 @@ export interface ComposeService {
   readonly pid?: string;
   readonly links?: readonly string[];
   readonly volumes_from?: readonly string[];
-  readonly volumes?: readonly { type: string; source?: string; read_only?: boolean }[];
+  readonly volumes?: readonly {
+    type: string;
+    source?: string;
+    target?: string;
+    read_only?: boolean;
+  }[];
   readonly labels?: Record<string, string>;
   readonly privileged?: boolean;
   readonly cap_add?: readonly string[];
@@ -131,10 +137,12 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
   if (invalid !== undefined)
     throw fail(sh`cannot use the name ${invalid}; use letters, digits and _.-, and no leading -`);
 
-  const recorded = readOverride(override);
+  const invocation = { options, files, envFile, isExplicit: !!explicit, isListed: !!listed };
+  const { file } = chooseOverride({ name, invocation });
+  const recorded = readOverride(file);
   if ((recorded.project ?? name) !== name)
     throw fail(
-      sh`${override ?? ''} places the project ${recorded.project ?? ''}, not ${name}; use the same project name on every host, and one directory for each project`,
+      sh`${file} places the project ${recorded.project ?? ''}, not ${name}; use the same project name on every host, and one directory for each project`,
     );
 
   const all = listContainers();
@@ -176,7 +184,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     owners: mapNetworks('.Label "com.docker.compose.project"'),
     /** The existing networks that have IPv6, even if the Compose file does not say so. */
     ipv6Networks: docker('network', 'ls', '--format={{if eq .IPv6 "true"}}{{.Name}}{{end}}'),
-    invocation: { options, files, envFile, isExplicit: !!explicit, isListed: !!listed },
+    invocation,
   };
 }
 
@@ -191,17 +199,17 @@ function listContainers() {
     .map((label) => `,{{json (.Label "com.docker.compose.${label}")}}`)
     .join('');
   // An image can set these labels, and an unescaped newline in one would forge a container.
-  const format = `[{{json .Names}},{{json .State}},{{json .Networks}}${labels}]`;
-  return docker('ps', '-a', `--format=${format}`).map((line) => {
-    const [name = '', state, networks = '', project, service = '', oneOff, ...files] = JSON.parse(
-      line,
-    ) as string[];
+  const format = `[{{json .Names}},{{json .State}},{{json .Networks}},{{json .Mounts}}${labels}]`;
+  return docker('ps', '-a', '--no-trunc', `--format=${format}`).map((line) => {
+    const [name = '', state, networks = '', mounts = '', project, service = '', oneOff, ...files] =
+      JSON.parse(line) as string[];
     return {
       name,
       project,
       service: oneOff === 'False' ? service : '',
       isRunning: state !== 'exited' && state !== 'created',
       networks: networks.split(','),
+      volumes: mounts.split(',').filter((each) => NAME.test(each)),
       files: files.join().split(',').filter(existsSync),
     };
   });

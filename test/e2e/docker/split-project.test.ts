@@ -30,6 +30,7 @@ services:
     command: [redis-server, --appendonly, 'yes']
     restart: always
     volumes: [/data]
+    profiles: [sql]
     networks: [default, private]
     healthcheck: { test: [CMD, sh, -c, ':'], interval: 1s }
   backup: { ${IDLE}, networks: [private], links: [db] }
@@ -61,8 +62,14 @@ for (const version of ['2.26.0', '5']) {
         await installCompose(host, compose, ['redis:alpine']);
       }
       await connectHosts(hosts);
-      const home = createProject(host1, 'blog', { 'compose.yaml': BLOG });
-      const server = createProject(host2, 'blog', { 'compose.yaml': BLOG });
+      const home = createProject(host1, 'blog', {
+        'compose.yaml': BLOG,
+        '.env': 'COMPOSE_PROFILES=sql',
+      });
+      const server = createProject(host2, 'blog', {
+        'compose.yaml': BLOG,
+        '.env': 'COMPOSE_PROFILES=sql',
+      });
       /** Adds a post through the first `app` container of a host, and returns the number of posts. */
       const post = (shell: ProjectShell): Promise<number> =>
         waitFor('the database to answer', 20_000, async () => {
@@ -114,7 +121,7 @@ for (const version of ['2.26.0', '5']) {
 
       await t.test('a database that leaves and returns finds its anonymous volume', async () => {
         const output = await move(home, 'host1= host2=db,backup,app,tool');
-        assert.match(output, /db stops here, and its data stays here/);
+        assert.match(output, /db stops here, and its data stays here, in [\da-f]{64}/);
         await home('docker compose up -d --remove-orphans || true; docker volume prune -f');
         assert.deepEqual(await listRunning(home, 'blog'), []);
         assert.match(
@@ -130,8 +137,21 @@ for (const version of ['2.26.0', '5']) {
         const refusal = await files('! weave compose host1=app host2=web 2>&1; ls');
         assert.match(refusal, /app, web belong on one host, because they share html/);
         assert.doesNotMatch(refusal, /override/);
+        assert.match(
+          await files('! weave compose host1= hots2=app,web 2>&1'),
+          /hots2 is not a host/,
+        );
         await move(files, '--force host1=app host2=web');
         assert.deepEqual(await listRunning(files, 'files'), ['app-1']);
+      });
+
+      await t.test('two projects that share a file keep their own placements', async () => {
+        const sites = createProject(host1, 'sites', { 'site.yaml': FILES });
+        await sites(`weave compose -f site.yaml -p wiki host1= host2=app,web
+          weave compose -f site.yaml -p shop host1=app,web; weave compose -f site.yaml -p wiki`);
+        const list = (name: string) =>
+          sites(`docker compose -f site.yaml -f site.${name}.weave.yaml config --services | sort`);
+        assert.deepEqual([(await list('wiki')).trim(), await list('shop')], ['', 'app\nweb\n']);
       });
       await removeContainers(hosts);
     },

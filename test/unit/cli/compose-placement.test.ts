@@ -55,6 +55,8 @@ test("services may be apart if they share only configuration, a host's own files
 
 test('a service with data runs on several hosts only if it is labelled as replicated', () => {
   assert.match(check('home=a,b cloud=a', mount('data'), {}), /^a belongs on one host/);
+  const anonymous = { volumes: [{ type: 'volume', target: '/data' }] };
+  assert.match(check('home=a,b cloud=a', anonymous, anonymous), /^a belongs on one host/);
   const labels = { 'works.weave.replicated': '' };
   assert.equal(check('home=a,b cloud=a', { ...mount('data'), labels }, {}), '');
 });
