@@ -1,4 +1,5 @@
 /** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
+
 import { type Command, type CommandGroup, commandName } from './command-interface.js';
 import { allow } from './commands/allow.js';
 import { attach, detach } from './commands/attach.js';
@@ -10,6 +11,7 @@ import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.js';
 import { doctor } from './commands/doctor.js';
 import { events } from './commands/events.js';
 import { expose, hide } from './commands/expose.js';
+import { grant } from './commands/grant.js';
 import { ipam, prime, rmpeer } from './commands/ipam.js';
 import { join, joinToken } from './commands/join.js';
 import { launch } from './commands/launch.js';
@@ -33,7 +35,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
   ['Docker', [compose, dockerBridgeIp, bridgeType]],
-  ['Rules and routes', [allow, route]],
+  ['Rules and routes', [allow, grant, route]],
   ['Network policies', [npc]],
 ];
 

@@ -14,7 +14,9 @@ export interface HostNameOwners {
   ownerOf(label: string): PeerName | null;
 }
 
-export type GuardedEntry = Pick<DnsNameEntry, 'hostname' | 'origin' | 'containerId'>;
+export type GuardedEntry = Pick<DnsNameEntry, 'hostname' | 'origin' | 'containerId'> & {
+  readonly data?: string;
+};
 
 const HOST_IDS: readonly string[] = [HOST_DNS_PSEUDO_CONTAINER_ID, 'weave:expose'];
 
@@ -23,6 +25,8 @@ export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
 export class HostNameGuard {
+  /** Returns whether a record's host may not use its name. It is set by features/grants. */
+  lacksGrant: (entry: GuardedEntry) => boolean = () => false;
   readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;
 
@@ -43,7 +47,7 @@ export class HostNameGuard {
     if (owner !== null) {
       return origin === owner && (isHostAddressEntry(entry) || containerId === EXTERNAL_ADDRESS_ID);
     }
-    if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return true;
+    if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return !this.lacksGrant(entry);
     // A name in another domain never resolves, and is needed to report the misconfiguration.
     const label = this.#labelOf(hostname);
     return label === null || label === this.#owners().nameOf(origin);

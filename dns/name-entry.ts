@@ -115,3 +115,5 @@ export const compareNameEntriesInWireOrder: NameEntryComparator = (a, b) =>
 /** Compares entries for display, sorting names case-insensitively. */
 export const compareNameEntriesForDisplay: NameEntryComparator = (a, b) =>
   compareTexts(a.hostname.toLowerCase(), b.hostname.toLowerCase()) || orderWithin(a, b);
+
+export const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';

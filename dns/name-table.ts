@@ -12,6 +12,7 @@ import {
   compareNameEntriesInWireOrder,
   computeNameEntryKey,
   type DnsNameEntry,
+  isAddressRecord,
   isLiveNameEntry,
   isNewerNameEntry,
 } from './name-entry.js';
@@ -59,11 +60,7 @@ export interface NameMergeResult {
 }
 
 export class DnsNameTable {
-  /**
-   * Called synchronously for every changed entry, possibly in the middle of a larger update.
-   * @param added The entry if it is now live, or null if it was deleted.
-   */
-  onChange: (added: DnsNameEntry | null) => void = () => {};
+  readonly #listeners: ((added: DnsNameEntry | null) => void)[] = [];
   /**
    * All DNS entries, keyed first by the peer that registered them and then by
    * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
@@ -115,6 +112,14 @@ export class DnsNameTable {
     return this.#revision;
   }
 
+  /**
+   * Calls `listener` synchronously for every changed entry, possibly in the middle of a larger
+   * update. Its argument is the entry if that is now live, and otherwise null.
+   */
+  subscribe(listener: (added: DnsNameEntry | null) => void): void {
+    this.#listeners.push(listener);
+  }
+
   get size(): number {
     return this.#size;
   }
@@ -163,10 +168,14 @@ export class DnsNameTable {
     return this.#filterVisible(this.all());
   }
 
-  /** Invalidates all cached lookups. Call this when the certified host names may have changed. */
+  /** Invalidates all cached lookups. Call this when `guard` may hide other entries than before. */
   handleHostNamesChanged(): void {
     this.#revision++;
-    this.onChange(null);
+    this.#notify(null);
+  }
+
+  #notify(added: DnsNameEntry | null): void {
+    for (const listener of this.#listeners) listener(added);
   }
 
   #filterVisible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
@@ -312,7 +321,7 @@ export class DnsNameTable {
     if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
     else addToCount(this.#tombstoneCountByPeer, entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.onChange(isLiveNameEntry(entry) ? entry : null);
+    this.#notify(isLiveNameEntry(entry) ? entry : null);
   }
 
   #drop(identity: string, entry: DnsNameEntry): void {
@@ -320,7 +329,7 @@ export class DnsNameTable {
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.onChange(null);
+    this.#notify(null);
     if (entries?.size !== 0) return;
     this.#byOrigin.delete(entry.origin);
     this.#revisions.delete(entry.origin);
@@ -335,7 +344,8 @@ export class DnsNameTable {
     }
     const name = canonicalizeDomainName(entry.hostname);
     if (removeFrom(this.#byName, name, identity)) this.#countSubdomain(name, -1);
-    if (isAddress(entry)) removeFrom(this.#byReverseName, toReverseLookupName(entry), identity);
+    if (isAddressRecord(entry))
+      removeFrom(this.#byReverseName, toReverseLookupName(entry), identity);
     if (entry.origin === this.localPeer) {
       removeFrom(this.#byContainer, entry.containerId, identity);
     }
@@ -344,7 +354,8 @@ export class DnsNameTable {
   #addToIndexes(identity: string, entry: DnsNameEntry): void {
     const name = canonicalizeDomainName(entry.hostname);
     if (addTo(this.#byName, name, identity, entry)) this.#countSubdomain(name, 1);
-    if (isAddress(entry)) addTo(this.#byReverseName, toReverseLookupName(entry), identity, entry);
+    if (isAddressRecord(entry))
+      addTo(this.#byReverseName, toReverseLookupName(entry), identity, entry);
     if (entry.origin === this.localPeer) {
       addTo(this.#byContainer, entry.containerId, identity, entry);
     }
@@ -359,8 +370,6 @@ export class DnsNameTable {
 
 const isSameVersion = (a: DnsNameEntry, b: DnsNameEntry): boolean =>
   a.version === b.version && a.tombstone === b.tombstone;
-
-const isAddress = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
 /** The sorted entries of each index key. They are discarded when the key's entries change. */
 const sortedEntries = new WeakMap<EntriesByKey, readonly DnsNameEntry[]>();

@@ -10,6 +10,7 @@ import { Dashboard, RttExchange } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
+import { startGrants } from '../features/grants/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
 import {
   createNetworkPolicies,
@@ -109,7 +110,14 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const multicast = startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
   const docker = await startDocker(context, context.linger);
-  const rules = startRules({ ...context, lans: gateway.lans, docker }, enforcement);
+  const grants = startGrants({
+    ...context,
+    sleeve: dataPlane.sleeve,
+    enforcement,
+    listLans: () => gateway.lans.directory.approvals?.listLans() ?? [],
+    dockerNetworks: docker?.directory ?? null,
+  });
+  const rules = startRules({ ...context, lans: gateway.lans, docker, grants }, enforcement);
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {
     rules,

@@ -150,6 +150,7 @@ export const allow = defineChangeCommand({
       ...indented(rules),
       ...(outside && rules.length > 0 ? [NO_EGRESS_RULES] : []),
       ...formatUnmatchedEnds(isNew ? unmatched.filter((end) => end !== outside) : []),
+      ...listed(GRANTED, reply.granted),
       ...listed('Existing connections that are now denied', deniedConnections),
       ...enforcementGaps(report),
     ];
@@ -177,6 +178,7 @@ const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] =
   ...listed('Targets that lose their last rule', opened),
 ];
 
+const GRANTED = "Granted to the workers that run them now ('weave grant --remove' undoes that)";
 const MATCH_NOTHING = 'Rules that currently match nothing:';
 const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['cause'], string>> = {
   unseen: MATCH_NOTHING,
@@ -252,6 +254,7 @@ async function applyRuleFile(
     ...difference,
     `The rules ${changed ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
     ...formatUnmatched(reply.unmatched),
+    ...listed(GRANTED, reply.granted),
     ...listed('Existing connections that are now denied', reply.deniedConnections),
     ...enforcementGaps(report),
   ];

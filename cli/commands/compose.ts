@@ -2,6 +2,7 @@
  * `weave compose` writes an override file that puts a Compose project's networks on Weave Net and
  * says which services run here, and prints the command that applies it. It changes no container or network itself.
  */
+
 import { sh } from '../../lib/core/shell.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { flag, list, repeatedValue, value } from '../argument-types.js';
@@ -12,6 +13,7 @@ import {
   EXIT_CODES,
   joinLines,
 } from '../command-interface.js';
+import { arrangeGrants } from '../compose-grants.js';
 import {
   findSplitContainers,
   findSplitStorage,
@@ -99,7 +101,8 @@ export const compose = defineChangeCommand({
     const next = planMove(project, networks, split, ['docker', 'compose', ...options])
       .map((command) => sh`${command}`)
       .join(' && ');
-    lines.push(note);
+    const everywhere = placement ?? new Map([[host, Object.keys(project.services)]]);
+    lines.push(note, ...(await arrangeGrants(project, networks, everywhere, report, context)));
     if (next !== '')
       lines.push('Next, run this, which recreates the services that it names:', `  ${next}`);
     lines.push(

@@ -326,13 +326,15 @@ async function explainPolicies(
   const hasRules = report.rules !== undefined;
   const isBetweenHosts = source.address === null && destination.address === null;
   try {
-    if (hasRules && (isBetweenHosts || report.podNetwork == null)) {
+    if (isBetweenHosts || report.podNetwork == null) {
       const byRules = await router.call(AllowRuleEndpoints.explain, {
         from,
         to,
         port,
       });
-      return byRules ?? notChecked('DNS is disabled on this host, and access rules need it');
+      // A missing grant is explained even without rules.
+      if (byRules !== null) return byRules;
+      if (hasRules) return notChecked('DNS is disabled on this host, and access rules need it');
     }
     if (isBetweenHosts)
       return { allowed: true, lines: ['none, because there are no access rules'] };

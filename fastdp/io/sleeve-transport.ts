@@ -5,7 +5,7 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { WeaveError } from '../../lib/core/errors.js';
-import type { Endpoint } from '../../lib/core/ip.js';
+import type { Endpoint, Ip } from '../../lib/core/ip.js';
 import type { Logger } from '../../lib/core/log.js';
 import type { Mac } from '../../lib/core/mac.js';
 import type {
@@ -22,6 +22,7 @@ import type {
   TransportConnectionParams,
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
+import type { AddressGuardTable } from '../address-guard.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
@@ -60,6 +61,8 @@ export class SleeveTransport implements OverlayTransport {
   onEvent: (event: TransportEvent) => void = () => {};
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
+  /** Called at most once per second and peer for a frame whose source address that peer may not use. */
+  onAddressRefused: (peer: PeerName, address: Ip) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onSnoopingEvent: (message: MulticastSnoopingEvent) => void = () => {};
   /** Called when a lane sees a source MAC address that the primary thread should learn. */
@@ -237,6 +240,8 @@ export class SleeveTransport implements OverlayTransport {
   setWorkloadMtu(mtu: number): void {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'workload-mtu', mtu });
   }
+
+  setAddressGuard(_table: AddressGuardTable | null): void {}
 
   setPairMtu(peer: PeerName, mtu: number): void {
     this.#send({ type: 'pair-mtu', peer, mtu });

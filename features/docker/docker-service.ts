@@ -26,6 +26,7 @@ import { EndpointMonitor } from './endpoint-monitor.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
 import { IpamDriver } from './ipam-driver.js';
 import { LegacyContainers } from './legacy/containers.js';
+import type { NetworkDirectory } from './network-directory.js';
 import { NetworkDriver } from './network-driver.js';
 import { NetworkCoordinator } from './networks/network-coordinator.js';
 import { PortBinder } from './networks/port-binder.js';
@@ -39,6 +40,7 @@ const RETRY_INTERVAL_MS = 15_000;
 
 export class DockerService implements WorkloadListener {
   readonly resolvers: ResolverManager;
+  readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
   /** The background work, which stops before the plugin does. */
   readonly #checks: Scope;
@@ -60,7 +62,8 @@ export class DockerService implements WorkloadListener {
     this.#context = context;
     this.#binder = new PortBinder(context);
     this.#coordinator = new NetworkCoordinator(context);
-    this.resolvers = new ResolverManager(context, this.#coordinator.directory, linger);
+    this.directory = this.#coordinator.directory;
+    this.resolvers = new ResolverManager(context, this.directory, linger);
     context.scope.add('Docker plugin', () =>
       Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close())),
     );
@@ -187,7 +190,7 @@ export class DockerService implements WorkloadListener {
       plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
       docker: {
         containers: [...names].sort(),
-        networks: this.#coordinator.directory.report(),
+        networks: this.directory.report(),
         routedAddresses: this.#coordinator.routedAddresses,
       },
       counters,

@@ -5,6 +5,7 @@
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.js';
 import { equalBytes } from '../../lib/core/bytes.js';
+import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.js';
 import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
@@ -37,6 +38,10 @@ interface NetworkDirectoryDeps {
   readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
   /** Called when another host's entries have changed. */
   readonly onRemoteChange: () => void;
+  /** Returns whether a host may run a subject (lib/core/grant.ts). An admin may run any. */
+  readonly isGranted: (host: PeerName, subject: string) => boolean;
+  /** Returns whether a name on the open network needs a grant, whoever else has that name. */
+  readonly isProtectedName: (host: PeerName, name: string) => boolean;
 }
 
 interface Index {
@@ -47,6 +52,8 @@ interface Index {
 }
 
 export class NetworkDirectory {
+  /** Called when the entries of any host have changed. */
+  onChange = (): void => {};
   readonly #deps: NetworkDirectoryDeps;
   /** The record store limits the number of hosts. */
   readonly #entriesByHost = new Map<PeerName, readonly ListedNetworkEntry[]>();
@@ -92,7 +99,25 @@ export class NetworkDirectory {
 
   /** @param name A container's name or alias in lower case, without a final dot. */
   findByName(network: string, name: string): readonly ListedNetworkEntry[] {
-    return this.#index.byName.get(`${network} ${name}`) ?? [];
+    return (this.#index.byName.get(`${network} ${name}`) ?? []).filter(
+      (entry) => entry.origin === this.#deps.localPeer || !this.#lacksNameGrant(entry, name),
+    );
+  }
+
+  /** Lists the containers whose hosts lack the grant for their network, or for one of their names. */
+  listUngranted(): { host: PeerName; subject: string; address: Ip }[] {
+    return [...this.#entriesByHost.values()].flat().flatMap((entry) => {
+      const { origin: host, network, address, names } = entry;
+      if (address === null) return [];
+      const subjects = this.#lacksNetworkGrant(entry)
+        ? [networkSubject(network)]
+        : names.filter((name) => this.#lacksNameGrant(entry, name));
+      return subjects.map((subject) => ({ host, subject, address }));
+    });
+  }
+
+  handleGrantsChanged(): void {
+    this.#cachedIndex = null;
   }
 
   findByAddress(address: Ip): ListedNetworkEntry | null {
@@ -144,14 +169,42 @@ export class NetworkDirectory {
     if (listed.length === 0) this.#entriesByHost.delete(origin);
     else this.#entriesByHost.set(origin, listed);
     this.#cachedIndex = null;
+    this.onChange();
   }
 
   get #index(): Index {
-    // Sorting makes the result independent of the order in which the records arrived.
-    this.#cachedIndex ??= buildIndex(
-      [...this.#entriesByHost].sort(([a], [b]) => a - b).flatMap(([, entries]) => entries),
-    );
+    this.#cachedIndex ??= buildIndex(this.#listCounted());
     return this.#cachedIndex;
+  }
+
+  /** Leaves out what other hosts have published without a grant. */
+  #listCounted(): ListedNetworkEntry[] {
+    const { localPeer, isGranted } = this.#deps;
+    // Sorting makes the result independent of the order in which the records arrived.
+    const all = [...this.#entriesByHost]
+      .sort(([a], [b]) => a - b)
+      .flatMap(([, entries]) => entries)
+      .filter((entry) => entry.origin === localPeer || !this.#lacksNetworkGrant(entry));
+    // A worker could also add names to a closed network by calling it open.
+    const closed = new Set(all.flatMap(({ kind, network }) => (kind === 'open' ? [] : network)));
+    return all.filter(
+      ({ origin, network }) =>
+        origin === localPeer || !closed.has(network) || isGranted(origin, networkSubject(network)),
+    );
+  }
+
+  #lacksNetworkGrant({ origin, network, kind }: ListedNetworkEntry): boolean {
+    return kind !== 'open' && !this.#deps.isGranted(origin, networkSubject(network));
+  }
+
+  /** Every worker is on the open network, so it may not share a name with an admin's container. */
+  #lacksNameGrant({ origin, network, kind }: ListedNetworkEntry, name: string): boolean {
+    const { isGranted, isProtectedName } = this.#deps;
+    if (kind !== 'open' || isGranted(origin, name)) return false;
+    const holders = this.#index.byName.get(`${network} ${name}`) ?? [];
+    return (
+      isProtectedName(origin, name) || holders.some((each) => isGranted(each.origin, EVERY_SUBJECT))
+    );
   }
 }
 

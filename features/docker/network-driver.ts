@@ -127,7 +127,7 @@ export class NetworkDriver {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
       const own = cidr && leases.findByAddress(cidr.address);
-      if (own !== null) await this.#coordinator.assertSubnetIsOwn(NetworkID, own);
+      if (own !== null) await this.#coordinator.assertMayJoin(NetworkID, own);
       const mac = await veths.create(
         EndpointID,
         own === null ? given : this.#chooseMac(NetworkID, own, given),

@@ -117,9 +117,11 @@ export function planChange(
   const isRepeat =
     !rotates && expired.length === 0 && !keys.some(({ name }) => peersToRemove.has(name));
   const policies = rotates
-    ? [...members.policies('rule'), ...members.policies('route')].filter(
-        (policy) => policy.isActive,
-      )
+    ? [
+        ...members.policies('rule'),
+        ...members.policies('route'),
+        ...members.policies('grant'),
+      ].filter((policy) => policy.isActive)
     : [];
 
   const fates = new Map<MemberOrPolicy, EntryOutcome>();

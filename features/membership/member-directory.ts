@@ -196,6 +196,7 @@ export function buildMembersReport(context: MemberContext): MembershipReport {
       status: key.status,
       admittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
       firstSeen: new Date(key.firstSeenMs).toISOString(),
+      grants: members.grants.byWorker.get(key.name) ?? [],
       hasLeft: mesh.hasLeftPermanently(key.name),
       removeAfterSeconds: key.removeAfterSeconds,
     })),

@@ -55,6 +55,7 @@ const MEMBER_WARNING_COUNT = 9_000;
 const POLICY_VERBS = {
   rule: { active: 'added', inactive: 'removed' },
   route: { active: 'approved', inactive: 'withdrew the approval of' },
+  grant: { active: 'added', inactive: 'withdrew' },
 } as const;
 
 interface TrustState {
@@ -143,6 +144,7 @@ export class MembershipMonitor {
       ['renamed hosts', findRenames(comparison)],
       ['rule changes', findPolicyChanges('rule', comparison)],
       ['route changes', findPolicyChanges('route', comparison)],
+      ['grant changes', findPolicyChanges('grant', comparison)],
     ] as const;
     for (const [kind, changes] of kinds) {
       if (changes.length <= MAX_EVENTS_PER_KIND) {

@@ -26,6 +26,11 @@ export interface RulesContext extends FeatureContext<unknown, AllowRulesState> {
     };
   };
   readonly docker: { hasLostLease(port: string, workloadId: string): boolean } | null;
+  /** The service of features/grants, or null if grants do not apply. */
+  readonly grants: {
+    grantToHolders(names: readonly string[]): string[];
+    explain(nameOrAddress: string): { text: string; blocksTraffic: boolean } | null;
+  } | null;
   /** Returns whether a workload's names were lost or refused. */
   hasUnknownNames(id: string): boolean;
 }

@@ -5,12 +5,11 @@
 
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
 import { isContainerId } from '../../lib/core/containers.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
+import { stripDnsDomain, toDnsLabel } from '../../lib/core/domain-name.js';
 import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import { getHostIdentity, type RulesContext, type WithDns } from './context.js';
-import { stripDnsDomain } from './rule.js';
 import type { RuleEnforcement } from './rule-enforcement.js';
 import type { RuleFaultExchange } from './rule-faults.js';
 import type { RuleSource } from './rule-source.js';
@@ -54,6 +53,10 @@ export class KnownTargets {
   networks(): readonly Cidr[] {
     this.#networks ??= listKnownNetworks(this.#context);
     return this.#networks;
+  }
+
+  explainMissingGrant(name: string): string | null {
+    return this.#context.grants?.explain(name)?.text ?? null;
   }
 
   /** Returns the Compose projects in which a name exists, such as `shop` for `db` in `db.shop`. */

@@ -23,6 +23,7 @@ import {
   formatCanonicalRule,
   formatRuleFile,
   formatRuleFileLine,
+  listRuleNames,
   MAX_RULES,
   parseAndSortRules,
   parseRule,
@@ -71,12 +72,13 @@ export class RuleCommands {
     const effect = await this.#predictEffect(change.isActive ? [...others, rule] : others);
     // Decide again, because a concurrent request may have made the change during the prediction.
     const changes = source.isNeeded(change) ? [change] : [];
-    if (!isDryRun) await this.#commit(changes);
+    const granted = isDryRun ? [] : await this.#commit(changes);
     const evaluator = this.#createEvaluator();
     const known = new KnownTargets(this.#context);
     return {
       ...effect,
       ...this.#describeChanges(changes),
+      granted,
       target: rule.to,
       rules: enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
       unmatched: findUnmatchedEnds(rule, evaluator, known),
@@ -97,10 +99,11 @@ export class RuleCommands {
     const changes = source.diff(new Set(rules.map(formatCanonicalRule)));
     const targets = new Set(rules.map(({ to }) => to));
     const opened = new Set(enforcement.rules.flatMap(({ to }) => (targets.has(to) ? [] : to)));
-    if (mode === 'apply') await this.#commit(changes);
+    const granted = mode === 'apply' ? await this.#commit(changes) : [];
     return {
       ...effect,
       ...this.#describeChanges(changes),
+      granted,
       opened: [...opened],
       count: rules.length,
       unmatched: findUnmatchedRules(this.#createEvaluator(rules), new KnownTargets(this.#context)),
@@ -151,14 +154,23 @@ export class RuleCommands {
     };
   }
 
-  /** Applies changes, and publishes the resulting faults, which the CLI reads next. */
-  async #commit(changes: readonly RuleChange[]): Promise<void> {
-    const { source, enforcement, faults } = this.#context;
+  /**
+   * Applies changes, and publishes the resulting faults, which the CLI reads next. Returns the new
+   * grants. A name that is already in a rule gets none, or any worker could wait for it.
+   */
+  async #commit(changes: readonly RuleChange[]): Promise<string[]> {
+    const { source, enforcement, faults, grants } = this.#context;
+    const added = parseAndSortRules(
+      changes.flatMap(({ text, isActive }) => (isActive ? text : [])),
+    );
+    const known = new Set(enforcement.ruleNames.all);
+    const granted = grants?.grantToHolders(listRuleNames(added).filter((name) => !known.has(name)));
     if (changes.length > 0) source.set(changes);
     else enforcement.rebuild();
     await commitChanges();
     await enforcement.check();
     faults.update();
+    return granted ?? [];
   }
 
   /**

@@ -99,6 +99,16 @@ export class RuleDiagnostics {
    * @throws {RequestError} If an endpoint or the port is invalid.
    */
   explain(from: string, to: string, port: string): PolicyExplanationReply | null {
+    const { grants } = this.#context;
+    const byRules = this.#explainRules(from, to, port);
+    const missing = grants?.explain(from) ?? grants?.explain(to);
+    if (!missing) return byRules;
+    // Whether a missing grant for a name matters depends on the host that applies the rules.
+    const allowed = missing.blocksTraffic || byRules?.allowed === false ? false : null;
+    return { allowed, lines: [`${allowed === null ? 'unknown' : 'refused'}: ${missing.text}`] };
+  }
+
+  #explainRules(from: string, to: string, port: string): PolicyExplanationReply | null {
     const { config, names, enforcement, faults } = this.#context;
     if (names === null) return null;
     // Report the result as unknown if a newer version of Weave Net has published a rule that this

@@ -14,7 +14,7 @@ import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type EnforcementContext, hasDns, type RulesContext } from './context.js';
 import { DenialCounter } from './metrics.js';
-import { type AllowRule, formatAllowRule, parseAndSortRules } from './rule.js';
+import { type AllowRule, formatAllowRule, listRuleNames, parseAndSortRules } from './rule.js';
 import { AllowRuleEnforcer } from './rule-enforcer.js';
 import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { RuleNameTracker } from './rule-name-tracker.js';
@@ -28,6 +28,8 @@ export class RuleEnforcement implements WorkloadRules, Committable {
   readonly denials = new DenialCounter();
   /** The ports of the VMs whose names were lost, as of the last `check`. */
   lostVmPorts: readonly LinkState[] = [];
+  /** Called before each compilation of the tables. */
+  onCompile = (): void => {};
   readonly #context: EnforcementContext;
   #rules: readonly AllowRule[] = [];
   /** Until `connect` is called, no names are known. */
@@ -57,6 +59,11 @@ export class RuleEnforcement implements WorkloadRules, Committable {
   /** The saved rules that this version can parse, sorted. */
   get rules(): readonly AllowRule[] {
     return this.#rules;
+  }
+
+  /** The DNS names in the rules: those that are sources, and all of them. */
+  get ruleNames(): { sources: string[]; all: string[] } {
+    return { sources: listRuleNames(this.#rules, ['from']), all: listRuleNames(this.#rules) };
   }
 
   /** The running enforcer, or null if there are no rules or this host is exempt. */
@@ -103,10 +110,10 @@ export class RuleEnforcement implements WorkloadRules, Committable {
         : null,
     );
     if (names === null || authority === null) return;
-    names.table.onChange = (added) => {
+    names.table.subscribe((added) => {
       this.#noteChange();
       this.#enforcer?.handleNameChange(added);
-    };
+    });
     workloads.subscribe({
       handleContainer: ({ kind, id }) => {
         if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
@@ -214,6 +221,7 @@ export class RuleEnforcement implements WorkloadRules, Committable {
           this.#rules,
           this.names,
           this.denials,
+          () => this.onCompile(),
         );
         this.rebuild();
         if (!this.#hasTables) this.#enforcer.enforce();

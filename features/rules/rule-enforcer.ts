@@ -93,6 +93,7 @@ export class AllowRuleEnforcer {
     rules: readonly AllowRule[],
     ruleNames: RuleNameTracker,
     denials: DenialCounter,
+    onCompile: () => void,
   ) {
     const { config, host, hostDeps, env } = context;
     const { clock, log } = env;
@@ -115,7 +116,10 @@ export class AllowRuleEnforcer {
       tables: ALLOW_RULE_NFT_TABLE_REFS,
       debounceMs: DEBOUNCE_MS,
       rules: {
-        compile: () => this.#compile(),
+        compile: () => {
+          onCompile();
+          return this.#compile();
+        },
         ...NFT_TABLE_RENDERER,
         adaptToError: (error) => this.#disableLabels(error),
       },

@@ -9,10 +9,12 @@
  */
 
 import type { DnsNameEntry } from '../../dns/name-entry.js';
+import { isAddressRecord } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
 import { getOrInsert } from '../../lib/core/caches.js';
+import { stripDnsDomain } from '../../lib/core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
@@ -22,8 +24,8 @@ import {
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   isNamedEndpoint,
+  listRuleNames,
   parseEndpointCidr,
-  stripDnsDomain,
 } from './rule.js';
 
 /** The identity of a workload, VM or host, for matching against rules. */
@@ -126,7 +128,7 @@ export class RuleEvaluator {
     this.#policy = policy;
     this.rules = rules;
     this.targets = [...new Set(rules.map(({ to }) => to))];
-    this.namedSources = [...new Set(rules.map(({ from }) => from))].filter(isNamedEndpoint);
+    this.namedSources = listRuleNames(rules, ['from']);
     this.namedTargets = this.targets.filter(isNamedEndpoint);
     this.deniesAll = this.targets.includes(EVERY_TARGET);
     this.#names = names;
@@ -424,8 +426,6 @@ function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
   for (const [key, value] of pairs) getOrInsert(groups, key, () => []).push(value);
   return groups;
 }
-
-export const isAddressRecord = ({ type }: DnsNameEntry): boolean => type === 'A' || type === 'AAAA';
 
 /**
  * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not

@@ -18,6 +18,7 @@ import { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
+import { stripDnsDomain } from '../../lib/core/domain-name.js';
 import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {
@@ -30,7 +31,7 @@ import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-r
 import type { EnforcementContext } from './context.js';
 import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
 import { RULE_NAME_KEPT } from './problems.js';
-import { type AllowRule, isNamedEndpoint, parseEndpointCidr, stripDnsDomain } from './rule.js';
+import { type AllowRule, isNamedEndpoint, parseEndpointCidr } from './rule.js';
 import {
   type DnsNameLookup,
   type DnsRecordTrustPolicy,

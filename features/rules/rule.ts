@@ -2,9 +2,10 @@
  * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
  * form.
  */
+
 import type { Protocol } from '../../host/filter/filter-rule.js';
 import { isUnicastNetwork } from '../../lib/core/cidr-validation.js';
-import { parseHostName, ROOT_DOMAIN } from '../../lib/core/domain-name.js';
+import { parseHostName, ROOT_DOMAIN, stripDnsDomain } from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
 import {
   type Cidr,
@@ -109,15 +110,6 @@ function parseRuleEndpoint(text: string, domain: string): string {
   if (!isNamedEndpoint(name) && name !== stripDnsDomain(text, ROOT_DOMAIN))
     throw invalid(`"${name}" is a keyword, so rules cannot refer to ${text}; use another name`);
   return name;
-}
-
-/**
- * Converts a name to lower case and removes the DNS domain, so `DB.weave.local.` becomes `db`.
- * `domain` must be in lower case and end with a dot.
- */
-export function stripDnsDomain(name: string, domain: string): string {
-  const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
-  return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
 }
 
 function parsePorts(text: string, target: string): AllowRule['ports'] {
@@ -253,3 +245,10 @@ export const formatRuleFile = (rules: readonly AllowRule[], domain: string): str
  */
 export const isDottedName = (endpoint: string): boolean =>
   endpoint.includes('.') && !endpoint.includes('/');
+
+/** Returns the distinct DNS names on the given sides of the rules. */
+export const listRuleNames = (
+  rules: readonly AllowRule[],
+  sides: readonly ('from' | 'to')[] = ['from', 'to'],
+): string[] =>
+  [...new Set(rules.flatMap((rule) => sides.map((side) => rule[side])))].filter(isNamedEndpoint);

@@ -10,6 +10,7 @@
  */
 
 import type { DnsNameEntry } from '../../dns/name-entry.js';
+import { isAddressRecord } from '../../dns/name-entry.js';
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
@@ -17,12 +18,7 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
 import { RULE_NAME_IGNORED } from './problems.js';
-import {
-  type DnsNameLookup,
-  isAddressRecord,
-  isDnsNameChosenByVm,
-  type RuleEvaluator,
-} from './rule-evaluator.js';
+import { type DnsNameLookup, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
 import type { RuleNamesState } from './state.js';
 
 const isHostEntry = ({ containerId }: DnsNameEntry): boolean =>

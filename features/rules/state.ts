@@ -1,19 +1,8 @@
 /** Defines the `weave allow` section of `state.json`. */
 import * as z from 'zod';
-import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { ip, peerName } from '../../lib/core/schemas.js';
 import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
 
-const peerName = z
-  .int()
-  .min(0)
-  .transform((name) => name as PeerName);
-
-const ip = z.string().transform((text, context) => {
-  const address = parseIpOrNull(text);
-  if (address === null) context.addIssue('expected an IP address');
-  return address as Ip;
-});
 export const ruleNameSchema = z.string().regex(/^\w[\w.-]{0,253}$/);
 
 /** An address record or a CNAME. Names are in lower case, without the DNS domain. */

@@ -16,13 +16,13 @@
 
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
+import { stripDnsDomain } from '../../lib/core/domain-name.js';
 import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { sh } from '../../lib/core/shell.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { RulesContext } from './context.js';
-import { stripDnsDomain } from './rule.js';
 import type { SavedRecord, StaticRecord } from './state.js';
 
 /** Determines which hosts are trusted to publish DNS records for the targets of access rules. */

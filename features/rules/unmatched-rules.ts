@@ -79,6 +79,8 @@ function explain(
       host.name === endpoint ? endpoint : `${endpoint} was last seen on ${host.name}, which`;
     return { cause: 'unreachable', reason: `${subject} is unreachable` };
   }
+  const ungranted = known.explainMissingGrant(endpoint);
+  if (ungranted !== null) return { cause: 'untrusted', reason: ungranted };
   if (untrusted !== null) return { cause: 'untrusted', ...untrusted };
   if (host !== null) return { cause: 'stopped', reason: `${endpoint} has stopped on ${host.name}` };
   const absent = joinLabels([...known.absentHosts().keys()].sort(), MAX_NAMED_HOSTS);

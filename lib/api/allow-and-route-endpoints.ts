@@ -1,4 +1,4 @@
-/** The endpoints of `weave allow` and `weave route`, with their request and reply types. */
+/** The endpoints of `weave allow`, `weave grant` and `weave route`, with their request and reply types. */
 
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
@@ -29,6 +29,18 @@ export const AllowRuleEndpoints = {
   ),
 };
 
+export const GrantEndpoints = {
+  /** Grants subjects (lib/core/grant.ts) to a worker or withdraws them, and lists those that changed. */
+  change: definePostEndpoint<
+    {
+      readonly host: string;
+      readonly subjects: readonly string[];
+      readonly action: 'add' | 'remove';
+    },
+    { readonly changed: readonly string[] }
+  >('/grants'),
+};
+
 export const LanRouteEndpoints = {
   list: defineGetEndpoint<readonly AdvertisedRouteInfo[]>('/routes'),
   change: definePostEndpoint<LanRouteChangeRequest, LanRouteChangeReply>('/routes'),
@@ -45,6 +57,8 @@ export interface AllowRuleChangeRequest {
 }
 
 export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
+  /** The names that were granted to the workers that run them, such as `server: web`. */
+  readonly granted: readonly string[];
   /** The rule as a line of a rule file if it is newly added, and otherwise an empty list. */
   readonly added: readonly string[];
   /** The rule in the same format if it is newly removed, and otherwise an empty list. */
@@ -71,6 +85,8 @@ export interface RuleFileRequest {
 }
 
 export interface RuleFileReply extends AllowRuleChangeEffect {
+  /** The names that were granted to the workers that run them, such as `server: web`. */
+  readonly granted: readonly string[];
   /** The rules that only the file has, formatted as lines of the file. */
   readonly added: readonly string[];
   /** The rules that the file lacks, in the same format. */

@@ -294,6 +294,8 @@ export interface MembershipReport {
      * the next password change revokes such an admin.
      */
     readonly hasLeft: boolean;
+    /** The subjects (lib/core/grant.ts) that a worker may run. An admin needs none. */
+    readonly grants: readonly string[];
     /** How long an ephemeral member may be absent before it is removed. Null if it is permanent. */
     readonly removeAfterSeconds: number | null;
   }[];

@@ -109,3 +109,12 @@ export function toDnsLabel(nickname: string): string | null {
 
 /** Returns whether a string can be a host's certified name: a label in the form of `toDnsLabel`. */
 export const isCertifiableHostName = (text: string): boolean => toDnsLabel(text) === text;
+
+/**
+ * Converts a name to lower case and removes the DNS domain, so `DB.weave.local.` becomes `db`.
+ * `domain` must be in lower case and end with a dot.
+ */
+export function stripDnsDomain(name: string, domain: string): string {
+  const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
+  return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
+}

@@ -25,6 +25,7 @@ import {
   isConfirmedName,
   listHostNameCandidates,
 } from './certified-host-names.js';
+import { Grants } from './grants.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
 import type { MemberKeyring } from './keyring.js';
 import type {
@@ -137,6 +138,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   /** The latest revocation of each peer name, or null after a change. */
   #revokedNames: Map<PeerName, Pick<KeyRevocation, 'reason' | 'sequence'>> | null = null;
   #hostNames: CertifiedHostNames | null = null;
+  #grants: Grants | null = null;
 
   /**
    * Restores the saved state, and then applies the join grant or the configured password.
@@ -281,6 +283,12 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   keyOf(name: PeerName): Uint8Array | null {
     return this.#store.acceptedKeyOf(name)?.publicKey ?? null;
+  }
+
+  /** What each member may run. The object is replaced whenever the membership changes. */
+  get grants(): Grants {
+    this.#grants ??= new Grants(this.#store);
+    return this.#grants;
   }
 
   /** The members' host names. The object is replaced whenever the membership changes. */
@@ -815,7 +823,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...rejected.filter(({ keyId }) => !keptKeyIds.has(keyId)),
       ...(options.removedLegacyPeers ?? []).map((name) => this.#revokeKeyless(name, 'removed')),
     ];
-    const policies = [...this.policies('rule'), ...this.policies('route')]
+    const policies = [
+      ...this.policies('rule'),
+      ...this.policies('route'),
+      ...this.policies('grant'),
+    ]
       .filter((policy) => policy.isActive && keepsPolicy(policy))
       .sort((a, b) => a.firstSeenMs - b.firstSeenMs);
     const link = this.#ca === null ? [] : [signCaKeyLink(this.#ca.signingKey, nextCaKey)];
@@ -996,6 +1008,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#cachedMemberSummaries = null;
     this.#revokedNames = null;
     this.#hostNames = null;
+    this.#grants = null;
     if (change.caKeyChange !== null) {
       this.#ca = null;
       this.#tokenEpoch = this.#newTokenEpoch();
@@ -1017,7 +1030,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (isComplete) this.#firstSeenMsById.clear();
     const nowMs = Math.floor(this.#deps.wallMs());
     for (const entry of entries) {
-      if (entry.type !== 'certificate' && entry.type !== 'rule' && entry.type !== 'route') continue;
+      if (entry.type !== 'certificate' && !('text' in entry)) continue;
       const isHost = entry.type === 'certificate';
       const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
       const isActive = isHost || this.#store.policies.get(key)?.isActive === true;

@@ -69,6 +69,7 @@ const ENTRY_TYPE = {
   link: 5,
   revokedToken: 6,
   void: 7,
+  grant: 8,
 } as const;
 
 /** An unknown entry type below this one is critical, which means that it may restrict access. */
@@ -167,9 +168,9 @@ interface VoidRange extends SerialRange {
   readonly type: 'void';
 }
 
-/** Adds or removes an access rule or a route approval. This module does not interpret the text. */
+/** Adds or removes an access rule, a route approval or a grant. This module does not interpret the text. */
 export interface PolicyEntry {
-  readonly type: 'rule' | 'route';
+  readonly type: 'rule' | 'route' | 'grant';
   /** The access rule or route approval in text form, as at most 255 bytes of UTF-8. */
   readonly text: string;
   /**
@@ -415,7 +416,8 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       return { type: 'void', series, first, last };
     }
     case ENTRY_TYPE.rule:
-    case ENTRY_TYPE.route: {
+    case ENTRY_TYPE.route:
+    case ENTRY_TYPE.grant: {
       const version = reader.u48be();
       const flags = reader.u8();
       const author = readName(reader);
@@ -425,7 +427,7 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       if (Buffer.byteLength(text) > 255) throw invalid('a rule or route is not valid UTF-8');
       const hasUnknownFields = (flags & ~POLICY_FLAG.active) !== 0 || reader.remainingBytes > 0;
       return {
-        type: type === ENTRY_TYPE.rule ? 'rule' : 'route',
+        type: type === ENTRY_TYPE.rule ? 'rule' : type === ENTRY_TYPE.route ? 'route' : 'grant',
         text,
         version,
         isActive: flags === POLICY_FLAG.active || hasUnknownFields,

@@ -363,7 +363,7 @@ export class TrustStore {
       if (entry.type === 'certificate') this.#addCertificate(entry, record);
       else if (entry.type === 'revocation') this.#addRevocation({ ...entry, record });
       else if (entry.type === 'revokedToken') this.revokedTokens.add(entry.tokenId);
-      else if (entry.type === 'rule' || entry.type === 'route') this.#addPolicy(entry);
+      else if ('text' in entry) this.#addPolicy(entry);
     }
     const links = listCaKeyLinks([record]);
     if (record.isSnapshot) this.rotationRecords.unshift(record);

@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import { dashboardStateSchema } from '../../features/dashboard/state.js';
 import { gatewayStateSchema } from '../../features/gateway/state.js';
+import { grantsStateSchema } from '../../features/grants/state.js';
 import { allowRulesStateSchema } from '../../features/rules/state.js';
 import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
@@ -25,6 +26,7 @@ const stateSchema = z.object({
   ...peersStateSchema.shape,
   ...hostStateSchema.shape,
   ...allowRulesStateSchema.shape,
+  ...grantsStateSchema.shape,
   ...gatewayStateSchema.shape,
   ...storedIpamRangeSchema.shape,
   ...dashboardStateSchema.shape,

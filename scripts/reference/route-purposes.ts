@@ -93,6 +93,7 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
   },
   'Rules and routes': {
     'POST /rules': 'Adds or removes an access rule.',
+    'POST /grants': 'Grants names and Docker networks to a worker, or withdraws them.',
     'GET /rules/file': 'Returns the access rules as a rule file.',
     'POST /rules/file': 'Makes the access rules equal to a rule file, or compares them with it.',
     'GET /rules/explain': 'Explains whether the access rules allow a connection.',

@@ -11,6 +11,9 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { parseComposeProject } from '../../../lib/core/compose-labels.js';
+import { isWithinDomain } from '../../../lib/core/domain-name.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { formatGrantCommand, networkSubject } from '../../../lib/core/grant.js';
 import {
   type Cidr,
   cidrContains,
@@ -55,11 +58,23 @@ export class NetworkCoordinator {
   #bridgeConflicts: Problem[] = [];
 
   constructor(context: DockerContext) {
+    const { members, names } = context;
     this.#context = context;
     this.directory = new NetworkDirectory({
       localPeer: context.localPeer,
       records: context.mesh.records,
       onRemoteChange: () => this.updateRules(),
+      isGranted: (host, subject) => this.#isGranted(host, subject),
+      isProtectedName: (origin, name) => {
+        if (names === null || isWithinDomain(`${name}.`, names.domain)) return false;
+        const entry = { hostname: `${name}.${names.domain}`, origin, containerId: '' };
+        // A name with a dot may be that of a site on the Internet.
+        return name.includes('.') || names.table.guard?.lacksGrant(entry) === true;
+      },
+    });
+    members?.subscribe(() => {
+      this.directory.handleGrantsChanged();
+      this.updateRules();
     });
     this.#table = context.host.nftTables.manage({
       tables: ISOLATION_TABLES,
@@ -186,12 +201,22 @@ export class NetworkCoordinator {
   }
 
   /**
-   * Checks that a network's first container on this host would not join another network.
-   * @throws {RequestError} `subnets-overlap`
+   * Checks that this host may run a network, and that its first container here would not join
+   * another network.
+   * @throws {RequestError} `grant-missing` or `subnets-overlap`.
    */
-  async assertSubnetIsOwn(networkId: string, lease: DockerLease): Promise<void> {
-    const { networks, localPeer } = this.#context;
+  async assertMayJoin(networkId: string, lease: DockerLease): Promise<void> {
+    const { networks, localPeer, members } = this.#context;
     const network = (await networks.identify((id) => id === networkId))?.name;
+    const subject = networkSubject(network ?? '');
+    if (network && !isOpen(this.#context, lease) && !this.#isGranted(localPeer, subject)) {
+      const command = formatGrantCommand(
+        members?.hostNames.nameOf(localPeer) ?? formatPeerName(localPeer),
+        [subject],
+      );
+      const text = `this host is a worker, and has no grant for the network ${network}; run '${command}' on an admin, and try again`;
+      throw new RequestError('grant-missing', text, 409);
+    }
     const { claims } = this.directory;
     const isRunning = claims.some(
       (claim) => claim.origin === localPeer && claim.network === network && claim.isInUse,
@@ -219,6 +244,10 @@ export class NetworkCoordinator {
     }
     this.#table.handleSynced();
     await this.#table.settle();
+  }
+
+  #isGranted(host: PeerName, subject: string): boolean {
+    return this.#context.members?.grants.has(host, subject) ?? true;
   }
 
   #listLocalEntries(): NetworkEntry[] {

@@ -85,6 +85,19 @@ export class RouteApprovals {
     return [...new Set([...approved, ...unreadable])];
   }
 
+  /** Lists the approved LANs, each with the gateways whose approval is valid. */
+  listLans(): { cidr: Cidr; gateways: PeerName[] }[] {
+    this.update();
+    return this.networks()
+      .map((network) => ({
+        cidr: parseRoutedNetwork(network),
+        gateways: this.#approvals.flatMap((entry) =>
+          entry.network === network && this.has(network, entry.gateway) ? entry.gateway : [],
+        ),
+      }))
+      .filter(({ cidr }) => cidr.prefixLength > 0);
+  }
+
   /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
   has(network: string, gateway: PeerName): boolean {
     return this.#validFor(gateway).some((entry) => entry.network === network);

@@ -122,6 +122,7 @@ export class FakeRouter {
             return {
               added: action === 'add' ? [`${from} ${to}`] : [],
               removed: action === 'add' ? [] : [`${from} ${to}`],
+              granted: [],
               target: to,
               rules: [],
               unmatched: [],
@@ -140,6 +141,7 @@ export class FakeRouter {
               ...effect,
               added,
               removed: [],
+              granted: [],
               opened: [],
               count: added.length,
               unmatched: [],

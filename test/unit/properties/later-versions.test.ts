@@ -140,6 +140,8 @@ for (const [what, contents, resolves] of [
     const directory = new NetworkDirectory({
       localPeer: 1 as PeerName,
       onRemoteChange() {},
+      isGranted: () => true,
+      isProtectedName: () => false,
       records: {
         publish() {},
         recordsFrom: () => [],

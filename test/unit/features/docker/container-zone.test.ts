@@ -47,6 +47,8 @@ function createResolver(joined: readonly Network[], world: World) {
     localPeer,
     records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] },
     onRemoteChange: () => {},
+    isGranted: () => true,
+    isProtectedName: () => false,
   });
   directory.publish(
     containers.map(([network, address, ...names]) => ({

@@ -165,7 +165,7 @@ class PluginRig {
     const coordinator = fake<NetworkCoordinator>({
       chooseSubnet: async () => parseCidr(this.automaticSubnet),
       listClosedRanges: () => [],
-      assertSubnetIsOwn: async () => {},
+      assertMayJoin: async () => {},
       waitUntilIsolated: async () => {
         if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
       },

@@ -23,9 +23,9 @@ test('during a burst of DNS updates, rule updates are deferred for new remote wo
   const table = new DnsNameTable(LOCAL);
   const batcher = new NameChangeBatcher();
   let isPostponed = false;
-  table.onChange = (added) => {
+  table.subscribe((added) => {
     isPostponed = batcher.shouldPostpone(added, LOCAL);
-  };
+  });
   const waits = (change: Partial<DnsNameEntry>): boolean => {
     table.merge([{ ...WEB, ...change }]);
     return isPostponed;

@@ -548,7 +548,13 @@ const dockerNetworks: Consumer = {
       .map((entry) => encodeNetworkEntries([networkEntry(...entry)])[0] as Uint8Array),
   ),
   start({ records }) {
-    const directory = new NetworkDirectory({ localPeer: SELF, records, onRemoteChange: () => {} });
+    const directory = new NetworkDirectory({
+      isGranted: () => true,
+      isProtectedName: () => false,
+      localPeer: SELF,
+      records,
+      onRemoteChange: () => {},
+    });
     directory.publish([networkEntry('shop', 1)]);
     directory.start();
     return {

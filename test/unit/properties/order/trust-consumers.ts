@@ -6,6 +6,7 @@ import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
+import { formatGrant } from '../../../../mesh/members/grants.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { toSerialRange } from '../../../../mesh/members/serial-ranges.js';
 import {
@@ -74,6 +75,13 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
     const text = `${NETWORKS[pick]} ${formatPeerName(admin.name)} ${admin.store.holderOf(admin.name)?.keyId}`;
     admin.setPolicies([{ type: 'route', text, isActive: variant === 0 }]);
   },
+  grant(admin, pick, variant) {
+    const key = admin.store.holderOf(workerOf(pick));
+    if (key)
+      admin.setPolicies([
+        { type: 'grant', text: formatGrant('web', key), isActive: variant === 0 },
+      ]);
+  },
   // Only one admin rotates, because concurrent rotations deliberately split the network.
   link: (admin) => void (admin.name === 1 && admin.prepareRotation().apply()),
   revokedToken: (admin, _pick, variant) => admin.revokeToken(tokenOf(admin, variant)),
@@ -123,6 +131,7 @@ export class TrustObserver {
     const { members, rules, approvals } = this.#parts;
     return {
       caKey: members.caKey,
+      grants: [...members.grants.byWorker].sort(([a], [b]) => a - b),
       // A host deliberately keeps denying a key whose revocation a rotation has dropped.
       members: Object.fromEntries(
         members.list().map(({ status: _, publicKey: __, ...member }) => [member.keyId, member]),

@@ -1,0 +1,45 @@
+/** Arranges the grants that the workers of a Compose project need. */
+import { GrantEndpoints } from '../lib/api/allow-and-route-endpoints.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { coversSubject, formatGrantCommand, networkSubject } from '../lib/core/grant.js';
+import type { CommandContext } from './command-interface.js';
+import type { Placement } from './compose-placement.js';
+import type { ComposeProject } from './io/compose-project.js';
+
+/**
+ * On an admin, grants each worker the networks of its services, and those of their names that are
+ * in a rule. On a worker, finds what this host still lacks. Returns the lines to print.
+ * @param moved The keys of the project's networks that are on Weave Net.
+ */
+export async function arrangeGrants(
+  project: ComposeProject,
+  moved: readonly string[],
+  placement: Placement,
+  report: RouterStatusReport,
+  { router }: CommandContext,
+): Promise<string[]> {
+  const ruleWords = new Set(report.rules?.rules.flatMap((rule) => rule.split(' ')));
+  const listSubjects = (service: string): string[] => [
+    ...Object.keys(project.services[service]?.networks ?? {})
+      .flatMap((key) => (moved.includes(key) ? (project.networks[key]?.name ?? []) : []))
+      .filter((name) => name !== 'weave')
+      .map(networkSubject),
+    ...[`${service}.${project.name}`.toLowerCase()].filter((name) => ruleWords.has(name)),
+  ];
+  const lines: string[] = [];
+  for (const { peer, nickname, role, grants } of report.members?.hosts ?? []) {
+    const needed = new Set(placement.get(nickname)?.flatMap(listSubjects));
+    const subjects = [...needed].filter((subject) => !coversSubject(grants, subject));
+    if (role === 'admin' || subjects.length === 0) continue;
+    if (report.members?.role === 'admin') {
+      await router.call(GrantEndpoints.change, { host: peer, subjects, action: 'add' });
+      lines.push(`The worker ${nickname} may now run ${subjects.join(', ')}.`);
+    } else if (peer === report.localPeer) {
+      lines.push(
+        'This host is a worker. Before you go on, run this on an admin:',
+        `  ${formatGrantCommand(nickname, subjects)}`,
+      );
+    }
+  }
+  return lines;
+}

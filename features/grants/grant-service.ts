@@ -1,0 +1,251 @@
+/** Tells DNS and the data plane what each worker may use, and explains what they refuse. */
+import { isDeepStrictEqual } from 'node:util';
+import type { AddressGuardTable } from '../../fastdp/address-guard.js';
+import { getOrInsert } from '../../lib/core/caches.js';
+import { RequestError } from '../../lib/core/errors.js';
+import {
+  coversSubject,
+  EVERY_SUBJECT,
+  formatGrantCommand,
+  networkSubject,
+} from '../../lib/core/grant.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  formatCidr,
+  type Ip,
+  isIpv6,
+  parseIpOrNull,
+} from '../../lib/core/ip.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { sh } from '../../lib/core/shell.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import { formatGrant } from '../../mesh/members/grants.js';
+import { type GrantsContext, isGuardedNetwork } from './context.js';
+import { GuardedNames } from './guarded-names.js';
+import { GRANT_MISSING } from './problems.js';
+
+/** How long a refused frame is remembered. The data plane reports one per host and second. */
+const REFUSAL_MS = 60_000;
+/** The number of reports that make a warning. Fewer can come from a change that is still spreading. */
+const MIN_REFUSALS = 3;
+const MAX_WARNINGS = 20;
+
+/** Addresses, the workers that may use them, and the grant that a worker needs, if one would do. */
+interface GuardedGroup {
+  readonly subject: string | null;
+  readonly cidrs: readonly Cidr[];
+  readonly workers: readonly PeerName[];
+}
+
+export class GrantService {
+  readonly #context: GrantsContext;
+  readonly #authority: PolicyAuthority;
+  readonly #names: GuardedNames | null;
+  #groups: readonly GuardedGroup[] = [];
+  #table: AddressGuardTable | null = null;
+  #pendingUpdate: NodeJS.Immediate | null = null;
+  /** The latest refused source address of each worker. */
+  readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
+
+  constructor(context: GrantsContext, authority: PolicyAuthority) {
+    const { names, enforcement, dockerNetworks, sleeve, env, scope, localPeer } = context;
+    this.#context = context;
+    this.#authority = authority;
+    const guarded = names && new GuardedNames(context, authority.members, names);
+    this.#names = guarded;
+    if (names?.table.guard && guarded) {
+      // This host's own names keep working here, so that its rules still protect them.
+      names.table.guard.lacksGrant = (entry) =>
+        entry.origin !== localPeer && guarded.lacksGrant(entry);
+      names.table.subscribe(() => this.#scheduleUpdate());
+    }
+    authority.members.subscribe(() => this.#scheduleUpdate());
+    // An address must be guarded before nftables trusts it.
+    enforcement.onCompile = () => this.update();
+    if (dockerNetworks !== null) dockerNetworks.onChange = () => this.#scheduleUpdate();
+    sleeve.onAddressRefused = (host, address) => {
+      const atMs = env.clock.nowMs();
+      const last = this.#refusals.get(host);
+      const count = last !== undefined && atMs - last.atMs < REFUSAL_MS ? last.count + 1 : 1;
+      this.#refusals.set(host, { address, count, atMs });
+    };
+    env.health.watch(() => this.#listProblems());
+    scope.add('grants', () => clearImmediate(this.#pendingUpdate ?? undefined));
+    this.update();
+  }
+
+  /** Gives the data plane the current table. */
+  update(): void {
+    const { names, sleeve, store } = this.#context;
+    const { admins, byWorker } = this.#authority.members.grants;
+    const hasWorkers = byWorker.size > 0;
+    if (hasWorkers && this.#names?.update()) names?.table.handleHostNamesChanged();
+    const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];
+    if (!isDeepStrictEqual(guardedAddresses, store.state.guardedAddresses))
+      store.update({ guardedAddresses });
+    this.#groups = hasWorkers ? [...this.#listSubjectGroups(), ...this.#listLanGroups()] : [];
+    const table = hasWorkers ? { admins, groups: this.#groups } : null;
+    if (isDeepStrictEqual(table, this.#table)) return;
+    this.#table = table;
+    sleeve.setAddressGuard(table);
+  }
+
+  /** Frees addresses that have lost their names. Call this periodically. */
+  async check(): Promise<void> {
+    for (const [host, { atMs }] of this.#refusals)
+      if (this.#context.env.clock.nowMs() - atMs >= REFUSAL_MS) this.#refusals.delete(host);
+    if (await this.#names?.release()) this.update();
+  }
+
+  /**
+   * Grants subjects to a worker, or withdraws them. Returns those that changed.
+   * @param host The worker's name or peer name.
+   * @throws {RequestError} `not-admin`, `grant-refused` or `membership-full`.
+   */
+  change(host: string, subjects: readonly string[], isActive: boolean): string[] {
+    const { members, assertAdmin } = this.#authority;
+    assertAdmin();
+    const peer = members.hostNames.resolve(host);
+    const key = peer === null ? null : members.store.acceptedKeyOf(peer);
+    if (key === null)
+      throw refusal(
+        `no member is called ${truncateForErrorMessage(host)}; see 'weave status members'`,
+      );
+    if (key.isAdmin && isActive) return [];
+    const granted = members.grants.byWorker.get(key.name) ?? [];
+    const changed = [...new Set(subjects)].filter((each) => granted.includes(each) !== isActive);
+    const remaining = granted.filter((each) => !subjects.includes(each));
+    const kept = key.isAdmin ? subjects : subjects.filter((each) => coversSubject(remaining, each));
+    if (!isActive && kept.length > 0)
+      throw refusal(
+        `${host} would keep ${kept.join(', ')}, because it ${key.isAdmin ? 'is an admin' : `has ${remaining.join(', ')}`}`,
+      );
+    const known = new Set(members.policies('grant').map(({ text }) => text));
+    const unknown = subjects.find((each) => !known.has(formatGrant(each, key)));
+    // A typo must not pass for a withdrawal.
+    if (!isActive && unknown !== undefined)
+      throw refusal(`${host} has no grant for ${unknown}; see 'weave status members'`);
+    members.setPolicies(
+      changed.map((each) => ({ type: 'grant', text: formatGrant(each, key), isActive })),
+    );
+    this.update();
+    return changed;
+  }
+
+  /** Grants names to the workers that run them now. Returns lines such as `server: web`. */
+  grantToHolders(names: readonly string[]): string[] {
+    return (this.#names?.listHolders(names) ?? []).map(({ host, subject }) => {
+      this.change(formatPeerName(host), [subject], true);
+      return `${this.#nameOf(host)}: ${subject}`;
+    });
+  }
+
+  /** Explains why the workload with this name or address is refused, or returns null. */
+  explain(nameOrAddress: string): { text: string; blocksTraffic: boolean } | null {
+    const missing = this.#listUngranted().find(({ subject, address }) =>
+      [subject, address].includes(nameOrAddress),
+    );
+    if (missing === undefined) return null;
+    const { host, subject, address } = missing;
+    return {
+      text: `${this.#nameOf(host)} has no grant for ${subject}; ${this.#advise(host, [subject])}`,
+      blocksTraffic: this.#groups.some((group) =>
+        isRefused(group, host, parseIpOrNull(address ?? '')),
+      ),
+    };
+  }
+
+  #scheduleUpdate(): void {
+    if (this.#context.scope.isStopping) return;
+    this.#pendingUpdate ??= setImmediate(() => {
+      this.#pendingUpdate = null;
+      this.update();
+    });
+  }
+
+  #listSubjectGroups(): GuardedGroup[] {
+    const { dockerNetworks, hostDeps } = this.#context;
+    const { grants, hostNames } = this.#authority.members;
+    const cidrsBySubject = new Map<string, Map<string, Cidr>>();
+    const add = (subject: string, cidr: Cidr): void =>
+      void getOrInsert(cidrsBySubject, subject, () => new Map()).set(formatCidr(cidr), cidr);
+    for (const { subject, address } of this.#names?.addresses ?? [])
+      add(subject, { address, prefixLength: isIpv6(address) ? 128 : 32 });
+    for (const claim of dockerNetworks?.claims ?? [])
+      if (isGuardedNetwork(claim, this.#context)) add(networkSubject(claim.network), claim.subnet);
+    return [...cidrsBySubject].map(([subject, cidrs]) => ({
+      subject,
+      cidrs: [...cidrs.values()].flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
+      workers: [...grants.byWorker.keys()].filter(
+        (host) => grants.has(host, subject) || hostNames.nameOf(host) === subject,
+      ),
+    }));
+  }
+
+  /** Nested LANs share their gateways, because an address must be allowed by all of its groups. */
+  #listLanGroups(): GuardedGroup[] {
+    const lans = this.#context.listLans();
+    return lans.map(({ cidr }) => ({
+      subject: null,
+      cidrs: [cidr],
+      workers: lans.flatMap((other) => (cidrsOverlap(cidr, other.cidr) ? other.gateways : [])),
+    }));
+  }
+
+  #listUngranted(): { host: PeerName; subject: string; address: string | null }[] {
+    const containers = this.#context.dockerNetworks?.listUngranted() ?? [];
+    return [...containers, ...(this.#names?.listUngranted() ?? [])];
+  }
+
+  /** A worker reports its own missing grants. Other hosts report it only if it sends regardless. */
+  #listProblems(): Problem[] {
+    const { localPeer } = this.#context;
+    const own = this.#authority.members.isAdmin ? [] : this.#listUngranted();
+    const subjects = [
+      ...new Set(own.flatMap(({ host, subject }) => (host === localPeer ? subject : []))),
+    ];
+    const forgeries = [...this.#refusals].flatMap(([host, { address, count }]) => {
+      const missing = this.#groups
+        .filter((group) => isRefused(group, host, address))
+        .map(({ subject }) => subject);
+      if (count < MIN_REFUSALS || missing.length === 0) return [];
+      const name = this.#nameOf(host);
+      const grantable = missing.flatMap((each) =>
+        each === null || each === EVERY_SUBJECT ? [] : each,
+      );
+      const owner = missing.includes(null) ? 'a routed network' : 'an admin';
+      const isGrantable = grantable.length === missing.length;
+      const remove = sh`if the host may be hacked, run 'weave remove ${name}' on an admin`;
+      return GRANT_MISSING.create(
+        `grants/${name}`,
+        `${name} keeps sending from ${address}, which belongs to ${isGrantable ? grantable.join(', ') : owner}, so its frames are dropped`,
+        isGrantable ? `${this.#advise(host, grantable)}; ${remove}` : remove,
+      );
+    });
+    if (subjects.length === 0) return forgeries.slice(0, MAX_WARNINGS);
+    const shown = subjects.slice(0, MAX_WARNINGS);
+    const text = `this host has no grant for ${shown.join(', ')}, so the other hosts refuse those workloads or their names`;
+    return [
+      GRANT_MISSING.create('grants', text, this.#advise(localPeer, shown)),
+      ...forgeries.slice(0, MAX_WARNINGS),
+    ];
+  }
+
+  #advise(host: PeerName, subjects: readonly string[]): string {
+    return `if you put it there, run '${formatGrantCommand(this.#nameOf(host), subjects)}' on an admin`;
+  }
+
+  /** The name is pasted into commands, so an uncertified nickname will not do. */
+  #nameOf(host: PeerName): string {
+    return this.#authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
+  }
+}
+
+const isRefused = ({ workers, cidrs }: GuardedGroup, host: PeerName, address: Ip | null): boolean =>
+  address !== null && !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address));
+
+const refusal = (text: string): RequestError => new RequestError('grant-refused', text, 409);

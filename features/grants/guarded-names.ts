@@ -1,0 +1,183 @@
+/**
+ * Decides which DNS names need a grant, and which addresses those names guard.
+ *
+ *   name                               a worker's record counts    its addresses are open to
+ *   a rule's source or target          with a grant for the name   the workers with that grant
+ *   that of an admin or its workload   likewise                    no worker
+ *   any other                          always                      every worker
+ */
+import { type DnsNameEntry, isAddressRecord, isLiveNameEntry } from '../../dns/name-entry.js';
+import type { DnsNameTable } from '../../dns/name-table.js';
+import { toReverseLookupName } from '../../dns/record-data.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
+import { stripDnsDomain } from '../../lib/core/domain-name.js';
+import { EVERY_SUBJECT } from '../../lib/core/grant.js';
+import { cidrContains, type Ip } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import { isVmId } from '../../workloads/vms/vm-registry.js';
+import { type GrantsContext, isGuardedNetwork } from './context.js';
+import type { GuardedAddress } from './state.js';
+
+const keyOf = ({ origin, name, address, subject }: GuardedAddress): string =>
+  `${origin} ${name} ${address} ${subject}`;
+
+export class GuardedNames {
+  readonly #context: GrantsContext;
+  readonly #members: NetworkMembership;
+  readonly #table: DnsNameTable;
+  readonly #domain: string;
+  #ruleNames: ReadonlySet<string> = new Set();
+  #adminNames: ReadonlySet<string> = new Set();
+  /** The guarded addresses by `keyOf`, including those that are `#obsolete`. */
+  readonly #addresses: Map<string, GuardedAddress>;
+  /** The keys of the addresses that stay guarded only because nftables may still trust them. */
+  #obsolete: ReadonlySet<string> = new Set();
+
+  constructor(
+    context: GrantsContext,
+    members: NetworkMembership,
+    names: { readonly table: DnsNameTable; readonly domain: string },
+  ) {
+    this.#context = context;
+    this.#members = members;
+    this.#table = names.table;
+    this.#domain = names.domain;
+    this.#addresses = new Map(context.store.state.guardedAddresses.map((row) => [keyOf(row), row]));
+  }
+
+  get addresses(): GuardedAddress[] {
+    return [...this.#addresses.values()];
+  }
+
+  /** Returns whether a record's host lacks the grant that its name needs. */
+  lacksGrant(entry: Pick<DnsNameEntry, 'hostname' | 'origin'> & { data?: string }): boolean {
+    const name = stripDnsDomain(entry.hostname, this.#domain);
+    if (this.#mayRun(entry.origin, name)) return false;
+    if (this.#ruleNames.has(name)) return true;
+    if (!this.#adminNames.has(name)) return false;
+    // The replicas of a Compose service share their names. Only their own network reaches them.
+    const container = this.#context.dockerNetworks?.findByAddress(entry.data as Ip);
+    return container?.origin !== entry.origin || !isGuardedNetwork(container, this.#context);
+  }
+
+  /** Lists the live records whose hosts lack a grant. */
+  listUngranted(): { host: PeerName; subject: string; address: string }[] {
+    return [...new Set([...this.#ruleNames, ...this.#adminNames])].flatMap((subject) =>
+      this.#lookUp(subject)
+        .filter((entry) => this.lacksGrant(entry))
+        .map(({ origin, data }) => ({ host: origin, subject, address: data })),
+    );
+  }
+
+  /** Lists the workers that run these names, or the names that they lead to, without a grant. */
+  listHolders(names: readonly string[]): { host: PeerName; subject: string }[] {
+    const isTrusted = (entry: DnsNameEntry): boolean => !this.lacksGrant(entry);
+    return [...this.#followAliases(names, isTrusted)].flatMap((subject) => {
+      const entries = this.#lookUp(subject).filter(isTrusted);
+      // An operator can give the name to the address of another host's workload.
+      const owners = entries
+        .filter((entry) => isAddressRecord(entry) && isStatic(entry))
+        .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry))]);
+      return [...new Set([...entries, ...owners].map(({ origin }) => origin))]
+        .filter((host) => this.#members.grants.byWorker.has(host) && !this.#mayRun(host, subject))
+        .map((host) => ({ host, subject }));
+    });
+  }
+
+  /** Follows the rules, the grants and the name table. Returns whether other names need a grant. */
+  update(): boolean {
+    const { enforcement, localPeer, listLans } = this.#context;
+    const { grants } = this.#members;
+    const isGranted = ({ origin, hostname }: DnsNameEntry): boolean =>
+      origin === localPeer || this.#mayRun(origin, stripDnsDomain(hostname, this.#domain));
+    const ruleNames = this.#followAliases(enforcement.ruleNames.all, isGranted);
+    const sources = this.#followAliases(enforcement.ruleNames.sources, isGranted);
+    const lans = listLans();
+    // A name that an operator added says nothing about the host of its address.
+    const isPrivileged = (entry: DnsNameEntry, name: string): boolean =>
+      !isStatic(entry) ||
+      (sources.has(name) && !lans.some(({ cidr }) => cidrContains(cidr, entry.data as Ip)));
+    const current = [
+      ...[...ruleNames].flatMap((name) =>
+        this.#lookUp(name)
+          .filter((entry) => guardsAddress(entry) && isPrivileged(entry, name))
+          // A host that loses a grant also loses the addresses that it still has under that name.
+          .filter(
+            (entry) => isGranted(entry) || this.#addresses.has(keyOf(this.#toRow(entry, name))),
+          )
+          .map((entry) => this.#toRow(entry, name)),
+      ),
+      ...[...grants.admins].flatMap((admin) =>
+        [...this.#table.entriesOf(admin)]
+          .filter((entry) => isLiveNameEntry(entry) && guardsAddress(entry) && !isStatic(entry))
+          .map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
+      ),
+      // A relay can withhold a host's records, so their absence frees nothing.
+      ...this.addresses.filter(
+        ({ origin, subject }) =>
+          origin !== localPeer &&
+          !this.#table.hasEntriesOf(origin) &&
+          (subject === EVERY_SUBJECT
+            ? grants.admins.has(origin)
+            : ruleNames.has(subject) && grants.subjectsOf(origin) !== null),
+      ),
+    ];
+    const obsolete = new Set(this.#addresses.keys());
+    for (const row of current) {
+      this.#addresses.set(keyOf(row), row);
+      obsolete.delete(keyOf(row));
+    }
+    this.#obsolete = obsolete;
+    const before = `${[...this.#ruleNames]} ${[...this.#adminNames]}`;
+    this.#ruleNames = ruleNames;
+    this.#adminNames = new Set(
+      current.flatMap(({ name, subject }) => (subject === EVERY_SUBJECT ? name : [])),
+    );
+    return before !== `${[...this.#ruleNames]} ${[...this.#adminNames]}`;
+  }
+
+  /** Frees the obsolete addresses once nftables has the current rules. Returns whether any were. */
+  async release(): Promise<boolean> {
+    const obsolete = [...this.#obsolete];
+    if (obsolete.length === 0 || !this.#context.hasWaitedForPeers()) return false;
+    await this.#context.enforcement.commit();
+    for (const key of obsolete) if (this.#obsolete.has(key)) this.#addresses.delete(key);
+    return true;
+  }
+
+  /** A host has its own name. One without a certificate runs Weave Net 2, and has the password. */
+  #mayRun(host: PeerName, name: string): boolean {
+    const { grants, hostNames } = this.#members;
+    if (grants.subjectsOf(host) === null) return this.#context.mesh.admitsLegacyPeers();
+    return grants.has(host, name) || hostNames.nameOf(host) === name;
+  }
+
+  #lookUp(name: string): DnsNameEntry[] {
+    return [...this.#table.lookUpWithHidden(`${name}.${this.#domain}`)];
+  }
+
+  #followAliases(
+    names: readonly string[],
+    isTrusted: (alias: DnsNameEntry) => boolean,
+  ): Set<string> {
+    const found = new Set(names);
+    // Iterating over a Set also visits the elements that are added during the loop.
+    for (const name of found) {
+      for (const alias of this.#lookUp(name))
+        if (alias.type === 'CNAME' && isTrusted(alias))
+          found.add(stripDnsDomain(alias.data, this.#domain));
+    }
+    return found;
+  }
+
+  #toRow({ origin, hostname, data }: DnsNameEntry, subject: string): GuardedAddress {
+    return { origin, name: stripDnsDomain(hostname, this.#domain), address: data as Ip, subject };
+  }
+}
+
+const isStatic = ({ containerId }: DnsNameEntry): boolean => containerId === EXTERNAL_ADDRESS_ID;
+
+/** A VM chooses its own name, and may migrate to any host. */
+const guardsAddress = (entry: DnsNameEntry): boolean =>
+  isAddressRecord(entry) && !isVmId(entry.containerId);
