@@ -129,7 +129,7 @@ e2e(
           installCompose(host, compose, host === host1 ? PROXY_IMAGES : SITE_IMAGES),
         ),
       );
-      await connectHosts(hosts);
+      await connectHosts(hosts, []);
       for (const { index, command } of DEPLOY) await type(hosts[index] as WholeHost, command);
       const proxy = await ContainerPort.find(host1, PROXY, 'proxy');
       const [wiki, blog] = await Promise.all([findSite('wiki', host2), findSite('blog', host3)]);
@@ -156,6 +156,7 @@ e2e(
 
       await t.test("a replica next to the other project's database uses its own", async () => {
         await host1.ok('curl -sSf http://wiki.localhost');
+        await host1.ok('weave grant host3 network:wiki_private');
         await move((script) => type(host3, script), '-f site.yaml -p wiki host2=db,app host3=app');
         const get = 'docker exec wiki-app-1 wget -q -O - http://127.0.0.1:8000/health';
         assert.match(await waitFor('the replica', SOON_MS, () => host3.ok(get)), /^visit 4,/);

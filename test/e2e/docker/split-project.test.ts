@@ -61,7 +61,7 @@ for (const version of ['2.26.0', '5']) {
         await host.importBusyboxImages();
         await installCompose(host, compose, ['redis:alpine']);
       }
-      await connectHosts(hosts);
+      await connectHosts(hosts, []);
       const home = createProject(host1, 'blog', {
         'compose.yaml': BLOG,
         '.env': 'COMPOSE_PROFILES=sql',

@@ -87,13 +87,17 @@ export async function move(shell: ProjectShell, args = ''): Promise<string> {
   return output;
 }
 
-/** Launches a network on the first host, and joins the others to it. */
-export async function connectHosts([first, ...others]: readonly WholeHost[]): Promise<void> {
+/** Launches a network on the first host, and joins the others to it as workers with these grants. */
+export async function connectHosts(
+  [first, ...others]: readonly WholeHost[],
+  grants = ['network:*'],
+): Promise<void> {
   assert.ok(first);
   await first.ok('weave launch');
   for (const host of others) {
     const [token] = /weave-[\w-]{54,}/.exec(await first.ok('weave join-token')) ?? [];
-    await host.ok(`echo ${token} | weave join 192.0.2.1`);
+    const name = await host.ok(`echo ${token} | weave join 192.0.2.1 >&2; hostname`);
+    for (const subject of grants) await first.ok(`weave grant ${name.trim()} '${subject}'`);
   }
 }
 
