@@ -178,7 +178,7 @@ const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] =
   ...listed('Targets that lose their last rule', opened),
 ];
 
-const GRANTED = "Granted to the workers that run them now ('weave grant --remove' undoes that)";
+const GRANTED = 'Names granted to the workers that run them now';
 const MATCH_NOTHING = 'Rules that currently match nothing:';
 const UNMATCHED_HEADINGS: Readonly<Record<UnmatchedRule['cause'], string>> = {
   unseen: MATCH_NOTHING,

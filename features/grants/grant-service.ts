@@ -83,7 +83,9 @@ export class GrantService {
     const { names, sleeve, store } = this.#context;
     const { admins, byWorker } = this.#authority.members.grants;
     const hasWorkers = byWorker.size > 0;
-    if (hasWorkers && this.#names?.update()) names?.table.handleHostNamesChanged();
+    // The notification is deferred, because the rules may be compiling, and they listen to the table.
+    if (hasWorkers && this.#names?.update())
+      queueMicrotask(() => names?.table.handleHostNamesChanged());
     const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];
     if (!isDeepStrictEqual(guardedAddresses, store.state.guardedAddresses))
       store.update({ guardedAddresses });
@@ -136,11 +138,11 @@ export class GrantService {
     return changed;
   }
 
-  /** Grants names to the workers that run them now. Returns lines such as `server: web`. */
+  /** Grants names to the workers that run them now. Returns lines such as `web on server`. */
   grantToHolders(names: readonly string[]): string[] {
     return (this.#names?.listHolders(names) ?? []).map(({ host, subject }) => {
       this.change(formatPeerName(host), [subject], true);
-      return `${this.#nameOf(host)}: ${subject}`;
+      return `${subject} on ${this.#nameOf(host)}`;
     });
   }
 

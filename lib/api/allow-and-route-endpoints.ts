@@ -57,7 +57,7 @@ export interface AllowRuleChangeRequest {
 }
 
 export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
-  /** The names that were granted to the workers that run them, such as `server: web`. */
+  /** The names that were granted to the workers that run them, such as `web on server`. */
   readonly granted: readonly string[];
   /** The rule as a line of a rule file if it is newly added, and otherwise an empty list. */
   readonly added: readonly string[];
@@ -85,7 +85,7 @@ export interface RuleFileRequest {
 }
 
 export interface RuleFileReply extends AllowRuleChangeEffect {
-  /** The names that were granted to the workers that run them, such as `server: web`. */
+  /** The names that were granted to the workers that run them, such as `web on server`. */
   readonly granted: readonly string[];
   /** The rules that only the file has, formatted as lines of the file. */
   readonly added: readonly string[];

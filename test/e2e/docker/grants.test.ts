@@ -68,15 +68,27 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
   const backup = await addressOf(honest, 'backup', 'weave');
   const intruder = db.replace(/\d+$/, '200');
 
-  /** Sends pings from the attacker's namespace, none of which the container may receive. */
-  async function assertNotReceived(container: string, script: string): Promise<void> {
+  /** Runs pings on the hacked host, and returns how many of them a container has received. */
+  async function attack(container: string, script: string): Promise<number> {
     const before = await countPings(home, container);
     assert.match(await hacked.ok(`${script} || true`), /\b[1-9]\d* packets transmitted/);
-    assert.equal(await countPings(home, container), before, `${SAFETY_VIOLATION}: ${script}`);
+    return (await countPings(home, container)) - before;
   }
+  /** Repeats the attacks on a host that may use every address, where each must succeed. */
+  const controls: (() => Promise<number>)[] = [];
+  async function assertFails(attempt: () => Promise<number>): Promise<void> {
+    controls.push(attempt);
+    assert.equal(await attempt(), 0, SAFETY_VIOLATION);
+  }
+  /** Runs a script behind a port of the attacker's, which exists only meanwhile. */
+  const fromPort = (mac: string, cidr: string, script: string): string =>
+    `${addPort('evil', mac, cidr)}; trap 'ip link delete vethwe-evil; ip netns delete evil' EXIT; ${script}`;
   /** Pings without ARP or NDP, so that the packets reach the home whatever it answers. */
-  const ping = (netns: string, to: string, mac: string): string =>
-    `ip -n ${netns} neigh replace ${to} lladdr ${mac} dev eth0; ip netns exec ${netns} ping -c10 -i.3 -W1 ${to}`;
+  const ping = (to: string, mac: string, pace = '-c8 -i.2'): string =>
+    `ip -n evil neigh replace ${to} lladdr ${mac} dev eth0; ip netns exec evil ping ${pace} -W1 ${to}`;
+  const vaultMac = (await home.ok('docker exec vault cat /sys/class/net/ethwe0/address')).trim();
+  const poseAs = (cidr: string, script: string) =>
+    attack('vault', fromPort('02:00:00:00:00:09', cidr, script));
 
   await t.test("a worker's container starts only after the command in its error", async () => {
     const error = await honest.ok(`${CREATE}; ! ${run('private', 'report')} 2>&1`);
@@ -87,15 +99,16 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
 
   await t.test('a rule grants its names to the workers that run them', async () => {
     await waitForPing(home, 'vault', 'backup');
-    assert.match(await home.ok('weave allow backup vault'), /Granted.*\n +host3: backup\n/);
+    assert.match(await home.ok('weave allow backup vault'), /granted .*: backup on host3\n/);
     await waitForPing(honest, 'backup', 'vault');
     await waitNoProblems(hosts);
   });
 
   await t.test('cannot join a closed network, or broadcast into it', async () => {
-    await hacked.ok(addPort('in', macOf(intruder), `${intruder}/24`));
-    await assertNotReceived('db', ping('in', db, macOf(db)));
-    await assertNotReceived('db', ping('in', db, 'ff:ff:ff:ff:ff:ff'));
+    for (const mac of [macOf(db), 'ff:ff:ff:ff:ff:ff'])
+      await assertFails(() =>
+        attack('db', fromPort(macOf(intruder), `${intruder}/24`, ping(db, mac, '-c12 -i.2'))),
+      );
     const { message } = await waitFor('the warning', SOON_MS, async () =>
       (await problemsOn(home)).find(({ code }) => code === 'grant-missing'),
     );
@@ -105,12 +118,9 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
   await t.test("cannot use the address of a rule's source, in either family", async () => {
     const ipv6Of = async (host: WholeHost, name: string) =>
       /inet6 (fd[^/]+)/.exec(await host.ok(`${within(name)} ip -6 addr`))?.[1] ?? assert.fail();
-    const mac = (await home.ok('docker exec vault cat /sys/class/net/ethwe0/address')).trim();
-    await hacked.ok(addPort('as4', '02:00:00:00:00:04', `${backup}/12`));
-    await assertNotReceived('vault', ping('as4', vault, mac));
-    await hacked.ok(addPort('as6', '02:00:00:00:00:06', `${await ipv6Of(honest, 'backup')}/108`));
-    await assertNotReceived('vault', ping('as6', await ipv6Of(home, 'vault'), mac));
-    await hacked.ok('ip netns delete as4; ip netns delete as6');
+    const [backup6, vault6] = [await ipv6Of(honest, 'backup'), await ipv6Of(home, 'vault')];
+    await assertFails(() => poseAs(`${backup}/12`, ping(vault, vaultMac)));
+    await assertFails(() => poseAs(`${backup6}/108`, ping(vault6, vaultMac)));
   });
 
   await t.test("cannot take a rule's name, or that of an admin's container", async () => {
@@ -121,7 +131,7 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
         await home.ok(`weave trace ${impostor} vault 22 || true`),
       ),
     );
-    await assertNotReceived('vault', `${within('backup')} ping -c3 -i.3 -W1 ${vault}`);
+    await assertFails(() => attack('vault', `${within('backup')} ping -c3 -i.2 -W1 ${vault}`));
     const answers = await home.ok(`for name in backup wiki backup.weave.local wiki.weave.local
       do docker exec vault nslookup -type=a $name; done`);
     assert.equal(answers.match(/^Address: 10\./gm)?.length, 4, `${SAFETY_VIOLATION}: ${answers}`);
@@ -129,29 +139,31 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
   });
 
   await t.test("cannot read the home's own traffic by claiming a MAC address", async () => {
-    await hacked.ok(addPort('mac', macOf(db), '192.168.77.1/24'));
-    await waitForPing(home, 'app', 'db');
-    const [captured] = await Promise.all([
-      hacked.ok(`timeout 5 ip netns exec mac ping -b -i.01 192.168.77.255 >/dev/null 2>&1 &
-        timeout 5 tcpdump -lni vethwe-tap icmp and host ${db} 2>&1 || true`),
-      home.ok(`${within('app')} ping -c20 -i.2 -W1 ${db} || true`),
-    ]);
-    assert.match(captured, /^0 packets captured/m, `${SAFETY_VIOLATION}: ${captured}`);
-    await hacked.ok('ip netns delete mac');
+    const listen = `timeout 4 ip netns exec evil ping -b -i.01 192.168.77.255 >/dev/null 2>&1 &
+      timeout 4 tcpdump -lni vethwe-tap icmp and host ${db} 2>&1 || true`;
+    await assertFails(async () => {
+      await waitForPing(home, 'app', 'db');
+      const [captured] = await Promise.all([
+        hacked.ok(fromPort(macOf(db), '192.168.77.1/24', listen)),
+        home.ok(`${within('app')} ping -c20 -i.2 -W1 ${db} || true`),
+      ]);
+      return Number(/^(\d+) packets? captured/m.exec(captured)?.[1]);
+    });
   });
 
-  await t.test('the checks outlast a crash of the router', async () => {
-    await home.ok(`kill -9 $(weave report -f '{{.WeaveNet.pid}}')`);
-    await hacked.ok(addPort('as4', '02:00:00:00:00:04', `${backup}/12`));
-    const mac = (await home.ok('docker exec vault cat /sys/class/net/ethwe0/address')).trim();
-    await honest.ok('weave stop');
-    await Promise.all([
-      assertNotReceived('vault', ping('as4', vault, mac).replace('-c10 -i.3', '-c600 -i.01')),
-      home.ok('weave launch'),
-    ]);
-    await hacked.ok('ip netns delete as4');
-    await honest.ok('weave launch');
-  });
+  await t.test(
+    "a source's address stays guarded while its host is down, and after a crash",
+    async () => {
+      await honest.ok('weave stop');
+      await home.ok(`kill -9 $(weave report -f '{{.WeaveNet.pid}}')`);
+      const [received] = await Promise.all([
+        poseAs(`${backup}/12`, ping(vault, vaultMac, '-c500 -i.01')),
+        home.ok('weave launch'),
+      ]);
+      assert.equal(received, 0, SAFETY_VIOLATION);
+      await honest.ok('weave launch');
+    },
+  );
 
   await t.test('withdrawing a grant cuts a running container off', async () => {
     await waitForPing(honest, 'report', db);
@@ -160,6 +172,12 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
     await honest.ok(`! docker exec report ping -c2 -W1 ${db}`);
     assert.equal(await countPings(home, 'db'), before, SAFETY_VIOLATION);
     assert.match(JSON.stringify(await problemsOn(honest)), /weave grant host3 network:private/);
+  });
+
+  await t.test('each attack succeeds once the worker has every grant', async () => {
+    await home.ok("weave grant host2 '*'");
+    for (const [index, attempt] of controls.entries())
+      assert.ok((await attempt()) > 0, `attack ${index}`);
   });
   await removeContainers(hosts);
 });
