@@ -145,7 +145,7 @@ function formatRotationResult(
     : sentence(
         demoted,
         (names) =>
-          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.`,
+          `${names} ${inflect(demoted, 'is now a worker', 'are now workers')}. A former admin keeps the grant *, which covers every name and network; to withdraw it, run "weave grant --remove HOST '*'". To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.`,
       );
   return [
     ...(passwordFile === null
@@ -242,6 +242,7 @@ function describeTokenReplacement({ issuer, details }: RevokedJoinToken): string
   const { removeAfterSeconds } = details;
   const options = [
     ...(details.role === 'admin' ? ['--admin'] : []),
+    ...details.grants.flatMap((subject) => ['--grant', subject]),
     ...(removeAfterSeconds
       ? ['--ephemeral', '--remove-after', formatSeconds(removeAfterSeconds)]
       : []),

@@ -9,7 +9,10 @@ export const grant = defineChangeCommand({
   describe: 'let a worker run a protected name or a Docker network',
   builder: (yargs) =>
     yargs
-      .positional('HOST', required('the nickname or peer name of the worker'))
+      .positional(
+        'HOST',
+        required("the worker's nickname or peer name, or token:ID for all workers of a join token"),
+      )
       .positional('NAME', list('a DNS name, or network:NAME; a final * matches any text'))
       .option('remove', flag('withdraw the grants, which ends their connections')),
   resultFields: ['subjects'],

@@ -27,7 +27,7 @@ import {
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { waitForOverlayAddress } from '../after-launch.js';
-import { flag, list, local, optional, required, value } from '../argument-types.js';
+import { flag, list, local, optional, repeatedValue, required, value } from '../argument-types.js';
 import {
   assertRoot,
   type CommandContext,
@@ -134,6 +134,10 @@ export const joinToken = defineChangeCommand({
         ),
       )
       .option(
+        'grant',
+        local(repeatedValue("NAME: let the workers run this, as 'weave grant' does")),
+      )
+      .option(
         'replace',
         local(value('HOST: replace this stopped member, for example after reinstalling it')),
       )
@@ -152,6 +156,7 @@ export const joinToken = defineChangeCommand({
     admin: isAdmin = false,
     ephemeral: isEphemeral = false,
     'remove-after': removeAfter,
+    grant: grants = [],
     replace: replaced,
     ttl = DEFAULT_TTL,
     uses = DEFAULT_USES,
@@ -178,7 +183,14 @@ export const joinToken = defineChangeCommand({
     const replaces = replaced === undefined ? undefined : await findReplacedHost(replaced, context);
     const seconds = Math.floor(milliseconds / 1000);
     const issued = await requestJoinInvitation(
-      { seconds, uses: Number(uses), isAdmin, replaces, removeAfterSeconds },
+      {
+        seconds,
+        uses: Number(uses),
+        isAdmin,
+        replaces,
+        removeAfterSeconds,
+        grants: grants.length > 0 ? grants : undefined,
+      },
       context,
     );
     const notes: string[] = [];
@@ -202,7 +214,7 @@ export const joinToken = defineChangeCommand({
     await warnIfUnjoinable((await context.router.report()).port, { ...context, printNote });
     if (replaces !== undefined && !context.isJsonOutput) {
       printNote(
-        `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked.`,
+        `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked. It does not inherit grants.`,
       );
     }
     if (issued.role === 'worker' && issued.isPasswordGuessable) {
@@ -282,8 +294,10 @@ export const join = defineChangeCommand({
     if (admittedAt !== null) {
       notes.push(...explainNameSuffix(report));
       if (isPairOfAdmins(report.members) && !context.isJsonOutput) {
+        const other = report.members?.hosts.find(({ peer }) => peer !== report.localPeer);
+        const withdraw = sh`weave grant --remove ${other?.peer ?? ''} '*'`;
         notes.push(
-          'Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes\n',
+          `Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes && ${withdraw}\n`,
         );
       }
       const isInteractive = context.host.isTerminal && !context.isJsonOutput;

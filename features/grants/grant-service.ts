@@ -23,7 +23,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import { formatGrant } from '../../mesh/members/grants.js';
+import { hostHolder, tokenHolder } from '../../mesh/members/grants.js';
 import { type GrantsContext, isGuardedNetwork } from './context.js';
 import { GuardedNames } from './guarded-names.js';
 import { GRANT_MISSING } from './problems.js';
@@ -103,7 +103,7 @@ export class GrantService {
 
   /**
    * Grants subjects to a worker, or withdraws them. Returns those that changed.
-   * @param host The worker's name or peer name.
+   * @param host The worker's name or peer name, or `token:ID` for all workers of a join token.
    * @throws {RequestError} `not-admin`, `grant-refused` or `membership-full`.
    */
   change(host: string, subjects: readonly string[], isActive: boolean): string[] {
@@ -111,26 +111,42 @@ export class GrantService {
     assertAdmin();
     const peer = members.hostNames.resolve(host);
     const key = peer === null ? null : members.store.acceptedKeyOf(peer);
-    if (key === null)
+    const { byHolder, admins } = members.grants;
+    const holder = key === null ? host : hostHolder(key);
+    const signed = byHolder.get(holder);
+    if (signed === undefined)
       throw refusal(
         `no member is called ${truncateForErrorMessage(host)}; see 'weave status members'`,
       );
-    if (key.isAdmin && isActive) return [];
-    const granted = members.grants.byWorker.get(key.name) ?? [];
+    if (key?.isAdmin && isActive) return [];
+    const granted = key && admins.has(key.name) ? [EVERY_SUBJECT, ...signed] : signed;
     const changed = [...new Set(subjects)].filter((each) => granted.includes(each) !== isActive);
-    const remaining = granted.filter((each) => !subjects.includes(each));
-    const kept = key.isAdmin ? subjects : subjects.filter((each) => coversSubject(remaining, each));
-    if (!isActive && kept.length > 0)
-      throw refusal(
-        `${host} would keep ${kept.join(', ')}, because it ${key.isAdmin ? 'is an admin' : `has ${remaining.join(', ')}`}`,
+    if (!isActive) {
+      const remaining = granted.filter((each) => !subjects.includes(each));
+      const kept = key?.isAdmin
+        ? subjects
+        : subjects.filter((each) => coversSubject(remaining, each));
+      if (kept.length > 0)
+        throw refusal(
+          `${host} would keep ${kept.join(', ')}, because it ${key?.isAdmin ? 'is an admin' : `has ${remaining.join(', ')}`}`,
+        );
+      const token = key === null ? '' : tokenHolder(key);
+      const shared = byHolder
+        .get(token)
+        ?.filter((each) => subjects.some((subject) => coversSubject([each], subject)));
+      if (shared?.length)
+        throw refusal(
+          `${host} has ${shared.join(', ')} from its join token; to withdraw that from all of the token's hosts, run '${sh`weave grant --remove ${token} ${shared}`}'`,
+        );
+      const unknown = subjects.find(
+        (each) => !granted.includes(each) && !members.store.policies.has(`grant ${each} ${holder}`),
       );
-    const known = new Set(members.policies('grant').map(({ text }) => text));
-    const unknown = subjects.find((each) => !known.has(formatGrant(each, key)));
-    // A typo must not pass for a withdrawal.
-    if (!isActive && unknown !== undefined)
-      throw refusal(`${host} has no grant for ${unknown}; see 'weave status members'`);
+      // A typo must not pass for a withdrawal.
+      if (unknown !== undefined)
+        throw refusal(`${host} has no grant for ${unknown}; see 'weave status members'`);
+    }
     members.setPolicies(
-      changed.map((each) => ({ type: 'grant', text: formatGrant(each, key), isActive })),
+      changed.map((each) => ({ type: 'grant', text: `${each} ${holder}`, isActive })),
     );
     this.update();
     return changed;

@@ -18,6 +18,7 @@ import {
   type RenameHostRequest,
 } from '../../lib/api/membership-endpoints.js';
 import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
+import { parseGrantSubject } from '../../lib/core/grant.js';
 import {
   createGetRoute,
   createPostRoute,
@@ -62,6 +63,8 @@ const joinTokenRequest = z.strictObject({
     .min(REMOVE_AFTER_SECONDS.min, `expected at least ${REMOVE_AFTER_SECONDS.min} seconds`)
     .max(REMOVE_AFTER_SECONDS.max, 'expected at most 30 days')
     .optional(),
+  // The grants share the certificate's record, which must fit in a `hello` message.
+  grants: z.array(z.string().max(300)).max(10, 'expected at most 10 grants').readonly().optional(),
   replaces: z
     .string('expected a peer name')
     .regex(/^([\da-f]{2}:){5}[\da-f]{2}$/, 'expected a peer name')
@@ -110,11 +113,13 @@ export const createJoinRoute = (service: Pick<RejoinService, 'join'>): Route =>
 export const createJoinTokenRoutes = (
   service: Pick<JoinService, 'issueToken' | 'listTokens' | 'revokeToken'>,
   authority: PolicyAuthority | null,
+  domain = '',
 ): Route[] => [
   createPostRoute(JOIN_TOKEN_ENDPOINT, joinTokenRequest, ({ seconds, replaces: peer, ...rest }) => {
     authority?.assertAdmin();
     const replaces = peer === undefined ? undefined : parsePeerName(peer);
-    return service.issueToken({ ...rest, validMs: seconds * 1000, replaces });
+    const grants = rest.grants?.map((text) => parseGrantSubject(text, domain));
+    return service.issueToken({ ...rest, validMs: seconds * 1000, replaces, grants });
   }),
   createGetRoute(LIST_JOIN_TOKENS_ENDPOINT, () => {
     authority?.assertAdmin();

@@ -32,7 +32,9 @@ export function startMembership(
   const joinService = new JoinService(context, context.networkOptions);
   runner.acceptJoinClients(joinService.protocol);
   runner.addCounters(() => joinService.counters);
-  context.register({ routes: createJoinTokenRoutes(joinService, context.authority) });
+  context.register({
+    routes: createJoinTokenRoutes(joinService, context.authority, context.names?.domain),
+  });
   if (!hasMembers(context)) return null;
 
   const service = new RemovalAndRotationService({ ...context, ...features, joinService });

@@ -39,6 +39,7 @@ import type {
   JoinClientHandler,
   JoinProtocol,
 } from '../../mesh/io/mesh-runner.js';
+import { tokenHolder } from '../../mesh/members/grants.js';
 import type {
   JoinGrant,
   ReturningHost,
@@ -176,6 +177,9 @@ export class JoinService {
         : 'a network without a password has no members that could expire; omit --ephemeral';
       throw invalidToken(text);
     }
+    if (limits.grants !== undefined && (limits.isAdmin || members === null)) {
+      throw invalidToken('only workers need grants; omit --grant');
+    }
     if (replaces !== undefined && limits.uses !== 1) {
       throw invalidToken('a token that replaces a member can be used by only one host');
     }
@@ -240,6 +244,8 @@ export class JoinService {
         maxUses: token.usesLeft === null ? null : token.useCount + token.usesLeft,
         replaces: token.replaces === undefined ? null : formatPeerName(token.replaces as PeerName),
         removeAfterSeconds: token.removeAfterSeconds ?? null,
+        grants:
+          members?.grants.byHolder.get(tokenHolder({ tokenId: token.id })) ?? token.grants ?? [],
         members: this.#listMembersOf(used?.get(token.id)),
       }));
   }
@@ -482,7 +488,8 @@ export class JoinService {
     const becomesPermanent =
       certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
     const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
-    if (!isRepeated && !hasRole && returning === null) tokens.consumeUse(id, keyId);
+    if (!isRepeated && (!hasRole || token.grants) && returning === null)
+      tokens.consumeUse(id, keyId);
     if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
     const grant = this.#certify(host, token, returning);
     if (grant === JoinRejectionCode.membershipFull) this.#saveTokens(unused);
@@ -593,6 +600,7 @@ export class JoinService {
         label,
         removeAfterSeconds,
         firstKeyId,
+        grants: token.grants,
         unknown: returning?.unknown,
       });
       membershipStore.saveSync();

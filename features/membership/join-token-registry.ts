@@ -41,6 +41,8 @@ export const issuedTokenSchema = z.object({
   replaces: z.number().optional(),
   /** How long the token's hosts may be absent, if they are ephemeral. */
   removeAfterSeconds: z.number().optional(),
+  /** The subjects (lib/core/grant.ts) that the token's hosts may run. */
+  grants: z.array(z.string()).readonly().optional(),
   /** The membership's `tokenEpoch` when the token was issued. */
   epoch: z.string(),
 });
@@ -97,6 +99,7 @@ export interface JoinTokenLimits {
   readonly isAdmin?: boolean | undefined;
   readonly replaces?: PeerName | undefined;
   readonly removeAfterSeconds?: number | undefined;
+  readonly grants?: readonly string[] | undefined;
 }
 
 export class JoinTokenRegistry {
@@ -120,7 +123,7 @@ export class JoinTokenRegistry {
    * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
    */
   issue(
-    { validMs, uses, isAdmin = false, replaces, removeAfterSeconds }: JoinTokenLimits,
+    { validMs, uses, isAdmin = false, replaces, removeAfterSeconds, grants }: JoinTokenLimits,
     context: JoinTokenContext,
   ): Pick<JoinToken, 'id' | 'secret'> {
     const { wallMs, epoch, caKey } = context;
@@ -148,6 +151,7 @@ export class JoinTokenRegistry {
       isAdmin,
       replaces,
       removeAfterSeconds,
+      grants,
       epoch,
     });
     return { id, secret };

@@ -15,7 +15,9 @@ import type {
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { sh } from '../../lib/core/shell.js';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
+import { holderOfGrant, listHolders } from '../../mesh/members/grants.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+import { formatCertificateKey } from '../../mesh/members/network-membership.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
 import type { MemberContext } from './context.js';
 import type { JoinService } from './join-service.js';
@@ -91,9 +93,7 @@ const isHost = (entry: MemberOrPolicy): entry is MemberSummary => 'keyId' in ent
  * and its key, because the same key can be certified for several peer names.
  */
 export const formatEntryId = (entry: MemberOrPolicy): string =>
-  isHost(entry)
-    ? `host ${entry.name} ${Buffer.from(entry.publicKey).toString('base64')}`
-    : formatPolicyKey(entry);
+  isHost(entry) ? formatCertificateKey(entry) : formatPolicyKey(entry);
 
 export function planChange(
   intent: MemberChangeIntent,
@@ -116,13 +116,7 @@ export function planChange(
   const expired = rotates ? [] : [...peersToRemove].filter((name) => members.expiredKeyOf(name));
   const isRepeat =
     !rotates && expired.length === 0 && !keys.some(({ name }) => peersToRemove.has(name));
-  const policies = rotates
-    ? [
-        ...members.policies('rule'),
-        ...members.policies('route'),
-        ...members.policies('grant'),
-      ].filter((policy) => policy.isActive)
-    : [];
+  const policies = rotates ? members.activePolicies() : [];
 
   const fates = new Map<MemberOrPolicy, EntryOutcome>();
   const keptNames = new Set<PeerName>();
@@ -139,9 +133,20 @@ export function planChange(
   };
   // If several host keys have the same peer name, only the first acceptable key is kept. The keys
   // for each name are already sorted in byte order, which is their order of precedence.
-  for (const entry of [...keys, ...policies]) {
-    fates.set(entry, decide(entry));
-    if (isHost(entry) && fates.get(entry) === 'kept') keptNames.add(entry.name);
+  for (const key of keys) {
+    fates.set(key, decide(key));
+    if (fates.get(key) === 'kept') keptNames.add(key.name);
+  }
+  // A grant ends with its last holder, and is then not listed.
+  const holders = new Set(
+    directory.certifiedKeys
+      .filter((key) => (fates.get(key) ?? 'kept') === 'kept')
+      .flatMap(({ name, publicKey }) => members.store.findCertificate(name, publicKey) ?? [])
+      .flatMap(listHolders),
+  );
+  for (const entry of policies) {
+    if (entry.type !== 'grant' || holders.has(holderOfGrant(entry.text)))
+      fates.set(entry, decide(entry));
   }
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
@@ -173,13 +178,15 @@ export function planChange(
   const remainingHosts = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
   const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
 
+  // The grant `*` of an admin is listed only if it is dropped.
+  const implied = new Set(policies.filter(({ isImplied }) => isImplied).map(formatEntryId));
   const rotation = {
     isNewCa: !members.isAdmin,
-    kept: [...keptEntries.values()],
+    kept: [...keptEntries].flatMap(([id, entry]) => (implied.has(id) ? [] : entry)),
     tooNew: select('too-new').map(describe),
     addedAfterPreview: select('unapproved').map(describe),
     removedAfterPreview: [...(approvedEntries ?? [])].flatMap(([id, entry]) =>
-      keptEntries.has(id) ? [] : entry,
+      keptEntries.has(id) || implied.has(id) ? [] : entry,
     ),
     unknownEntries: members.unknownEntryCount,
     demoted: [...remainingHosts.values()].filter(

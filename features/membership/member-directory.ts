@@ -19,6 +19,10 @@ import type { MemberContext, MembershipContext } from './context.js';
  */
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
+/** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
+const GRANT_TEXT =
+  /^([\w.:*-]+) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
+
 export const MAX_NAMED_ADMINS = 5;
 
 /** The known hosts at one point in time. */
@@ -156,6 +160,8 @@ export function formatPolicyText(
 ): string {
   const [, network, gateway] = (type === 'route' && ROUTE_TEXT.exec(text)) || [];
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
+  const [, subject, token, host = ''] = (type === 'grant' && GRANT_TEXT.exec(text)) || [];
+  if (subject !== undefined) return `${subject} for ${token ?? labelOf(parsePeerName(host))}`;
   const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
   if (to === undefined) return toSafeWord(text, 255);
   const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;
@@ -196,7 +202,7 @@ export function buildMembersReport(context: MemberContext): MembershipReport {
       status: key.status,
       admittedBy: key.admittedBy === key.name ? null : formatPeerName(key.admittedBy),
       firstSeen: new Date(key.firstSeenMs).toISOString(),
-      grants: members.grants.byWorker.get(key.name) ?? [],
+      grants: key.isAdmin ? [] : (members.grants.subjectsOf(key.name) ?? []),
       hasLeft: mesh.hasLeftPermanently(key.name),
       removeAfterSeconds: key.removeAfterSeconds,
     })),

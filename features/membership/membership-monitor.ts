@@ -284,6 +284,8 @@ function findPolicyChanges(
   });
   const dropped = [...before.policies].flatMap(([key, entry]) => {
     if (entry.type !== type || !entry.isActive || after.policies.has(key)) return [];
+    // The grants of a join token disappear with the records of its last expired host.
+    if (before.caKey === after.caKey) return [];
     const text = `dropped ${describe(entry)} by changing the password`;
     return { subject: rotatedBy, text, author: rotatedBy };
   });

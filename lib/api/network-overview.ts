@@ -119,6 +119,8 @@ export interface HostStatusSummary {
   readonly fingerprint: string | null;
   /** The host's role, or null if it is not a member or the network has no password. */
   readonly role: MemberRole | null;
+  /** The subjects (lib/core/grant.ts) that a worker may run. */
+  readonly grants: readonly string[];
   /** Whether the host is known to run Weave Net 2, which does not announce its version. */
   readonly isLegacy: boolean;
   /** Version of the host's router, or null if unknown. */

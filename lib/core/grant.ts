@@ -11,7 +11,7 @@ import { toSafeWord } from './untrusted-text.js';
 export const EVERY_SUBJECT = '*';
 
 export const isGrantSubject = (text: string): boolean =>
-  /^(?=.{1,200}$)(network:(?=.))?(\w[\w.-]*)?\*?$/.test(text);
+  /^(?=.{1,180}$)(network:(?=.))?(\w[\w.-]*)?\*?$/.test(text);
 
 export const networkSubject = (network: string): string => `network:${network}`;
 

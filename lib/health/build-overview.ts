@@ -189,6 +189,7 @@ function hostsOf(
       dnsName: entry?.hostname.replace(/\.$/, '') ?? null,
       fingerprint: member?.fingerprint ?? null,
       role: isLegacy ? 'admin' : (member?.role ?? null),
+      grants: member?.grants ?? [],
       isLegacy,
       version: router?.version ?? null,
       uptimeSeconds: router?.uptimeSeconds ?? null,

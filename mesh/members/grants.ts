@@ -1,37 +1,72 @@
 /**
  * Says which names and Docker networks each worker may run. A grant is an entry that the CA signs,
- * with the text `SUBJECT PEER-NAME KEY-ID`. The key ID keeps another host from inheriting the grant
- * with the peer name. Source: docs/protocol.md 5.
+ * with the text `SUBJECT HOLDER`. The holder is one of:
+ * - `PEER-NAME KEY-ID`. The key ID keeps another host from inheriting the grant with the peer name.
+ * - `token:TOKEN-ID`, for all hosts that joined with that token. A fleet thus needs only one entry.
+ *
+ * Source: docs/protocol.md 5.
  */
 import { getOrInsert } from '../../lib/core/caches.js';
 import { coversSubject, EVERY_SUBJECT, isGrantSubject } from '../../lib/core/grant.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { CertifiedHostKey, TrustStore } from './trust-store.js';
+import { firstKeyIdOf, type HostCertificate, type PolicyEntry } from './trust-record.js';
+import type { TrustStore } from './trust-store.js';
+
+type Holder = Pick<HostCertificate, 'name' | 'publicKey' | 'ephemeral'>;
 
 /** A host that returns after an expiry has a new key, and keeps the grants of its first one. */
-const holderText = ({ name, keyId, ephemeral }: CertifiedHostKey): string =>
-  `${formatPeerName(name)} ${ephemeral?.firstKeyId ?? keyId}`;
+export const hostHolder = (key: Holder): string =>
+  `${formatPeerName(key.name)} ${firstKeyIdOf(key)}`;
 
-export const formatGrant = (subject: string, key: CertifiedHostKey): string =>
-  `${subject} ${holderText(key)}`;
+export const tokenHolder = ({ tokenId }: Pick<HostCertificate, 'tokenId'>): string =>
+  `token:${tokenId}`;
+
+export const listHolders = (key: Holder & Pick<HostCertificate, 'tokenId'>): string[] =>
+  key.tokenId === null ? [hostHolder(key)] : [hostHolder(key), tokenHolder(key)];
+
+export const holderOfGrant = (text: string): string => text.slice(text.indexOf(' ') + 1);
+
+/** Returns an active grant, in a version that any withdrawal supersedes. */
+export const createGrant = (subject: string, holder: string, author: PeerName): PolicyEntry => ({
+  type: 'grant',
+  text: `${subject} ${holder}`,
+  version: 0,
+  isActive: true,
+  author,
+});
+
+/** Returns the `policies` key of a host's grant `*`. An admin has that grant without an entry. */
+export const formatFullGrantKey = (key: Holder): string =>
+  `grant ${EVERY_SUBJECT} ${hostHolder(key)}`;
+
+/** Returns whether a host is an admin, or was one and has had no entry for `*` since. */
+export const isUnrestricted = (key: HostCertificate, policies: TrustStore['policies']): boolean =>
+  key.isAdmin || (key.wasAdmin === true && !policies.has(formatFullGrantKey(key)));
 
 /** The grants at one moment. Create a new object whenever the trust store changes. */
 export class Grants {
+  /** The admins, and the hosts that a password rotation has demoted, until they lose `*`. */
   readonly admins = new Set<PeerName>();
-  /** The granted subjects of every worker, in order. */
+  /** The granted subjects of every other member, in order. */
   readonly byWorker = new Map<PeerName, readonly string[]>();
+  /** The subjects of each holder that stands for a member. Other holders' grants have no effect. */
+  readonly byHolder = new Map<string, readonly string[]>();
 
   constructor(store: Pick<TrustStore, 'policies' | 'certificates' | 'acceptedKeyOf'>) {
-    const byHolder = new Map<string, string[]>();
+    const signed = new Map<string, string[]>();
     for (const { type, text, isActive, hasUnknownFields } of store.policies.values()) {
-      const [subject = '', ...holder] = text.split(' ');
+      const [subject = ''] = text.split(' ');
       if (type === 'grant' && isActive && !hasUnknownFields && isGrantSubject(subject))
-        getOrInsert(byHolder, holder.join(' '), () => []).push(subject);
+        getOrInsert(signed, holderOfGrant(text), () => []).push(subject);
     }
     for (const name of store.certificates.keys()) {
       const key = store.acceptedKeyOf(name);
-      if (key?.isAdmin) this.admins.add(name);
-      else if (key) this.byWorker.set(name, byHolder.get(holderText(key))?.sort() ?? []);
+      if (key === null) continue;
+      const subjects = listHolders(key).flatMap((holder) =>
+        getOrInsert(this.byHolder, holder, () => signed.get(holder) ?? []),
+      );
+      if (isUnrestricted(key, store.policies)) this.admins.add(name);
+      else this.byWorker.set(name, [...new Set(subjects)].sort());
     }
   }
 

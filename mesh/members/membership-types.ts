@@ -65,10 +65,12 @@ export interface UsedJoinToken {
   readonly hosts: ReadonlySet<PeerName>;
 }
 
-/** The latest state of a rule or a route approval. */
+/** The latest state of a rule, a route approval or a grant. */
 export interface PolicySummary extends PolicyEntry {
   /** The Unix time in milliseconds at which this host first saw the policy entry in effect. */
   readonly firstSeenMs: number;
+  /** Marks the grant `*` of an admin or a former admin, which is part of its certificate. */
+  readonly isImplied?: boolean;
 }
 
 /**
@@ -202,7 +204,7 @@ export interface RotationOptions {
   readonly hostNameOf?: (member: MemberSummary) => string | null;
   /** Whether to drop the unknown fields of this host's certificate, which a stolen admin can set. */
   readonly resetsOwnCertificate?: boolean;
-  /** Returns whether to keep an active access rule or route approval after the rotation. */
+  /** Returns whether to keep an entry of `activePolicies` after the rotation. */
   readonly keepsPolicy?: (policy: PolicySummary) => boolean;
   /** The Weave Net 2 hosts that the rotation removes. */
   readonly removedLegacyPeers?: readonly PeerName[];

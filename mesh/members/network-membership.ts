@@ -18,6 +18,7 @@ import {
 } from '../../lib/core/crypto/network-password.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import { EVERY_SUBJECT } from '../../lib/core/grant.js';
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import {
@@ -25,7 +26,16 @@ import {
   isConfirmedName,
   listHostNameCandidates,
 } from './certified-host-names.js';
-import { Grants } from './grants.js';
+import {
+  createGrant,
+  formatFullGrantKey,
+  Grants,
+  holderOfGrant,
+  hostHolder,
+  isUnrestricted,
+  listHolders,
+  tokenHolder,
+} from './grants.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
 import type { MemberKeyring } from './keyring.js';
 import type {
@@ -48,6 +58,7 @@ import {
   type CertifiedName,
   computeHostKeyId,
   decodeTrustRecord,
+  firstKeyIdOf,
   type HostCertificate,
   hasUnknownCriticalFlag,
   KEY_ID_BYTES,
@@ -84,7 +95,7 @@ const USABLE_STORE_FRACTION = 0.9;
  * because the snapshot has no certificate for them.
  */
 const MAX_SNAPSHOT_REVOCATIONS = 10_000;
-/** Maximum total of active rules and route approvals. It ensures that they fit in a snapshot. */
+/** Maximum total of active rules, route approvals and grants, so that they fit in a snapshot. */
 const MAX_POLICIES = 2_000;
 /** Maximum number of earlier keys that one certificate replaces. */
 const MAX_REPLACED_KEYS = 64;
@@ -411,6 +422,21 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       .map(([key, entry]) => ({ ...entry, firstSeenMs: this.#firstSeenMsById.get(key) ?? 0 }));
   }
 
+  /** Returns the entries that a rotation can keep, including the grant `*` of each other admin. */
+  activePolicies(): PolicySummary[] {
+    const { policies } = this.#store;
+    const implied = this.#nameHolders()
+      .filter((key) => key.name !== this.name && isUnrestricted(key, policies))
+      .map((key) => ({
+        ...createGrant(EVERY_SUBJECT, hostHolder(key), key.author),
+        firstSeenMs: this.#firstSeenMsById.get(formatFullGrantKey(key)) ?? this.#deps.wallMs(),
+        isImplied: true,
+      }));
+    return [...this.policies('rule'), ...this.policies('route'), ...this.policies('grant')]
+      .filter(({ isActive }) => isActive)
+      .concat(implied);
+  }
+
   state(): StoredMembershipState {
     const ca = this.#ca;
     return {
@@ -562,7 +588,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    * Certifies a host that has redeemed a join token, and revokes all other keys for its name.
    * @param options `label` is the result of `chooseHostName`. A host that joins again or replaces
    *   a member keeps that member's host name instead. `removeAfterSeconds` makes a new key
-   *   ephemeral. Without it, the key is permanent from now on.
+   *   ephemeral. Without it, the key is permanent from now on. `grants` has the token's subjects.
+   *   They share the certificate's record, so no host knows the member without its grants.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   admit(
@@ -571,6 +598,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       readonly label?: string;
       readonly removeAfterSeconds?: number | undefined;
       readonly firstKeyId?: string | undefined;
+      readonly grants?: readonly string[] | undefined;
     },
   ): JoinGrant {
     const isAtLimit =
@@ -584,10 +612,17 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#assertStoreHasRoom();
     const hostName = options.label === undefined ? undefined : this.#stampName(options.label);
     const ephemeral = options.isAdmin ? undefined : this.#chooseTerms(host, options);
+    // A member that joins again may keep the token ID of its first certificate.
+    const known = this.#store.findCertificate(host.name, host.publicKey);
+    const isOtherToken = known !== null && known.tokenId !== options.tokenId;
+    const holder = isOtherToken ? hostHolder({ ...host, ephemeral }) : tokenHolder(options);
+    const grants = (options.grants ?? []).map((each) => createGrant(each, holder, this.name));
+    this.#assertPoliciesFit(grants);
     const record = this.#certify(
       host,
       { ...options, hostName, ephemeral },
       this.#store.unrevokedKeysOf(host.name),
+      grants,
     );
     return {
       psk: toHex(this.psk),
@@ -700,10 +735,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const store = this.#store;
     const expiries = [...store.revocations.values()].filter(({ reason }) => reason === 'expired');
     if (!this.#canSign || expiries.length < 2 * KEPT_EXPIRIES) return;
-    // A route approval ends with a key ID, and must not apply again if that key is forgotten.
-    const gateways = new Set(
-      this.policies('route').flatMap(({ text, isActive }) => (isActive ? text.split(' ') : [])),
-    );
+    // A route approval or a grant can name a key, and must not apply again if that is forgotten.
+    const namedKeys = new Set(this.activePolicies().flatMap(({ text }) => text.split(' ')));
     // A name whose latest revocation is `replaced` would seem to belong to a Weave Net 2 host.
     const replaced = new Set(
       this.revocations().flatMap(({ name, reason }) => (reason === 'replaced' ? name : [])),
@@ -714,7 +747,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       const key = store.findRevokedCertificate(expiry);
       const isNeeded =
         (rangeOwners.has(name) && store.holderOf(name) === null) ||
-        gateways.has(keyId) ||
+        namedKeys.has(keyId) ||
         (replaced.has(name) && latest.get(name) === expiry) ||
         // Another admin made the key permanent while it expired.
         (key !== null && key.ephemeral === undefined);
@@ -729,7 +762,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /**
-   * Adds and removes rules or route approvals in one record, which every host applies atomically.
+   * Adds and removes rules, route approvals or grants in one record, which applies atomically.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   setPolicies(changes: readonly PolicyChange[]): void {
@@ -739,20 +772,22 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       const version = Math.max(storedVersion, savedVersion) + 1;
       return { type, text, version, isActive, author: this.name };
     });
-    const after = new Map([
-      ...policies,
-      ...entries.map((entry) => [formatPolicyKey(entry), entry] as const),
-    ]);
-    const isAtLimit =
-      entries.some(({ isActive }) => isActive) &&
-      [...after.values()].filter(({ isActive }) => isActive).length > MAX_POLICIES;
-    if (isAtLimit) {
-      const text = `the network has reached the limit of ${MAX_POLICIES} rules and routes; remove some first`;
-      throw new RequestError('membership-full', text, 409);
-    }
+    this.#assertPoliciesFit(entries);
     if (entries.some(({ version }) => version > MAX_POLICY_VERSION)) throw storeFullError();
     this.#assertStoreHasRoom();
     if (entries.length > 0) this.#sign(entries);
+  }
+
+  /** The grants of former members do not count, because a snapshot omits them. */
+  #assertPoliciesFit(entries: readonly PolicyEntry[]): void {
+    if (!entries.some(({ isActive }) => isActive)) return;
+    const counted = [...this.#store.policies.values()].filter(
+      ({ type, text }) => type !== 'grant' || this.grants.byHolder.has(holderOfGrant(text)),
+    );
+    const after = new Map([...counted, ...entries].map((entry) => [formatPolicyKey(entry), entry]));
+    if ([...after.values()].filter(({ isActive }) => isActive).length <= MAX_POLICIES) return;
+    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes and grants; remove some first`;
+    throw new RequestError('membership-full', text, 409);
   }
 
   /** Returns a new password with this network's pre-shared key. Nothing changes yet. */
@@ -808,7 +843,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
           ? equalBytes(key.publicKey, this.hostKey.publicKey)
           : keepsMember(this.#summarise(key, rank)),
       );
-      if (chosen !== undefined) kept.push(this.#toSnapshotCertificate(chosen, options));
+      if (chosen !== undefined) kept.push(chosen);
       const passedOver = chosen === undefined ? keys : keys.slice(0, keys.indexOf(chosen));
       // Avoid `push(...keys)`, because a stolen admin can certify enough keys to overflow the
       // stack.
@@ -823,24 +858,46 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...rejected.filter(({ keyId }) => !keptKeyIds.has(keyId)),
       ...(options.removedLegacyPeers ?? []).map((name) => this.#revokeKeyless(name, 'removed')),
     ];
-    const policies = [
-      ...this.policies('rule'),
-      ...this.policies('route'),
-      ...this.policies('grant'),
-    ]
-      .filter((policy) => policy.isActive && keepsPolicy(policy))
-      .sort((a, b) => a.firstSeenMs - b.firstSeenMs);
+    const holders = new Set(kept.flatMap(listHolders));
+    const policies = this.activePolicies().filter(
+      (each) =>
+        keepsPolicy(each) && (each.type !== 'grant' || holders.has(holderOfGrant(each.text))),
+    );
+    // Losing a grant closes access, whereas losing a rule may open it, so grants come last.
+    const entries = policies
+      .filter(({ isImplied }) => !isImplied)
+      .sort(
+        (a, b) =>
+          Number(a.type === 'grant') - Number(b.type === 'grant') || a.firstSeenMs - b.firstSeenMs,
+      )
+      .slice(0, MAX_POLICIES);
+    const granted = new Set(
+      entries.flatMap(({ type, text }) => (type === 'grant' ? holderOfGrant(text) : [])),
+    );
+    const unrestricted = new Set(
+      policies.filter(({ isImplied }) => isImplied).map(formatPolicyKey),
+    );
+    // This host needs the flag too, because its admin certificate may arrive after the snapshot.
+    const certificates = kept.map((key) => ({
+      ...this.#toSnapshotCertificate(key, options, granted),
+      wasAdmin: key.name === this.name || unrestricted.has(formatFullGrantKey(key)),
+    }));
     const link = this.#ca === null ? [] : [signCaKeyLink(this.#ca.signingKey, nextCaKey)];
     // Only a stolen admin can exceed these limits. The oldest members and rules are then kept.
     return [
       ...[...this.#store.validLinks(), ...link].slice(-MAX_CA_KEY_LINKS),
-      ...kept.slice(0, MAX_PEERS),
+      ...certificates.slice(0, MAX_PEERS),
       ...revocations.slice(-MAX_SNAPSHOT_REVOCATIONS),
-      ...policies.slice(0, MAX_POLICIES).map((policy) => ({ ...policy, version: 0 })),
+      ...entries.map((policy) => ({ ...policy, version: 0 })),
     ];
   }
 
-  #toSnapshotCertificate(key: CertifiedHostKey, options: RotationOptions): CertifiedHostKey {
+  /** @param granted The holders of the grants that the snapshot keeps. */
+  #toSnapshotCertificate(
+    key: CertifiedHostKey,
+    options: RotationOptions,
+    granted: ReadonlySet<string>,
+  ): CertifiedHostKey {
     const member = this.#summarise(key, this.#store.holderOf(key.name) === key ? 0 : 1);
     const label = options.hostNameOf?.(member) ?? member.hostName;
     // A stolen admin can date a name so far ahead that no later name could replace it.
@@ -850,8 +907,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...key,
       isAdmin: false,
       hostName: label === null ? undefined : { label, signedAtMs },
-      // No host can return after a rotation, and the IDs would not fit in the largest snapshot.
-      ephemeral: key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },
+      // No host can return after a rotation, so only a grant still needs the ID. The IDs of all
+      // members would not fit in the largest snapshot.
+      ephemeral: granted.has(hostHolder(key))
+        ? key.ephemeral
+        : key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },
       unknown: isReset ? undefined : key.unknown,
     };
   }
@@ -935,6 +995,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     { name, publicKey }: AuthenticatedHost,
     { isAdmin, tokenId, hostName, ephemeral, unknown }: IssuedFields,
     knownKeys: readonly CertifiedHostKey[],
+    grants: readonly PolicyEntry[] = [],
   ): TrustRecord {
     const keyId = computeHostKeyId(publicKey);
     const replaced = knownKeys.filter((key) => key.keyId !== keyId).slice(0, MAX_REPLACED_KEYS);
@@ -959,6 +1020,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
         ...inherited,
       },
       ...replaced.map((key) => this.#revoke(key, 'replaced')),
+      ...grants,
     ]);
   }
 
@@ -1032,16 +1094,17 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     for (const entry of entries) {
       if (entry.type !== 'certificate' && !('text' in entry)) continue;
       const isHost = entry.type === 'certificate';
-      const key = isHost ? formatCertificateKey(entry) : formatPolicyKey(entry);
-      const isActive = isHost || this.#store.policies.get(key)?.isActive === true;
-      if (isActive) this.#firstSeenMsById.set(key, before.get(key) ?? nowMs);
-      else this.#firstSeenMsById.delete(key);
+      for (const key of isHost ? listFirstSeenKeys(entry) : [formatPolicyKey(entry)]) {
+        const isActive = isHost || this.#store.policies.get(key)?.isActive === true;
+        if (isActive) this.#firstSeenMsById.set(key, before.get(key) ?? nowMs);
+        else this.#firstSeenMsById.delete(key);
+      }
     }
   }
 
   #forgetDiscardedCertificates(): void {
     const { certificates, policies } = this.#store;
-    const stored = new Set([...certificates.values()].flat().map(formatCertificateKey));
+    const stored = new Set([...certificates.values()].flat().flatMap(listFirstSeenKeys));
     for (const key of this.#firstSeenMsById.keys()) {
       if (!stored.has(key) && !policies.has(key)) this.#firstSeenMsById.delete(key);
     }
@@ -1076,13 +1139,21 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
 /**
  * Identifies a certificate in `firstSeen`. The key ID is not enough, because a stolen admin could
- * then certify an old key with another name or signing key, and `--since` would keep the result.
+ * then certify an old key with another name or signing key, or with a token that has grants, and
+ * `--since` would keep the result.
  */
-const formatCertificateKey = ({ name, publicKey }: AuthenticatedHost): string =>
-  `host ${name} ${Buffer.from(publicKey).toString('base64')}`;
+export const formatCertificateKey = ({
+  name,
+  publicKey,
+  tokenId,
+}: Pick<HostCertificate, 'name' | 'publicKey' | 'tokenId'>): string =>
+  `host ${name} ${Buffer.from(publicKey).toString('base64')} ${tokenId}`;
 
-const firstKeyIdOf = ({ ephemeral, publicKey }: HostCertificate): string =>
-  ephemeral?.firstKeyId ?? computeHostKeyId(publicKey);
+/** A promotion is dated too, so that `--since` does not leave `*` to a stolen admin's choice. */
+const listFirstSeenKeys = (key: HostCertificate): string[] => [
+  formatCertificateKey(key),
+  ...(key.isAdmin || key.wasAdmin ? [formatFullGrantKey(key)] : []),
+];
 
 /** Orders revocations. Of two that were signed concurrently, the stricter one comes last. */
 const compareRevocations = (a: StoredKeyRevocation, b: StoredKeyRevocation): number =>

@@ -12,7 +12,7 @@
  *   serial        series 8 ‖ number 6
  *   revocation    peer name 6 ‖ key ID 16 ‖ reason 1 ‖ author 6 ‖ [serial] ‖ [sequence 2]
  *   void range    series 8 ‖ first number 6 ‖ last number 6
- *   rule, route   version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
+ *   policy        version 6 ‖ flags 1 ‖ author 6 ‖ length 1 ‖ text
  *   link          former CA key 32 ‖ next CA key 32 ‖ signature by the former key 64
  *   revoked token token ID 8
  *
@@ -77,8 +77,8 @@ const FIRST_OPTIONAL_ENTRY_TYPE = 128;
 const SNAPSHOT_FLAG = 0x01;
 /** `incomplete` marks a copy that lacks fields which the copying admin did not know. */
 const POLICY_FLAG = { active: 0x01, incomplete: 0x80 } as const;
-const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02, ephemeral: 0x04 } as const;
-const KNOWN_FLAGS = CERTIFICATE_FLAG.admin | CERTIFICATE_FLAG.named | CERTIFICATE_FLAG.ephemeral;
+const CERTIFICATE_FLAG = { admin: 0x01, named: 0x02, ephemeral: 0x04, wasAdmin: 0x08 } as const;
+const KNOWN_FLAGS = 0x0f;
 const REVOCATION_REASONS = ['removed', 'replaced', 'expired'] as const;
 export const SERIES_BYTES = 8;
 /** The certificate flags that a router must understand in order to accept the host. */
@@ -124,6 +124,11 @@ export interface HostCertificate {
   readonly publicKey: Uint8Array;
   /** Whether the host has the network password. */
   readonly isAdmin: boolean;
+  /**
+   * Whether a password rotation has demoted the host, and left it the grant `*`. This is not a grant
+   * entry, because a snapshot has no room for one per member.
+   */
+  readonly wasAdmin?: boolean | undefined;
   /** The ID of the join token that the host used, in hex, or null if it used none. */
   readonly tokenId: string | null;
   readonly author: PeerName;
@@ -243,6 +248,10 @@ export interface TrustRecord extends TrustRecordContent {
  */
 export const computeHostKeyId = (publicKey: Uint8Array): string =>
   toHex(extractX25519PublicKey(publicKey).subarray(0, KEY_ID_BYTES));
+
+/** Returns the ID of the key with which a host first joined. See `EphemeralTerms.firstKeyId`. */
+export const firstKeyIdOf = (key: Pick<HostCertificate, 'ephemeral' | 'publicKey'>): string =>
+  key.ephemeral?.firstKeyId ?? computeHostKeyId(key.publicKey);
 
 export function signTrustRecord(caKey: SigningKey, content: TrustRecordContent): TrustRecord {
   const writer = new ByteWriter().bytes(caKey.publicKey);
@@ -451,6 +460,7 @@ function writeCertificate(writer: ByteWriter, certificate: HostCertificate): voi
   const { name, publicKey, isAdmin, tokenId, author, hostName, ephemeral, unknown } = certificate;
   const flags =
     (isAdmin ? CERTIFICATE_FLAG.admin : 0) |
+    (certificate.wasAdmin ? CERTIFICATE_FLAG.wasAdmin : 0) |
     (hostName ? CERTIFICATE_FLAG.named : 0) |
     (ephemeral ? CERTIFICATE_FLAG.ephemeral : 0);
   writer.u48be(name).bytes(publicKey);
@@ -485,6 +495,7 @@ function readCertificate(reader: ByteReader): HostCertificate {
     isAdmin: (allFlags & CERTIFICATE_FLAG.admin) !== 0,
     tokenId: token === NO_TOKEN ? null : token,
     author,
+    ...((allFlags & CERTIFICATE_FLAG.wasAdmin) !== 0 && { wasAdmin: true }),
     ...(hostName !== null && { hostName }),
     ...(ephemeral !== null && { ephemeral }),
     ...((flags !== 0 || extension !== '') && { unknown: { flags, extension } }),

@@ -388,7 +388,9 @@ export class TrustStore {
   /** Returns whether the stored void ranges have taken the place of everything in a record. */
   #isObsolete(record: TrustRecord): boolean {
     if (!isVoidRecord(record)) {
-      return isDiscardable(record) && record.entries.every((entry) => this.isVoid(entry));
+      // The grants of a join token share the record of each certificate, and end with it.
+      const entries = record.entries.filter(({ type }, index) => index === 0 || type !== 'grant');
+      return isDiscardable(record) && entries.every((entry) => this.isVoid(entry));
     }
     if (this.#voidRecords.has(record)) return false;
     const serials = readVoidSerials(record);
@@ -445,6 +447,7 @@ export class TrustStore {
     const merged: CertifiedHostKey = {
       ...(isMoreInformative ? entry : known),
       isAdmin: entry.isAdmin || known?.isAdmin === true,
+      wasAdmin: entry.wasAdmin || known?.wasAdmin,
       hostName: latestHostName(entry.hostName, known?.hostName),
       ephemeral: known === null ? entry.ephemeral : mergeTerms(entry.ephemeral, known.ephemeral),
       unknown: mergeUnknownFields(entry.unknown, known?.unknown),

@@ -340,6 +340,7 @@ function renderMembers(report: RouterStatusReport): string | null {
                 `ephemeral (removed if absent for ${formatDuration(1000 * host.removeAfterSeconds)})`,
               ]
             : []),
+          ...(host.grants.length > 0 ? [`may run ${host.grants.join(' ')}`] : []),
           ...(host.hasLeft ? ['has left'] : []),
           ...KEY_STATUS_NOTES[host.status],
         ]),

@@ -32,6 +32,7 @@ export function HostDetails({
     'Peer name': name && <CopyButton>{name}</CopyButton>,
     Key: host.fingerprint,
     Role: host.role,
+    Grants: host.role === 'worker' ? host.grants.join(', ') || 'none' : null,
     Version: versionOf(host),
     Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
     Underlay: path && <CopyButton>{path.underlay}</CopyButton>,

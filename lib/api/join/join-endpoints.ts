@@ -19,6 +19,8 @@ export interface JoinTokenRequest {
   readonly replaces?: string | undefined;
   /** Makes the hosts ephemeral workers, which are removed once they have been absent this long. */
   readonly removeAfterSeconds?: number | undefined;
+  /** The subjects (lib/core/grant.ts) that the token's workers may run. */
+  readonly grants?: readonly string[] | undefined;
 }
 
 export interface JoinTokenReply {
@@ -55,6 +57,8 @@ export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'role' | 'e
   readonly replaces: string | null;
   /** How long the token's hosts may be absent, or null if they are permanent. */
   readonly removeAfterSeconds: number | null;
+  /** The subjects that the token's workers may run. */
+  readonly grants: readonly string[];
   /** The names of the current members that joined with the token since the last rotation. */
   readonly members: readonly string[];
 }

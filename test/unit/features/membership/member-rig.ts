@@ -50,6 +50,7 @@ export const listedToken = (
   maxUses: 5000,
   replaces: null,
   removeAfterSeconds: null,
+  grants: [],
   members: ['host3', 'host4'],
   ...fields,
 });

@@ -6,7 +6,7 @@ import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import { formatGrant } from '../../../../mesh/members/grants.js';
+import { hostHolder } from '../../../../mesh/members/grants.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { toSerialRange } from '../../../../mesh/members/serial-ranges.js';
 import {
@@ -79,7 +79,7 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
     const key = admin.store.holderOf(workerOf(pick));
     if (key)
       admin.setPolicies([
-        { type: 'grant', text: formatGrant('web', key), isActive: variant === 0 },
+        { type: 'grant', text: `web ${hostHolder(key)}`, isActive: variant === 0 },
       ]);
   },
   // Only one admin rotates, because concurrent rotations deliberately split the network.
