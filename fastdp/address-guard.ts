@@ -1,6 +1,23 @@
-/** Keeps guarded addresses to the hosts that may use them. */
-import type { Cidr } from '../lib/core/ip.js';
+/**
+ * Keeps guarded addresses to the hosts that may use them: a host can neither send from such an
+ * address nor receive packets for it.
+ * Source: docs/protocol.md 10.2.
+ */
+import { type Cidr, getCidrBounds, type Ip, ipFromBytes, isIpv6 } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
+import { DropReason } from './drop-reason.js';
+import type { ForwardingTable } from './forwarding-table.js';
+import { readU16, readU32 } from './packet/datagram-layout.js';
+import {
+  ETHERTYPE_ARP,
+  ETHERTYPE_IPV4,
+  ETHERTYPE_IPV6,
+  ETHERTYPE_QINQ,
+  ETHERTYPE_VLAN,
+  type Frame,
+  type FrameBytes,
+  FrameKind,
+} from './packet/frame.js';
 
 /** A worker may use an address only if every group that contains the address lists that worker. */
 export interface AddressGuardTable {
@@ -10,4 +27,180 @@ export interface AddressGuardTable {
     readonly cidrs: readonly Cidr[];
     readonly workers: readonly PeerName[];
   }[];
+}
+
+export type AddressRefusalSink = (peer: PeerName, address: Ip) => void;
+
+/** A guarded CIDR. Addresses have 128 bits, and IPv4 is mapped into ::ffff:0:0/96. */
+interface GuardedRange {
+  readonly first: bigint;
+  readonly last: bigint;
+  /** `first` and `last` as four 32-bit words each, because bigint arithmetic allocates. */
+  readonly words: readonly number[];
+  readonly workers: ReadonlySet<PeerName>;
+  /** The smallest range that contains this one. */
+  parent?: GuardedRange | undefined;
+}
+
+/** A peer name that no table lists. */
+const UNGRANTED_PEER = -1 as PeerName;
+const IPV4_MAPPED = 0xffff_0000_0000n;
+/** The first two bytes of an LLC header that introduces an EtherType. Source: RFC 1042. */
+const LLC_SNAP = 0xaaaa;
+const MAX_802_3_LENGTH = 1500;
+
+export class AddressGuard {
+  readonly #routes: ForwardingTable;
+  readonly #onRefused: AddressRefusalSink | undefined;
+  readonly #reportLimiter = new RefusalRateLimiter();
+  #table: AddressGuardTable | null = null;
+  /** The ranges by first address, wider ones first. They are compiled when a worker needs them. */
+  #ranges: GuardedRange[] | null = null;
+  /** The address that was checked last. */
+  readonly #address = new DataView(new ArrayBuffer(16));
+
+  constructor(routes: ForwardingTable, onRefused?: AddressRefusalSink) {
+    this.#routes = routes;
+    this.#onRefused = onRefused;
+  }
+
+  setTable(table: AddressGuardTable | null): void {
+    this.#table = table;
+    this.#ranges = null;
+  }
+
+  /** Returns whether a peer may use the frame's IP source address or ARP sender address. */
+  allowsSource(peer: PeerName, frame: FrameBytes): boolean {
+    return this.#table === null || this.#allows(this.#table, peer, frame, true);
+  }
+
+  /** Returns whether a peer may use the frame's IP destination address. */
+  allowsDestination(peer: PeerName, frame: FrameBytes): boolean {
+    return this.#table === null || this.#allows(this.#table, peer, frame, false);
+  }
+
+  /** Returns whether a flood of this frame would stop at a worker without grants. */
+  restrictsFlood(frame: Frame): boolean {
+    return !(
+      this.allowsDestination(UNGRANTED_PEER, frame) &&
+      (this.allowsSource(UNGRANTED_PEER, frame) || mayCrossAnyRelay(frame))
+    );
+  }
+
+  /** Reports the address that `allowsSource` has just refused. The frame must be provably the peer's. */
+  refuse(peer: PeerName, nowMs: number): DropReason {
+    if (this.#reportLimiter.allows(peer, nowMs))
+      this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#address.buffer)));
+    return DropReason.notGranted;
+  }
+
+  #allows(table: AddressGuardTable, peer: PeerName, frame: FrameBytes, isSource: boolean): boolean {
+    if (table.admins.has(peer) || !this.#readAddress(frame, isSource)) return true;
+    this.#ranges ??= compileRanges(table);
+    const ranges = this.#ranges;
+    // Find the last range that starts at or before the address. CIDRs never overlap partly, so any
+    // other range that contains the address is one of its parents.
+    let low = 0;
+    for (let high = ranges.length; low < high; ) {
+      const middle = (low + high) >> 1;
+      if (this.#compareTo(ranges[middle] as GuardedRange, 0) < 0) high = middle;
+      else low = middle + 1;
+    }
+    for (let range = low > 0 ? ranges[low - 1] : undefined; range; range = range.parent) {
+      if (this.#compareTo(range, 4) <= 0 && !range.workers.has(peer))
+        return this.#routes.isLegacyNeighbour(peer);
+    }
+    return true;
+  }
+
+  /**
+   * Fills in `#address`, or returns false if the frame has none. Unlike `parseFrame`, it validates
+   * nothing and skips any number of VLAN tags, because Linux strips any number of priority tags.
+   */
+  #readAddress({ buffer, offset, bytes }: FrameBytes, isSource: boolean): boolean {
+    const end = offset + bytes;
+    let at = offset + 14;
+    let type = readU16(buffer, at - 2);
+    while (at < end) {
+      if (type === ETHERTYPE_VLAN || type === ETHERTYPE_QINQ) at += 4;
+      else if (type <= MAX_802_3_LENGTH && readU16(buffer, at) === LLC_SNAP) at += 8;
+      else break;
+      type = readU16(buffer, at - 2);
+    }
+    const isV6 = type === ETHERTYPE_IPV6;
+    if (isV6) at += isSource ? 8 : 24;
+    else if (type === ETHERTYPE_IPV4) at += isSource ? 12 : 16;
+    else if (type === ETHERTYPE_ARP && isSource) at += 14;
+    else return false;
+    const last = isV6 ? at + 12 : at;
+    if (last + 4 > end) return false;
+    const address = this.#address;
+    address.setUint32(0, isV6 ? readU32(buffer, at) : 0);
+    address.setUint32(4, isV6 ? readU32(buffer, at + 4) : 0);
+    address.setUint32(8, isV6 ? readU32(buffer, at + 8) : 0xffff);
+    address.setUint32(12, readU32(buffer, last));
+    return true;
+  }
+
+  /** Returns −1, 0 or 1 if `#address` is below, equal to or above the bound that starts at word `at`. */
+  #compareTo({ words }: GuardedRange, at: number): number {
+    for (let i = 0; i < 4; i++) {
+      const difference = this.#address.getUint32(4 * i) - (words[at + i] as number);
+      if (difference !== 0) return difference < 0 ? -1 : 1;
+    }
+    return 0;
+  }
+}
+
+function compileRanges({ groups }: AddressGuardTable): GuardedRange[] {
+  const ranges: GuardedRange[] = groups.flatMap((group) => {
+    const workers = new Set(group.workers);
+    return group.cidrs.map((cidr) => {
+      const base = isIpv6(cidr.address) ? 0n : IPV4_MAPPED;
+      const [first, last] = getCidrBounds(cidr);
+      const words = [first, last].flatMap((bound) =>
+        [96n, 64n, 32n, 0n].map((shift) => Number(((base + bound) >> shift) & 0xffff_ffffn)),
+      );
+      return { first: base + first, last: base + last, words, workers };
+    });
+  });
+  let parent: GuardedRange | undefined;
+  for (const range of ranges.sort((a, b) => Number(a.first - b.first || b.last - a.last))) {
+    while (parent && parent.last < range.first) parent = parent.parent;
+    range.parent = parent;
+    parent = range;
+  }
+  return ranges;
+}
+
+/** Allows one report per second and peer. Its size is limited by the number of members. */
+export class RefusalRateLimiter {
+  readonly #nextMs = new Map<PeerName, number>();
+
+  allows(peer: PeerName, nowMs: number): boolean {
+    if (nowMs < (this.#nextMs.get(peer) ?? 0)) return false;
+    this.#nextMs.set(peer, nowMs + 1000);
+    return true;
+  }
+}
+
+/**
+ * Returns whether a frame's source address carries no privilege, because the rules accept the frame
+ * from any source: ARP, multicast NDP, IGMP, and multicast to a group that is not joined
+ * automatically. MLD needs no exception, because its source address is link-local.
+ */
+export function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boolean {
+  const ip = offset + ipOffset;
+  if (kind === FrameKind.ipv4) {
+    const group = readU32(buffer, ip + 16);
+    const isIgmp = buffer[ip + 9] === 2;
+    return group >>> 28 === 0xe && (isIgmp || group > 0xe000_0002);
+  }
+  if (kind !== FrameKind.ipv6) return readU16(buffer, ip - 2) === ETHERTYPE_ARP;
+  const icmpType = buffer[ip + 6] === 58 ? buffer[ip + 40] : 0;
+  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in 1:ffxx:xxxx.
+  const isAutomatic =
+    (buffer[ip + 25] as number) <= 5 &&
+    (readU32(buffer, ip + 36) <= 2 || readU16(buffer, ip + 35) === 0x01ff);
+  return buffer[ip + 24] === 0xff && (icmpType === 135 || icmpType === 136 || !isAutomatic);
 }

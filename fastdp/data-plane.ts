@@ -31,6 +31,7 @@ import type {
   TransportEvent,
 } from '../mesh/overlay-transport.js';
 import { ActivePeerTracker } from './active-peer-tracker.js';
+import { AddressGuard, type AddressGuardTable, type AddressRefusalSink } from './address-guard.js';
 import { DataPlaneCounters } from './counters.js';
 import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-ports.js';
 import { DropReason, errnoToDropReason } from './drop-reason.js';
@@ -105,6 +106,7 @@ export interface DataPlaneDeps extends AeadCiphers {
   /** The counters, if the caller shares them with its queues. */
   readonly counters?: DataPlaneCounters;
   readonly log?: Logger;
+  readonly onAddressRefused?: AddressRefusalSink;
   /**
    * Returns a high-resolution time in milliseconds, for measuring RTTs. If omitted, the data plane
    * uses the `nowMs` argument of the method that is running.
@@ -142,6 +144,7 @@ export class DataPlane {
   readonly #activePeers = new ActivePeerTracker((peer) =>
     this.#events.push({ type: 'active', peer }),
   );
+  readonly #guard: AddressGuard;
   readonly #macs: MacTable;
   readonly #links: LinkSupervisor;
   readonly #pairKeys: RelayedPeerKeyStore;
@@ -220,7 +223,9 @@ export class DataPlane {
       void this.#events.push({ type: 'branches-wanted', source });
     this.#macs.onNewLocalMac = (mac, nowMs) =>
       multicastSelector.snooping.handleNewLocalMac(mac, nowMs);
-    const common = { macs, counters, activePeers, arpConverter, multicastSelector };
+    const guard = new AddressGuard(routes, deps.onAddressRefused);
+    this.#guard = guard;
+    const common = { guard, macs, counters, activePeers, arpConverter, multicastSelector };
     const onKeyNeeded = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
     const pairKeys = new RelayedPeerKeyStore(options, { ...ciphers, counters, onKeyNeeded });
@@ -267,6 +272,10 @@ export class DataPlane {
   /** Sets the bridge's MTU, which is the highest MTU that ICMP errors advertise. */
   setWorkloadMtu(mtu: number): void {
     this.#forwarder.setWorkloadMtu(mtu);
+  }
+
+  setAddressGuard(table: AddressGuardTable | null): void {
+    this.#guard.setTable(table);
   }
 
   setForwarding(tables: ForwardingTables): void {

@@ -126,6 +126,11 @@ export const DropReason = {
   piecesMissing: 44,
   /** A neighbour sent a GSO frame that is relayed, is not TCP, or has too small a segment size. */
   gsoFrameInvalid: 45,
+  /**
+   * The sender may not use the frame's source address, or the host that would receive the frame may
+   * not use its destination address. See address-guard.ts.
+   */
+  notGranted: 46,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];

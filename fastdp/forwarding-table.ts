@@ -104,6 +104,15 @@ export class ForwardingTable {
     return this.#tables.sealingPolicy;
   }
 
+  /**
+   * Returns whether a peer is a neighbour that runs Weave Net 2. Its link alone does not prove
+   * that, because a member could offer only what Weave Net 2 supports.
+   */
+  isLegacyNeighbour(peer: PeerName): boolean {
+    const isUncertified = this.sealingPolicy?.legacyPeers.has(peer) === true;
+    return isUncertified && this.#links.get(peer)?.allowsPartialChecksums === false;
+  }
+
   hasRoute(destination: PeerName): boolean {
     return this.#hopTo(destination) !== undefined;
   }

@@ -21,6 +21,7 @@ import {
   BENCH_LOCAL_PEER,
   BENCH_REMOTE_PEER,
   FRAME_BYTES,
+  GUARD_TABLE,
   LOCAL_MAC,
   makeBenchConnectionParams,
   makeFrame,
@@ -69,6 +70,7 @@ class Pair {
         ]),
         broadcast: new Map([[localPeer, [index === 0 ? BENCH_REMOTE_PEER : BENCH_LOCAL_PEER]]]),
       });
+      plane.setAddressGuard(GUARD_TABLE);
       plane.prepare(makeBenchConnectionParams(cipher, index === 0));
       return plane;
     };

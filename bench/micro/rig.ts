@@ -4,6 +4,7 @@
  */
 
 import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.js';
+import { AddressGuard, type AddressGuardTable } from '../../fastdp/address-guard.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js';
 import { ForwardingTable } from '../../fastdp/forwarding-table.js';
@@ -17,6 +18,7 @@ import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-sele
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
 import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
+import { parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
@@ -34,6 +36,20 @@ const UID = 0x0123_4567_89ab_cdefn;
 const KEY = new Uint8Array(32).fill(9);
 const ACK = 1;
 const MTU_VERIFIED = 3;
+
+/**
+ * With GUARDED_RANGES=N in the environment, both peers are workers, and N IPv4 ranges are guarded
+ * together with as many IPv6 ranges. The frames' addresses are in one of them.
+ */
+export const GUARD_TABLE = makeGuardTable(Number(process.env['GUARDED_RANGES'] ?? 0));
+
+function makeGuardTable(count: number): AddressGuardTable | null {
+  const groups = Array.from({ length: count }, (_, i) => ({
+    cidrs: [`10.${77 + (i >> 8)}.${i & 255}.0/24`, `fd00:${i.toString(16)}::/64`].map(parseCidr),
+    workers: [BENCH_LOCAL_PEER, BENCH_REMOTE_PEER],
+  }));
+  return count === 0 ? null : { admins: new Set([0x8200_0000_0009 as PeerName]), groups };
+}
 
 export const BENCH_CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
 export const secretbox: Secretbox = await loadSecretbox();
@@ -68,6 +84,7 @@ export interface DataPathFixture {
   readonly tap: DiscardingTapPort;
   readonly datagramBuilder: OutboundDatagramBuilder;
   readonly routes: ForwardingTable;
+  readonly guard: AddressGuard;
   readonly macs: MacTable;
   readonly forwarder: FrameForwarder;
   readonly activePeers: ActivePeerTracker;
@@ -108,7 +125,10 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   const frameSealer = new EndToEndFrameSealer({ pairKeys, datagramBuilder, counters });
   const arpConverter = new ArpUnicastConverter();
   const multicastSelector = new MulticastLinkSelector({ localPeer }, { routes, activePeers });
+  const guard = new AddressGuard(routes);
+  guard.setTable(GUARD_TABLE);
   const deps = {
+    guard,
     routes,
     macs,
     datagramBuilder,

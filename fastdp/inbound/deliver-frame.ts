@@ -6,6 +6,7 @@
 import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
+import type { AddressGuard } from '../address-guard.js';
 import type { DataPlaneCounters } from '../counters.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';
 import { DropReason } from '../drop-reason.js';
@@ -23,6 +24,7 @@ import type { Frame } from '../packet/frame.js';
 import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 
 export interface BridgeWriteDeps {
+  readonly guard: AddressGuard;
   readonly macs: MacLookup;
   readonly tap: TapPort;
   readonly forwarder: FrameForwarder;

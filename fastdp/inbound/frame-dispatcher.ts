@@ -7,13 +7,18 @@
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { mayCrossAnyRelay } from '../address-guard.js';
 import { DropReason } from '../drop-reason.js';
 import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
 import { isReachabilityFrame, ReachabilityFrame } from '../link/reachability-monitor.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
-import { isResendRequest } from '../outbound/flooded-frame-resend-buffer.js';
+import {
+  isFloodNotice,
+  isResendRequest,
+  toFloodNotice,
+} from '../outbound/flooded-frame-resend-buffer.js';
 import {
   type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
@@ -110,7 +115,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
-    const { counters, macs } = this.#deps;
+    const { counters, macs, guard } = this.#deps;
     const link = this.#datagram.link as Link;
     decapsulateEcn(buffer, offset, frameBytes, this.#datagram.ecn);
     const segmentBytes = this.#segmentBytes;
@@ -127,7 +132,15 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       return;
     }
     const cache = this.#flowCache;
-    if (cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount)) {
+    // The guard needs only the frame's location, so a cached flow is not parsed.
+    const frame = this.#frame;
+    frame.buffer = buffer;
+    frame.offset = offset;
+    frame.bytes = frameBytes;
+    if (
+      cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount) &&
+      guard.allowsSource(link.remotePeer, frame)
+    ) {
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
       writeToBridge(this.#deps, buffer, offset, frameBytes, link.allowsPartialChecksums);
@@ -175,7 +188,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     frame.mayHavePartialChecksum = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
-    if (isRelayed && this.#needsSeal(source)) return this.#refuseUnsealed(source, null, nowMs);
+    if (isFloodNotice(frame) || (isRelayed && this.#needsSeal(source)))
+      return this.#refuseUnsealed(source, null, nowMs);
     deliverInboundFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
   }
@@ -211,7 +225,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       if (isResendRequest(frame)) return this.#handleResendRequest(source, datagram.nowMs);
       return this.#handleProbe(link, buffer, offset, frameBytes);
     }
-    const { routes } = this.#deps;
+    const { routes, guard } = this.#deps;
     if (!routes.isKnownPeer(source) || !routes.isKnownPeer(destination))
       return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
@@ -223,15 +237,23 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     link.traffic.framesReceived += 1;
     link.traffic.bytesReceived += frameBytes;
     const { nowMs } = datagram;
+    // Without a seal, only the last hop is proven. The check precedes all forwarding, because the
+    // next host would credit the frame to this one.
+    if (!guard.allowsSource(link.remotePeer, frame)) {
+      if (source === link.remotePeer) return guard.refuse(source, nowMs);
+      if (destination !== localPeer) return DropReason.notGranted;
+      if (!mayCrossAnyRelay(frame)) toFloodNotice(frame, frame);
+    }
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) {
       return isLane === true ? DropReason.notForLane : this.#openFrame(source, link, nowMs);
     }
-    if (source !== link.remotePeer && this.#needsSeal(source)) {
+    if (isFloodNotice(frame) || (source !== link.remotePeer && this.#needsSeal(source))) {
       return this.#refuseUnsealed(source, link, nowMs);
     }
     const deps = this.#deps;
-    if (deliverInboundFrame(deps, frame, source, link, nowMs)) {
+    // A hole-punched link is in no broadcast tree. A flooded frame on it is a requested copy.
+    if (deliverInboundFrame(deps, frame, source, link, nowMs, link.connId < 0)) {
       this.#flowCache.store(buffer, offset, datagram, deps.macs.changeCount);
     }
     return DropReason.none;
@@ -256,7 +278,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * so the flood continues, and this host requests an authenticated copy if it may need one.
    */
   #refuseUnsealed(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { macs, forwarder } = this.#deps;
+    const { macs, forwarder, routes } = this.#deps;
     const frame = this.#frame;
     const owner = macs.lookup(frame.destinationMac);
     const isLocal = owner === this.#options.localPeer;
@@ -265,7 +287,9 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     }
     if (!isLocal) forwarder.broadcast(frame, source, from, nowMs);
     if (!isLocal && owner !== -1) return DropReason.none;
-    forwarder.requestResend(frame, source, nowMs);
+    const policy = routes.sealingPolicy;
+    if (policy?.legacyPeers.has(source) === false && (isLocal || !policy.exemptsUnknownMacs))
+      forwarder.requestResend(frame, source, nowMs);
     return DropReason.unsealed;
   }
 
@@ -279,7 +303,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
    * over VXLAN.
    */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { pairKeys } = this.#deps;
+    const { pairKeys, guard } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairKeys.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_FRAME_OVERHEAD_BYTES;
@@ -292,6 +316,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
       return DropReason.specialMisdirected;
     }
+    if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
     frame.mayHavePartialChecksum = true;
     deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
     return DropReason.none;

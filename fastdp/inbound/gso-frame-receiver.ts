@@ -53,7 +53,7 @@ export class GsoFrameReceiver {
     segmentBytes: number,
     nowMs: number,
   ): DropReason {
-    const { routes, macs, tap, forwarder, counters, activePeers } = this.#deps;
+    const { routes, guard, macs, tap, forwarder, counters, activePeers } = this.#deps;
     const source = link.remotePeer;
     const isDirect =
       readFrameSourcePeer(buffer, offset) === source &&
@@ -61,6 +61,7 @@ export class GsoFrameReceiver {
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     if (!isDirect || !this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
     if (!routes.isKnownPeer(source)) return DropReason.unknownPeer;
+    if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
     if (tap.writeGsoFrame === undefined || !forwarder.isLocalDestination(frame.destinationMac)) {
       this.#deliverSegments(source);
       return DropReason.none;

@@ -258,6 +258,8 @@ export class DataPlaneLoop {
             sharedMacTable: new SharedMacTableReader(localPeer, shared, onMacObserved),
           }),
         log: deps.log,
+        onAddressRefused: (peer, address) =>
+          deps.report({ type: 'address-refused', peer, address }),
         preciseMs: () => performance.now(),
       },
     );
@@ -490,6 +492,9 @@ export class DataPlaneLoop {
         return;
       case 'workload-mtu':
         dataPlane.setWorkloadMtu(command.mtu);
+        return;
+      case 'address-guard':
+        dataPlane.setAddressGuard(command.table);
         return;
       case 'pair-mtu':
         dataPlane.setPairMtu(command.peer, command.mtu);

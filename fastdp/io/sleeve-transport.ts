@@ -22,7 +22,11 @@ import type {
   TransportConnectionParams,
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
-import type { AddressGuardTable } from '../address-guard.js';
+import {
+  type AddressGuardTable,
+  type AddressRefusalSink,
+  RefusalRateLimiter,
+} from '../address-guard.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
@@ -62,7 +66,7 @@ export class SleeveTransport implements OverlayTransport {
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
   /** Called at most once per second and peer for a frame whose source address that peer may not use. */
-  onAddressRefused: (peer: PeerName, address: Ip) => void = () => {};
+  onAddressRefused: AddressRefusalSink = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onSnoopingEvent: (message: MulticastSnoopingEvent) => void = () => {};
   /** Called when a lane sees a source MAC address that the primary thread should learn. */
@@ -74,6 +78,7 @@ export class SleeveTransport implements OverlayTransport {
    * decrease.
    */
   #lastStatus: SleeveStatus | null = null;
+  readonly #refusalLimiter = new RefusalRateLimiter();
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
   readonly #wakeEventFd = EventFd.create();
@@ -241,7 +246,18 @@ export class SleeveTransport implements OverlayTransport {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'workload-mtu', mtu });
   }
 
-  setAddressGuard(_table: AddressGuardTable | null): void {}
+  /**
+   * Gives all data plane threads the table, even before they are opened. Commands run in order, so
+   * the table applies to the first frame of every connection that is confirmed after this call.
+   */
+  setAddressGuard(table: AddressGuardTable | null): void {
+    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'address-guard', table });
+  }
+
+  /** Calls `onAddressRefused`, unless another thread has just reported the same peer. */
+  reportRefusedAddress(peer: PeerName, address: Ip): void {
+    if (this.#refusalLimiter.allows(peer, performance.now())) this.onAddressRefused(peer, address);
+  }
 
   setPairMtu(peer: PeerName, mtu: number): void {
     this.#send({ type: 'pair-mtu', peer, mtu });
@@ -410,6 +426,9 @@ export class SleeveTransport implements OverlayTransport {
         return;
       case 'heard':
         this.onMacObserved(report.heard);
+        return;
+      case 'address-refused':
+        this.reportRefusedAddress(report.peer, report.address);
         return;
       case 'group-message':
         if (this.#state === 'running') this.onSnoopingEvent(report.message);

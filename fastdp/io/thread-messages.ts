@@ -19,6 +19,7 @@ import type {
   TransportConnectionParams,
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
+import type { AddressGuardTable } from '../address-guard.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
 import type { QueueSteeringHandles } from './tap-queue-steering.js';
@@ -76,6 +77,7 @@ export type DataPlaneCommand =
   | { readonly type: 'forwarding'; readonly tables: ForwardingTables }
   | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
   | { readonly type: 'workload-mtu'; readonly mtu: number }
+  | { readonly type: 'address-guard'; readonly table: AddressGuardTable | null }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {
       readonly type: 'branches';
@@ -175,6 +177,7 @@ export type DataPlaneThreadMessage =
   | { readonly type: 'event'; readonly event: TransportEvent }
   | { readonly type: 'device'; readonly event: DataPlaneDeviceEvent }
   | { readonly type: 'heard'; readonly heard: ObservedMac }
+  | { readonly type: 'address-refused'; readonly peer: PeerName; readonly address: Ip }
   /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }
   /** An IGMP or MLD event snooped from a local workload. */

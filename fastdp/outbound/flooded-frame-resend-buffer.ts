@@ -1,9 +1,14 @@
 /**
- * Resends flooded unicast frames to hosts that cannot verify their source. A frame for an unknown
+ * Resends flooded frames to hosts that cannot verify their source. A frame for an unknown
  * MAC address is flooded without end-to-end encryption, so behind a relay it looks like a forgery.
  * The receiver drops it and sends the source a resend request, which is this special frame:
  *
  *   zeros (14) ‖ 57 4e 53 01 ‖ frame ID u32 ‖ destination MAC address (6) ‖ is local u8
+ *
+ * A flood that the address guard stops continues as a flood notice, which has no payload and leads
+ * to the same request:
+ *
+ *   the frame's MAC addresses (12) ‖ 88 b5 57 4e ‖ frame ID u32
  *
  * Source: docs/protocol.md 10.2.
  */
@@ -13,6 +18,9 @@ import { Frame, type FrameBytes, FrameKind, parseFrame } from '../packet/frame.j
 
 const REQUEST_MARKER = 0x574e_5301;
 const REQUEST = { marker: 14, id: 18, mac: 22, isLocal: 28, bytes: 29 } as const;
+const NOTICE_MARKER = 0x88b5_574e;
+const NOTICE = { marker: 12, id: 16, bytes: 20 } as const;
+const noticeBytes = new Uint8Array(NOTICE.bytes);
 const IPV4_ID_OFFSET = 4;
 const MAX_FRAMES = 512;
 /** How long a frame can be requested. The request may first have to wait 3 s for a key. */
@@ -35,6 +43,18 @@ export const isResendRequest = ({ buffer, offset, bytes }: FrameBytes): boolean 
 export const isRequestFromMacOwner = ({ buffer, offset }: FrameBytes): boolean =>
   buffer[offset + REQUEST.isLocal] === 1;
 
+export const isFloodNotice = ({ buffer, offset, bytes }: FrameBytes): boolean =>
+  bytes === NOTICE.bytes && readU32(buffer, offset + NOTICE.marker) === NOTICE_MARKER;
+
+/** Parses the notice for a frame into `into`. The next call overwrites the notice's bytes. */
+export function toFloodNotice(into: Frame, frame: Frame): Frame {
+  writeU48(noticeBytes, 0, frame.destinationMac);
+  writeU48(noticeBytes, 6, frame.sourceMac);
+  writeU32(noticeBytes, NOTICE.marker, NOTICE_MARKER);
+  writeU32(noticeBytes, NOTICE.id, idOf(frame));
+  return parseFrame(into, noticeBytes, 0, NOTICE.bytes);
+}
+
 export class FloodedFrameResendBuffer {
   readonly #resendRequest = parseFrame(
     new Frame(),
@@ -42,10 +62,10 @@ export class FloodedFrameResendBuffer {
     0,
     REQUEST.bytes,
   );
-  /** The unicast frames that this host has flooded, oldest first. Holds at most MAX_FRAMES. */
+  /** The frames that this host has flooded, oldest first. Holds at most MAX_FRAMES. */
   readonly #frames: FloodedFrame[] = [];
 
-  /** Keeps a copy of a unicast frame that this host is about to flood. */
+  /** Keeps a copy of a frame that this host is about to flood. */
   add(frame: Frame, nowMs: number): void {
     if (this.#frames.length >= MAX_FRAMES) this.#frames.shift();
     this.#frames.push({
@@ -87,6 +107,8 @@ export class FloodedFrameResendBuffer {
  * Returns a frame's ID, which survives MSS clamping, checksum completion and IPv4 fragmentation. It
  * need not be unique, because each request takes the oldest matching frame that is left.
  */
-function idOf({ kind, buffer, offset, ipOffset, bytes }: Frame): number {
+function idOf(frame: Frame): number {
+  const { kind, buffer, offset, ipOffset, bytes } = frame;
+  if (isFloodNotice(frame)) return readU32(buffer, offset + NOTICE.id);
   return kind === FrameKind.ipv4 ? readU16(buffer, offset + ipOffset + IPV4_ID_OFFSET) : bytes;
 }

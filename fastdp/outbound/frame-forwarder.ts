@@ -17,13 +17,14 @@ import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ActivePeerTracker } from '../active-peer-tracker.js';
+import type { AddressGuard } from '../address-guard.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
-import type { Frame, FrameBytes } from '../packet/frame.js';
+import { Frame, type FrameBytes } from '../packet/frame.js';
 import type { GsoFrame } from '../packet/gso-frame.js';
 import {
   buildIcmpTooBig,
@@ -37,7 +38,11 @@ import { clampMss } from './clamp-mss.js';
 import type { OutboundDatagramBuilder } from './datagram-builder.js';
 import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
-import { FloodedFrameResendBuffer, isRequestFromMacOwner } from './flooded-frame-resend-buffer.js';
+import {
+  FloodedFrameResendBuffer,
+  isRequestFromMacOwner,
+  toFloodNotice,
+} from './flooded-frame-resend-buffer.js';
 import {
   chooseMtuAction,
   type FragmentSink,
@@ -53,6 +58,7 @@ const UNKNOWN_PEER = -1;
 
 export interface FrameForwarderDeps {
   readonly routes: ForwardingTable;
+  readonly guard: AddressGuard;
   readonly macs: MacLookup;
   readonly datagramBuilder: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
@@ -66,6 +72,7 @@ export interface FrameForwarderDeps {
 export class FrameForwarder implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
+  readonly #guard: AddressGuard;
   readonly #macs: MacLookup;
   readonly #datagramBuilder: OutboundDatagramBuilder;
   readonly #counters: DataPlaneCounters;
@@ -76,6 +83,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #partialChecksum = new PartialChecksum();
   readonly #floodLimiter = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
   readonly #resendBuffer = new FloodedFrameResendBuffer();
+  readonly #floodNotice = new Frame();
   /** Reusable destination for `sendToPeer`. */
   readonly #peerTarget = new SendTarget();
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
@@ -104,6 +112,7 @@ export class FrameForwarder implements FragmentSink {
   constructor(options: { readonly localPeer: PeerName }, deps: FrameForwarderDeps) {
     this.#localPeer = options.localPeer;
     this.#routes = deps.routes;
+    this.#guard = deps.guard;
     this.#macs = deps.macs;
     this.#datagramBuilder = deps.datagramBuilder;
     this.#counters = deps.counters;
@@ -137,7 +146,7 @@ export class FrameForwarder implements FragmentSink {
       if (!isGroup && !this.#floodLimiter.allows(frame.sourceMac, nowMs)) {
         return this.#counters.countDrop(DropReason.unknownFlood);
       }
-      if (!isGroup && this.#routes.sealingPolicy !== undefined)
+      if (isGroup ? this.#guard.restrictsFlood(frame) : this.#routes.sealingPolicy !== undefined)
         this.#resendBuffer.add(frame, nowMs);
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
       // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
@@ -266,8 +275,9 @@ export class FrameForwarder implements FragmentSink {
    * @param segment The parsed headers of a full-size segment.
    */
   sendGsoFrameTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
-    const { lifecycle } = target.link as Link;
-    if (lifecycle.sendPath === null) return false;
+    const { lifecycle, remotePeer } = target.link as Link;
+    if (lifecycle.sendPath === null || !this.#guard.allowsDestination(remotePeer, segment))
+      return false;
     const fit = chooseMtuAction(segment, lifecycle.mtu, lifecycle, false);
     if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
     return this.#datagramBuilder.appendGsoFrame(target, fit === MtuAction.df, frame);
@@ -292,6 +302,9 @@ export class FrameForwarder implements FragmentSink {
         target.source = source;
         target.destination = link.remotePeer;
         reason = this.#send(target, frame, true);
+        // Hosts that may receive the frame can be behind this neighbour.
+        if (reason === DropReason.notGranted)
+          reason = this.#send(target, toFloodNotice(this.#floodNotice, frame), true);
         this.#counters.broadcastCopies += 1;
       }
       this.#counters.countDrop(reason);
@@ -313,6 +326,8 @@ export class FrameForwarder implements FragmentSink {
   /** Sends a frame with end-to-end encryption, or drops it if there is no route. */
   #seal(target: SendTarget, frame: Frame, nowMs: number): DropReason {
     const destination = target.destination as PeerName;
+    if (!this.#guard.allowsDestination(destination, frame))
+      return this.#counters.countDrop(DropReason.notGranted);
     target.link = this.#routes.nextHopLink(destination);
     if (target.link === null) return this.#dropUnroutable(destination);
     const reason = this.#frameSealer.send(target, frame, nowMs);
@@ -332,6 +347,7 @@ export class FrameForwarder implements FragmentSink {
    */
   #send(target: SendTarget, frame: Frame, isBroadcast: boolean): DropReason {
     const link = target.link as Link;
+    if (!this.#guard.allowsDestination(link.remotePeer, frame)) return DropReason.notGranted;
     const { lifecycle } = link;
     if (lifecycle.sendPath === null) return DropReason.noAddress;
     const mtu = lifecycle.mtu;

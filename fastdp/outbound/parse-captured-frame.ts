@@ -8,6 +8,7 @@ import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import { type Frame, parseFrame } from '../packet/frame.js';
 import { isSealedFrame } from '../packet/sealed-frame.js';
+import { isFloodNotice } from './flooded-frame-resend-buffer.js';
 
 /** The spanning tree multicast address, 01:80:c2:00:00:00. */
 const SPANNING_TREE_MAC = 0x0180_c200_0000;
@@ -32,7 +33,8 @@ export function parseCapturedFrame(
   if (frame.destinationMac === SPANNING_TREE_MAC) return DropReason.spanningTree;
   // The peer would mistake a frame with all-zero addresses for a control frame.
   if (frame.isControlFrame) return DropReason.specialMisdirected;
-  // Likewise, an imitation of a sealed frame would make its receivers start key exchanges.
-  if (isSealedFrame(buffer, offset, frameBytes)) return DropReason.specialMisdirected;
+  // Likewise, an imitation of a sealed frame or a flood notice would start key exchanges.
+  if (isSealedFrame(buffer, offset, frameBytes) || isFloodNotice(frame))
+    return DropReason.specialMisdirected;
   return DropReason.none;
 }

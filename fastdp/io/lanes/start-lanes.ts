@@ -48,6 +48,7 @@ export function startLanes(
   const lanes = planes.map((plane, index) => new LaneTransport(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
     plane.onMacObserved = (heard) => primary.learnMacFromLane(heard);
+    plane.onAddressRefused = (peer, address) => primary.reportRefusedAddress(peer, address);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;
