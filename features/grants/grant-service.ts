@@ -245,7 +245,7 @@ export class GrantService {
       );
     });
     if (subjects.length === 0) return forgeries.slice(0, MAX_WARNINGS);
-    const shown = subjects.slice(0, MAX_WARNINGS);
+    const shown = subjects.sort().slice(0, MAX_WARNINGS);
     const text = `this host has no grant for ${shown.join(', ')}, so the other hosts refuse those workloads or their names`;
     return [
       GRANT_MISSING.create('grants', text, this.#advise(localPeer, shown)),
