@@ -222,9 +222,10 @@ export class GrantService {
   /** A worker reports its own missing grants. Other hosts report it only if it sends regardless. */
   #listProblems(): Problem[] {
     const { localPeer } = this.#context;
-    const own = this.#authority.members.isAdmin ? [] : this.#listUngranted();
+    const isNeeded = !this.#authority.members.isAdmin || this.#refusals.size > 0;
+    const ungranted = isNeeded ? this.#listUngranted() : [];
     const subjects = [
-      ...new Set(own.flatMap(({ host, subject }) => (host === localPeer ? subject : []))),
+      ...new Set(ungranted.flatMap(({ host, subject }) => (host === localPeer ? subject : []))),
     ];
     const forgeries = [...this.#refusals].flatMap(([host, { address, count }]) => {
       const missing = this.#groups
@@ -232,16 +233,16 @@ export class GrantService {
         .map(({ subject }) => subject);
       if (count < MIN_REFUSALS || missing.length === 0) return [];
       const name = this.#nameOf(host);
-      const grantable = missing.flatMap((each) =>
-        each === null || each === EVERY_SUBJECT ? [] : each,
+      const owners = missing.map((each) =>
+        each === EVERY_SUBJECT ? 'an admin' : (each ?? 'a routed network'),
       );
-      const owner = missing.includes(null) ? 'a routed network' : 'an admin';
-      const isGrantable = grantable.length === missing.length;
+      // Never advise a grant for an address that the host does not even publish.
+      const own = ungranted.find((each) => each.host === host && each.address === address);
       const remove = sh`if the host may be hacked, run 'weave remove ${name}' on an admin`;
       return GRANT_MISSING.create(
         `grants/${name}`,
-        `${name} keeps sending from ${address}, which belongs to ${isGrantable ? grantable.join(', ') : owner}, so its frames are dropped`,
-        isGrantable ? `${this.#advise(host, grantable)}; ${remove}` : remove,
+        `${name} keeps sending from ${address} without a grant, so those frames are dropped; the address belongs to ${owners.join(', ')}`,
+        own ? `${this.#advise(host, [own.subject])}; ${remove}` : remove,
       );
     });
     if (subjects.length === 0) return forgeries.slice(0, MAX_WARNINGS);
