@@ -1,5 +1,5 @@
 /**
- * Tests a node whose router starts before kube-proxy, and the recovery from two IPAM rings. On
+ * Tests a node whose router starts before kube-proxy, and one that is told to found a second ring. On
  * node-1, kube-proxy starts first. The gateway drops packets for Services, as the Internet does.
  *
  *   gateway ── br0 ┬─ node-1
@@ -64,7 +64,7 @@ async function waitUntilPodsTalk(cluster: Cluster): Promise<void> {
   await waitFor('the pods to reach each other', LIMIT_MS, canTalk, 1000);
 }
 
-test('a node joins and reboots ahead of kube-proxy, and recovers from a second ring', async (t) => {
+test('a node joins and reboots ahead of kube-proxy, and never uses a second ring', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
   const lab = new Lab();
@@ -88,7 +88,7 @@ test('a node joins and reboots ahead of kube-proxy, and recovers from a second r
     await bootRouterFirst(t, second, 'reboot');
     await waitUntilPodsTalk(cluster);
 
-    // Force a second ring: a new machine that is cut off is told that it is the only node.
+    // A new machine that is cut off is told that it is the only node.
     await second.powerOff();
     second.replace();
     const daemonSet = ['-nkube-system', 'ds/weave-net'];
@@ -106,8 +106,10 @@ test('a node joins and reboots ahead of kube-proxy, and recovers from a second r
     await first.exec(['nft', CLOSE_MESH_PORT]);
     await second.boot();
     await cluster.apply([webPod('b', second)]);
-    const pods = await readyPods(cluster, ['a', 'b']);
-    assert.equal(pods.get('a')?.status.podIP, pods.get('b')?.status.podIP);
+    await waitFor('the router', LIMIT_MS, async () => (await readRouterLog(second)) !== '', 1000);
+    await holdFor(20_000);
+    const address = await cluster.kubectlOk('get', 'pod', 'b', '-o', 'jsonpath={.status.podIP}');
+    assert.equal(address, '', 'the node used a ring that no other node has confirmed');
 
     await first.exec(['nft', 'delete table inet closed']);
     await waitUntilPodsTalk(cluster);
