@@ -74,7 +74,7 @@ export function ipFromBytes(bytes: Uint8Array): Ip {
   if (groups[5] === 0xffff && groups.slice(0, 5).every((group) => group === 0)) {
     return bytes.subarray(12, 16).join('.') as Ip;
   }
-  return formatGroups(groups) as Ip;
+  return canonicalizeIpv6(groups.map((group) => group.toString(16)).join(':')) as Ip;
 }
 
 /** Returns the address as a new array of 4 or 16 bytes in network byte order. */
@@ -207,49 +207,21 @@ function ipv4Bytes(text: string): Uint8Array | null {
  * as an IPv4 address.
  */
 export function ipv6Bytes(text: string): Uint8Array | null {
-  const halves = text.split('::');
-  const lastPart = halves.length - 1;
-  const parts = halves.map((half, index) => groupsOf(half, index === lastPart));
-  const [head, tail = []] = parts;
-  if (halves.length > 2 || head == null || tail === null) return null;
-  const missing = IPV6_GROUPS - head.length - tail.length;
-  if (halves.length === 2 ? missing < 1 : missing !== 0) return null;
-  const groups = [...head, ...new Array<number>(missing).fill(0), ...tail];
+  if (!/^[\da-f:.]+$/i.test(text) || !URL.canParse(`http://[${text}]`)) return null;
+  const [head = [], tail = []] = canonicalizeIpv6(text)
+    .split('::')
+    .map((half) => half.split(':'));
+  const zeros = new Array<string>(IPV6_GROUPS - head.length - tail.length).fill('');
+  const groups = [...head, ...zeros, ...tail].map((group) => Number(`0x0${group}`));
   return Uint8Array.from(groups.flatMap((group) => [group >> 8, group & 255]));
 }
 
-function groupsOf(half: string, mayEndInIpv4: boolean): number[] | null {
-  if (half === '') return [];
-  const groups: number[] = [];
-  const words = half.split(':');
-  for (const [index, word] of words.entries()) {
-    if (/^[0-9a-fA-F]{1,4}$/.test(word)) groups.push(Number.parseInt(word, 16));
-    else {
-      const bytes = mayEndInIpv4 && index === words.length - 1 ? ipv4Bytes(word) : null;
-      if (bytes === null) return null;
-      const [a = 0, b = 0, c = 0, d = 0] = bytes;
-      groups.push((a << 8) | b, (c << 8) | d);
-    }
-  }
-  return groups;
-}
-
 /**
- * Formats eight 16-bit groups as an IPv6 address. The longest sequence of two or more zero groups
- * is replaced by `::`. If there is a tie, the first such sequence is replaced.
+ * Rewrites a valid IPv6 address in lower-case hexadecimal groups, with `::` in place of the first
+ * longest run of two or more zero groups. Source: URL Standard, "IPv6 serializer".
  */
-function formatGroups(groups: readonly number[]): string {
-  let best = { start: -1, length: 1 };
-  for (let start = 0; start < groups.length; start++) {
-    let length = 0;
-    while (groups[start + length] === 0) length += 1;
-    if (length > best.length) best = { start, length };
-  }
-  const text = (part: readonly number[]): string =>
-    part.map((group) => group.toString(16)).join(':');
-  if (best.start < 0) return text(groups);
-  return `${text(groups.slice(0, best.start))}::${text(groups.slice(best.start + best.length))}`;
-}
+const canonicalizeIpv6 = (text: string): string =>
+  new URL(`http://[${text}]`).hostname.slice(1, -1);
 
 /** Mask for the IPv4 More Fragments flag and the fragment offset. */
 export const IPV4_FRAGMENT_MASK = 0x3fff;
