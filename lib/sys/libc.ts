@@ -5,6 +5,7 @@
  * Structures are laid out by hand for 64-bit little-endian Linux. x86-64 and arm64 use the same
  * constants.
  */
+import { constants } from 'node:os';
 import { promisify } from 'node:util';
 import koffi from 'koffi';
 import { SysError } from '../core/errors.js';
@@ -107,40 +108,14 @@ export function errno(): number {
   return koffi.errno();
 }
 
-/** The errno values that the code checks for. They are the same on all supported architectures. */
-export const Errno = {
-  EPERM: 1,
-  ENOENT: 2,
-  EINTR: 4,
-  EINPROGRESS: 115,
-  EIO: 5,
-  ENXIO: 6,
-  EAGAIN: 11,
-  EACCES: 13,
-  EBUSY: 16,
-  EEXIST: 17,
-  ENODEV: 19,
-  EINVAL: 22,
-  EPIPE: 32,
-  EXFULL: 54,
-  EPROTO: 71,
-  EBADFD: 77,
-  EMSGSIZE: 90,
-  EOPNOTSUPP: 95,
-  EADDRINUSE: 98,
-  EADDRNOTAVAIL: 99,
-  ENETDOWN: 100,
-  ENETUNREACH: 101,
-  ENOBUFS: 105,
-} as const;
+/** Errno values by name. Node lacks the last two, which are the same on x86-64 and arm64. */
+export const Errno = { ...constants.errno, EXFULL: 54, EBADFD: 77 } as const;
 
 const ERRNO_NAMES = new Map<number, string>();
 for (const [name, value] of Object.entries(koffi.os.errno)) {
-  // Some numbers have two names, such as EWOULDBLOCK and EAGAIN. The name in `Errno` takes
-  // precedence.
-  if (!ERRNO_NAMES.has(value)) ERRNO_NAMES.set(value, name);
+  // These are the less common names of EAGAIN, EOPNOTSUPP and EDEADLK.
+  if (!['EWOULDBLOCK', 'ENOTSUP', 'EDEADLOCK'].includes(name)) ERRNO_NAMES.set(value, name);
 }
-for (const [name, value] of Object.entries(Errno)) ERRNO_NAMES.set(value, name);
 
 /** Returns the name of an errno, such as `EMSGSIZE`, or `errno-N` if it is unknown. */
 export function errnoName(value: number): string {
