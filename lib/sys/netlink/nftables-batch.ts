@@ -250,14 +250,28 @@ function writeVerdict(data: NetlinkWriter, code: number, chain?: string): void {
   });
 }
 
-const loadImmediate = (register: number, write: NftExpression['write']): NftExpression => ({
-  name: 'immediate',
-  write: (inner) => {
-    inner
-      .attribute(NFT_IMMEDIATE_ATTRIBUTES.register, u32(register))
-      .nest(NFT_IMMEDIATE_ATTRIBUTES.data, write);
+/** The value of an attribute: a big-endian 32-bit number, a string, or nested attributes. */
+type AttributeValue = number | string | NftExpression['write'];
+
+const createExpression = (
+  name: string,
+  attributes: readonly [type: number, value: AttributeValue][],
+): NftExpression => ({
+  name,
+  write: (data) => {
+    for (const [type, value] of attributes) {
+      if (typeof value === 'number') data.attribute(type, u32(value));
+      else if (typeof value === 'string') data.attributeText(type, value);
+      else data.nest(type, value);
+    }
   },
 });
+
+const loadImmediate = (register: number, write: NftExpression['write']): NftExpression =>
+  createExpression('immediate', [
+    [NFT_IMMEDIATE_ATTRIBUTES.register, register],
+    [NFT_IMMEDIATE_ATTRIBUTES.data, write],
+  ]);
 
 const verdict = (code: number, chain?: string): NftExpression =>
   loadImmediate(VERDICT_REGISTER, (data) => writeVerdict(data, code, chain));
@@ -265,18 +279,15 @@ const verdict = (code: number, chain?: string): NftExpression =>
 export const acceptVerdict: NftExpression = verdict(ACCEPT);
 export const dropVerdict: NftExpression = verdict(DROP);
 export const gotoVerdict = (chain: string): NftExpression => verdict(GOTO, chain);
-export const counterExpression: NftExpression = { name: 'counter', write: () => {} };
-export const notrackExpression: NftExpression = { name: 'notrack', write: () => {} };
+export const counterExpression = createExpression('counter', []);
+export const notrackExpression = createExpression('notrack', []);
 
-const compare = (operation: number, value: Uint8Array): NftExpression => ({
-  name: 'cmp',
-  write: (inner) => {
-    inner
-      .attribute(NFT_CMP_ATTRIBUTES.register, u32(REGISTER))
-      .attribute(NFT_CMP_ATTRIBUTES.operation, u32(operation))
-      .nest(NFT_CMP_ATTRIBUTES.data, dataValue(value));
-  },
-});
+const compare = (operation: number, value: Uint8Array): NftExpression =>
+  createExpression('cmp', [
+    [NFT_CMP_ATTRIBUTES.register, REGISTER],
+    [NFT_CMP_ATTRIBUTES.operation, operation],
+    [NFT_CMP_ATTRIBUTES.data, dataValue(value)],
+  ]);
 
 type Relation = '==' | '!=';
 
@@ -284,38 +295,28 @@ const equals = (value: Uint8Array, relation: Relation = '=='): NftExpression =>
   compare(relation === '==' ? NFT_CMP_EQ : CMP_NOT_EQUAL, value);
 
 /** Replaces the loaded value with `(value & mask) ^ xor`. */
-const bitwise = (mask: Uint8Array, xor: Uint8Array = Buffer.alloc(mask.length)): NftExpression => ({
-  name: 'bitwise',
-  write: (inner) => {
-    inner
-      .attribute(BITWISE.source, u32(REGISTER))
-      .attribute(BITWISE.target, u32(REGISTER))
-      .attribute(BITWISE.bytes, u32(mask.length))
-      .nest(BITWISE.mask, dataValue(mask))
-      .nest(BITWISE.xor, dataValue(xor));
-  },
-});
+const bitwise = (mask: Uint8Array, xor: Uint8Array = Buffer.alloc(mask.length)): NftExpression =>
+  createExpression('bitwise', [
+    [BITWISE.source, REGISTER],
+    [BITWISE.target, REGISTER],
+    [BITWISE.bytes, mask.length],
+    [BITWISE.mask, dataValue(mask)],
+    [BITWISE.xor, dataValue(xor)],
+  ]);
 
-const loadMeta = (key: number): NftExpression => ({
-  name: 'meta',
-  write: (inner) => {
-    inner
-      .attribute(NFT_META_ATTRIBUTES.register, u32(REGISTER))
-      .attribute(NFT_META_ATTRIBUTES.key, u32(key));
-  },
-});
+const loadMeta = (key: number): NftExpression =>
+  createExpression('meta', [
+    [NFT_META_ATTRIBUTES.register, REGISTER],
+    [NFT_META_ATTRIBUTES.key, key],
+  ]);
 
 /** Returns expressions that send every packet to a chain from `addMappedChain`. */
 export function gotoViaMap({ name }: NftChainRef): NftExpression[] {
-  const lookup: NftExpression = {
-    name: 'lookup',
-    write: (inner) => {
-      inner
-        .attributeText(LOOKUP.set, name)
-        .attribute(LOOKUP.source, u32(REGISTER))
-        .attribute(LOOKUP.target, u32(VERDICT_REGISTER));
-    },
-  };
+  const lookup = createExpression('lookup', [
+    [LOOKUP.set, name],
+    [LOOKUP.source, REGISTER],
+    [LOOKUP.target, VERDICT_REGISTER],
+  ]);
   // `nft` has no syntax for a constant key, so this is `meta mark & 0`.
   return [loadMeta(META.mark), bitwise(u32(0)), lookup];
 }
@@ -325,17 +326,13 @@ export function matchAfter(wallMs: number): NftExpression[] {
   const nanoseconds = Buffer.alloc(8);
   nanoseconds.writeBigUInt64BE(BigInt(Math.round(wallMs)) * 1_000_000n);
   // The kernel compares bytes, so the time must be big-endian.
-  const toBigEndian: NftExpression = {
-    name: 'byteorder',
-    write: (inner) => {
-      inner
-        .attribute(BYTE_ORDER.source, u32(REGISTER))
-        .attribute(BYTE_ORDER.target, u32(REGISTER))
-        .attribute(BYTE_ORDER.operation, u32(HOST_TO_NETWORK))
-        .attribute(BYTE_ORDER.bytes, u32(8))
-        .attribute(BYTE_ORDER.wordBytes, u32(8));
-    },
-  };
+  const toBigEndian = createExpression('byteorder', [
+    [BYTE_ORDER.source, REGISTER],
+    [BYTE_ORDER.target, REGISTER],
+    [BYTE_ORDER.operation, HOST_TO_NETWORK],
+    [BYTE_ORDER.bytes, 8],
+    [BYTE_ORDER.wordBytes, 8],
+  ]);
   return [loadMeta(META.timeNs), toBigEndian, compare(CMP_GREATER, nanoseconds)];
 }
 
@@ -369,30 +366,23 @@ export const matchPriorityBit = (bit: number): NftExpression[] => [
 ];
 
 export function setPriorityBit(bit: number, isSet: boolean): NftExpression[] {
-  const store: NftExpression = {
-    name: 'meta',
-    write: (inner) => {
-      inner
-        .attribute(NFT_META_ATTRIBUTES.key, u32(META.priority))
-        .attribute(NFT_META_ATTRIBUTES.source, u32(REGISTER));
-    },
-  };
+  const store = createExpression('meta', [
+    [NFT_META_ATTRIBUTES.key, META.priority],
+    [NFT_META_ATTRIBUTES.source, REGISTER],
+  ]);
   return [loadMeta(META.priority), bitwise(hostU32(~bit), hostU32(isSet ? bit : 0)), store];
 }
 
 const IPV4_OFFSETS = { source: 12, destination: 16 } as const;
 const IPV6_OFFSETS = { source: 8, destination: 24 } as const;
 
-const loadPayload = (base: number, offset: number, bytes: number): NftExpression => ({
-  name: 'payload',
-  write: (inner) => {
-    inner
-      .attribute(PAYLOAD.register, u32(REGISTER))
-      .attribute(PAYLOAD.base, u32(base))
-      .attribute(PAYLOAD.offset, u32(offset))
-      .attribute(PAYLOAD.bytes, u32(bytes));
-  },
-});
+const loadPayload = (base: number, offset: number, bytes: number): NftExpression =>
+  createExpression('payload', [
+    [PAYLOAD.register, REGISTER],
+    [PAYLOAD.base, base],
+    [PAYLOAD.offset, offset],
+    [PAYLOAD.bytes, bytes],
+  ]);
 
 /** Returns expressions that match bytes at an offset from the start of the UDP or TCP header. */
 export const matchTransportBytes = (offset: number, value: Uint8Array): NftExpression[] => [
@@ -406,18 +396,14 @@ export function setTransportBytes(
   value: Uint8Array,
   checksumOffset: number,
 ): NftExpression[] {
-  const store: NftExpression = {
-    name: 'payload',
-    write: (inner) => {
-      inner
-        .attribute(PAYLOAD_WRITE.register, u32(REGISTER))
-        .attribute(PAYLOAD.base, u32(TRANSPORT_HEADER))
-        .attribute(PAYLOAD.offset, u32(offset))
-        .attribute(PAYLOAD.bytes, u32(value.length))
-        .attribute(PAYLOAD_WRITE.checksumType, u32(INTERNET_CHECKSUM))
-        .attribute(PAYLOAD_WRITE.checksumOffset, u32(checksumOffset));
-    },
-  };
+  const store = createExpression('payload', [
+    [PAYLOAD_WRITE.register, REGISTER],
+    [PAYLOAD.base, TRANSPORT_HEADER],
+    [PAYLOAD.offset, offset],
+    [PAYLOAD.bytes, value.length],
+    [PAYLOAD_WRITE.checksumType, INTERNET_CHECKSUM],
+    [PAYLOAD_WRITE.checksumOffset, checksumOffset],
+  ]);
   return [loadImmediate(REGISTER, dataValue(value)), store];
 }
 
