@@ -1,6 +1,6 @@
 /** Downloads packages from the npm registry, and checks them against pinned hashes. */
 import { execFileSync } from 'node:child_process';
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { type Architecture, NODE_RUNTIME } from './executables.js';
@@ -27,7 +27,7 @@ export function fetchPackage(name: string, integrity: string, cache: string): st
   try {
     const pack = ['pack', name, '--loglevel=error', '--pack-destination', tempDir];
     const file = join(tempDir, execFileSync('npm', pack, { encoding: 'utf8' }).trim());
-    const found = `sha512-${createHash('sha512').update(readFileSync(file)).digest('base64')}`;
+    const found = `sha512-${hash('sha512', readFileSync(file), 'base64')}`;
     if (found !== integrity)
       throw new Error(`${name} has the hash ${found}, not ${integrity}; check npm's registry`);
     execFileSync('tar', ['-xzf', file, '-C', tempDir]);

@@ -1,5 +1,5 @@
 /** Defines the filter rule into which both `weave allow` and network policies are compiled. */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import { type Cidr, type Family, formatCidr, type Ip } from '../../lib/core/ip.js';
 
 export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
@@ -49,8 +49,7 @@ export interface ConnectionAttempt {
 }
 
 /** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
-export const hashForNftName = (text: string): string =>
-  createHash('sha256').update(text).digest('hex').slice(0, 20);
+export const hashForNftName = (text: string): string => hash('sha256', text).slice(0, 20);
 
 /** Renders a rule as one nftables rule, which ends with `verdict`. */
 export function renderRule(rule: Rule, direction: Direction, verdict: string): string {

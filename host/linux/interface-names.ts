@@ -4,7 +4,7 @@
  * reset` removes the interfaces no matter which version created them.
  * Source: docs/weave-net-2/host-network.md 3.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
@@ -66,7 +66,7 @@ export const deriveWorkloadVethName = (netnsInode: number): string => portNameOf
  * was overwritten.
  */
 export const derivePodVethName = (ident: string): string =>
-  portNameOf(createHash('sha256').update(ident).digest().readUIntBE(0, 6));
+  portNameOf(hash('sha256', ident, 'buffer').readUIntBE(0, 6));
 
 /** Returns the name of the IFB device that limits the egress bandwidth of a workload's port. */
 export const deriveIfbName = (portName: string): string =>

@@ -4,7 +4,7 @@
  * Every node finds the same problems. The name of an event is therefore a hash of the problem, so
  * the first node creates the event and the API server rejects the duplicates from the other nodes.
  */
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import * as z from 'zod';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
@@ -84,7 +84,7 @@ export class PolicyWarningReporter {
     this.#sentAtMs.set(key, nowMs);
     try {
       await createEvent(client, {
-        name: `weave-net.${createHash('sha256').update(key).digest('hex').slice(0, 32)}`,
+        name: `weave-net.${hash('sha256', key).slice(0, 32)}`,
         object: unsent.object,
         type: 'Warning',
         reason: 'PolicyNotEnforced',

@@ -5,7 +5,7 @@
  * Source: kubernetes/dns docs/specification.md; discovery.k8s.io/v1.
  */
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 import * as z from 'zod';
 import { ignoreStatus, type JsonClient, listItems } from '../client/client.js';
 import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
@@ -55,8 +55,7 @@ export class AnnotatedServiceCache extends ObjectCache<ServiceObject, AnnotatedS
   }
 }
 
-const shortHash = (text: string): string =>
-  createHash('sha256').update(text).digest('hex').slice(0, 10);
+const shortHash = (text: string): string => hash('sha256', text).slice(0, 10);
 
 /**
  * The label that marks a node's EndpointSlices. Its value is a hash of the node name, which may
