@@ -1,6 +1,6 @@
 /** `weave completion` prints a shell script that asks yargs for completions on each Tab key. */
 import { required } from './argument-types.js';
-import { type Command, defineCommand } from './command-interface.js';
+import { type Command, defineCommand, joinLines } from './command-interface.js';
 import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
 
 const SHELLS = ['bash', 'zsh', 'fish'] as const;
@@ -51,9 +51,5 @@ export function listCompletions(argv: readonly string[], commands: readonly Comm
     });
   // Offer options only after a dash. With no candidates, the shell offers file names.
   const wantsOption = argv.at(-1)?.startsWith('-');
-  return completions
-    .split('\n')
-    .filter((line) => wantsOption || !line.startsWith('-'))
-    .map((line) => `${line}\n`)
-    .join('');
+  return joinLines(completions.split('\n').filter((line) => wantsOption || !line.startsWith('-')));
 }

@@ -46,7 +46,7 @@ export class LargeMessageQueue {
     list.push({ message, parts, bytes: payload.length });
     this.#queuesByConnId.set(connId, list);
     const sizes = [...this.#queuesByConnId].map(([id, all]) => ({ id, bytes: sizeOf(all) }));
-    if (sizes.reduce((sum, { bytes }) => sum + bytes, 0) <= MAX_LARGE_BYTES) return true;
+    if (sizeOf(sizes) <= MAX_LARGE_BYTES) return true;
     const [most] = sizes.sort((a, b) => b.bytes - a.bytes);
     this.#queuesByConnId.get(most?.id ?? connId)?.pop();
     return false;
@@ -86,5 +86,5 @@ export class LargeMessageQueue {
   }
 }
 
-const sizeOf = (list: readonly QueuedLargeMessage[]): number =>
+const sizeOf = (list: readonly { readonly bytes: number }[]): number =>
   list.reduce((sum, { bytes }) => sum + bytes, 0);

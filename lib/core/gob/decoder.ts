@@ -4,7 +4,9 @@
  * error.
  * Source: docs/weave-net-2/wire-protocol.md 2.2 to 2.4.
  */
+
 import { decodeUtf8 } from '../bytes.js';
+import { getOrInsert } from '../caches.js';
 import { DecodeError } from '../errors.js';
 import { GobEncoder } from './encoder.js';
 import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './reader.js';
@@ -55,16 +57,8 @@ export class GobMessageDecoder {
   }
 
   #readerFor(node: SchemaNode, id: number): Read {
-    let byId = this.#readers.get(node);
-    if (byId === undefined) {
-      byId = new Map();
-      this.#readers.set(node, byId);
-    }
-    const known = byId.get(id);
-    if (known !== undefined) return known;
-    const read = this.#compile(node, id);
-    byId.set(id, read);
-    return read;
+    const byId = getOrInsert(this.#readers, node, () => new Map());
+    return getOrInsert(byId, id, () => this.#compile(node, id));
   }
 
   #compile(node: SchemaNode, id: number): Read {
