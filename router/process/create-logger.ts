@@ -8,7 +8,12 @@
 
 import { createRequire } from 'node:module';
 import type { Clock } from '../../lib/core/clock.js';
-import type { LogFields, Logger, LogThreshold } from '../../lib/core/log.js';
+import {
+  createForwardingLogger,
+  type LogFields,
+  type Logger,
+  type LogThreshold,
+} from '../../lib/core/log.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 
 export interface LogOptions {
@@ -33,20 +38,18 @@ export function createLogger(options: LogOptions, deps: LogDeps): Logger {
   const emit = options.format === 'json' ? jsonEmitter(deps) : textEmitter(deps);
   const lowest = LEVELS.indexOf(options.level);
   let droppedLines = 0;
-  const at =
-    (level: LogThreshold) =>
-    (text: string, fields?: LogFields): void => {
-      if (LEVELS.indexOf(level) < lowest) return;
-      if (deps.isStalled?.()) {
-        droppedLines++;
-        return;
-      }
-      if (droppedLines > 0)
-        emit('error', 'dropped log lines because their reader stalled', { droppedLines });
-      droppedLines = 0;
-      emit(level, text, fields ?? {});
-    };
-  return { error: at('error'), warn: at('warning'), info: at('info'), debug: at('debug') };
+  return createForwardingLogger((method, text, fields) => {
+    const level = method === 'warn' ? 'warning' : method;
+    if (LEVELS.indexOf(level) < lowest) return;
+    if (deps.isStalled?.()) {
+      droppedLines++;
+      return;
+    }
+    if (droppedLines > 0)
+      emit('error', 'dropped log lines because their reader stalled', { droppedLines });
+    droppedLines = 0;
+    emit(level, text, fields);
+  });
 }
 
 type Emit = (level: LogThreshold, text: string, fields: LogFields) => void;
