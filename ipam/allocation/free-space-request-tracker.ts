@@ -15,7 +15,6 @@ import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
 const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };
 
 interface FreeSpaceSearch {
-  readonly range: AddressRange;
   readonly startedAtMs: number;
   /**
    * The outstanding request for free addresses, or null if there is none. `peer` is the peer that
@@ -60,7 +59,6 @@ export class FreeSpaceRequestTracker {
   ): PeerName | null {
     const key = formatRangeAsCidr(range);
     const search = this.#searches.get(key) ?? {
-      range,
       startedAtMs: nowMs,
       outstandingRequest: null,
       deniedBy: new Set(),

@@ -92,10 +92,6 @@ export class ByteReader {
     this.#offset = offset;
   }
 
-  get offset(): number {
-    return this.#offset;
-  }
-
   get remainingBytes(): number {
     return this.#bytes.length - this.#offset;
   }

@@ -1,6 +1,5 @@
 /** Declares what the parts of a Kubernetes node share, and how they report their checks. */
 
-import type { RouterClient } from '../../../lib/api/router-client.js';
 import type { Env } from '../../../lib/core/env.js';
 import { errorText } from '../../../lib/core/errors.js';
 import type { HealthTracker } from '../../../lib/core/health-tracker.js';
@@ -31,8 +30,6 @@ export interface NodeContext {
   readonly nodeFiles: Promise<NodeFileManager>;
   readonly readinessFile: ReadinessFile;
   readonly passwordCache: PasswordCache;
-  /** A client for the router of another pod, which serves this node during a rolling update. */
-  readonly runningRouter: RouterClient;
 }
 
 /** The parts of the router that a node uses besides the router's context. */

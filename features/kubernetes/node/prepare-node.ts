@@ -89,7 +89,6 @@ export async function prepareNode(
     nodeFiles,
     readinessFile,
     passwordCache,
-    runningRouter,
   };
   const membership = new ClusterMembershipController({
     ...base,
