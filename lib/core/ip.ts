@@ -79,7 +79,7 @@ export function ipFromBytes(bytes: Uint8Array): Ip {
 
 /** Returns the address as a new array of 4 or 16 bytes in network byte order. */
 export function ipBytes(ip: Ip): Uint8Array {
-  return (isIpv6(ip) ? ipv6Bytes(ip) : ipv4Bytes(ip)) as Uint8Array;
+  return isIpv6(ip) ? expandIpv6(ip) : (ipv4Bytes(ip) as Uint8Array);
 }
 
 /**
@@ -208,9 +208,12 @@ function ipv4Bytes(text: string): Uint8Array | null {
  */
 export function ipv6Bytes(text: string): Uint8Array | null {
   if (!/^[\da-f:.]+$/i.test(text) || !URL.canParse(`http://[${text}]`)) return null;
-  const [head = [], tail = []] = canonicalizeIpv6(text)
-    .split('::')
-    .map((half) => half.split(':'));
+  return expandIpv6(canonicalizeIpv6(text));
+}
+
+/** Returns the 16 bytes of an IPv6 address in canonical form. */
+function expandIpv6(text: string): Uint8Array {
+  const [head = [], tail = []] = text.split('::').map((half) => half.split(':'));
   const zeros = new Array<string>(IPV6_GROUPS - head.length - tail.length).fill('');
   const groups = [...head, ...zeros, ...tail].map((group) => Number(`0x0${group}`));
   return Uint8Array.from(groups.flatMap((group) => [group >> 8, group & 255]));
