@@ -12,9 +12,12 @@ export type Placement = ReadonlyMap<string, readonly string[]>;
 
 type Project = Pick<ComposeProject, 'services' | 'volumes'>;
 
-/** Matches the paths that describe a host, so that each service should see its own host's. */
-const HOST_PATH =
-  /^\/($|(dev|proc|sys|lib\/modules|var\/lib\/docker|etc\/(localtime|timezone))(\/|$)|.*\/docker\.sock$)/;
+/** These match the paths that describe a host, so that each service should see its own host's. */
+const HOST_PATHS = [
+  /^\/$/,
+  /^\/(dev|proc|sys|lib\/modules|var\/lib\/docker|etc\/(localtime|timezone))(\/|$)/,
+  /\/docker\.sock$/,
+];
 
 /**
  * Parses words of the form `HOST=SERVICE,SERVICE`.
@@ -92,7 +95,7 @@ export function listMounts({ services, volumes }: Project) {
       if (!(type === 'bind' || (type === 'volume' && !isRemote(source)))) return [];
       const path = source.replace(/(?<=.)\/+$/, '');
       // A volume is not copied with the project, so it counts even if no service writes to it.
-      return HOST_PATH.test(path)
+      return HOST_PATHS.some((pattern) => pattern.test(path))
         ? []
         : { service, path, hasData: type === 'volume' || !read_only };
     }),

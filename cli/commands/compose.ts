@@ -1,6 +1,7 @@
 /**
  * `weave compose` writes an override file that puts a Compose project's networks on Weave Net and
- * says which services run here, and prints the command that applies it. It changes no container or network itself.
+ * says which services run here, and prints the command that applies it. It changes no container or
+ * network itself.
  */
 import { sh } from '../../lib/core/shell.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';

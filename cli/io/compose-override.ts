@@ -1,6 +1,7 @@
 /**
- * Reads and writes the override file of `weave compose`. This runs as root, and the project's author
- * may be hostile. So no file is written through a link, and the project cannot choose the directory.
+ * Reads and writes the override file of `weave compose`. This runs as root, and the project's
+ * author may be hostile. So no file is written through a link, and the project cannot choose the
+ * directory.
  */
 import { createHash } from 'node:crypto';
 import {
