@@ -104,6 +104,22 @@ export class NetworkDirectory {
     );
   }
 
+  /**
+   * Returns whether a name on a network is out of a host's reach: another host has it there, and
+   * this one could not share it. That host must not answer for the name from another network.
+   */
+  isNameWithheld(host: PeerName, network: string, name: string): boolean {
+    const { isGranted, localPeer } = this.#deps;
+    return (
+      host !== localPeer &&
+      this.findByName(network, name).some(({ kind, origin }) =>
+        kind === 'open'
+          ? isGranted(origin, EVERY_SUBJECT) && !isGranted(host, name)
+          : !isGranted(host, networkSubject(network)),
+      )
+    );
+  }
+
   /** Lists the containers whose hosts lack the grant for their network, or for one of their names. */
   listUngranted(): { host: PeerName; subject: string; address: Ip }[] {
     return [...this.#entriesByHost.values()].flat().flatMap((entry) => {

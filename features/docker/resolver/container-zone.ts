@@ -109,12 +109,18 @@ export class ContainerZone {
   #findOnNetwork(network: JoinedNetwork, relative: string): Match | null {
     const { table, domain } = this.#names;
     const fullName = `${relative}.${domain}`;
-    const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter((entry) =>
-      this.#isOnNetwork(entry, network),
+    // A worker on a front network must not take the place of `db` on the client's private one.
+    const mayAnswer = ({ origin }: Pick<DnsNameEntry, 'origin'>): boolean =>
+      !this.client.networks.some(
+        (other) =>
+          other !== network && this.#directory.isNameWithheld(origin, other.name, relative),
+      );
+    const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter(
+      (entry) => this.#isOnNetwork(entry, network) && mayAnswer(entry),
     );
     const containers = this.#directory
       .findByName(network.name, relative)
-      .filter((entry) => cidrContains(network.cidr, entry.subnet.address))
+      .filter((entry) => cidrContains(network.cidr, entry.subnet.address) && mayAnswer(entry))
       // A container can have stopped although its engine has not released its address.
       .filter(
         ({ origin, containerId }) =>

@@ -138,6 +138,16 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
     assert.match(JSON.stringify(await problemsOn(hacked)), /weave grant host2 backup wiki/);
   });
 
+  await t.test("cannot answer for a private network's name from another network", async () => {
+    await home.ok('docker network connect weave app');
+    const id = await hacked.ok('docker run -d --net weave --network-alias db --name decoy busybox');
+    await waitFor('the decoy', SOON_MS, () =>
+      home.ok(`docker exec app nslookup -type=a ${id.slice(0, 12)}`),
+    );
+    const answer = await home.ok('docker exec app nslookup -type=a db');
+    assert.deepEqual(answer.match(/\b10\.[\d.]+/g), [db], SAFETY_VIOLATION);
+  });
+
   await t.test("cannot read the home's own traffic by claiming a MAC address", async () => {
     const listen = `timeout 4 ip netns exec evil ping -b -i.01 192.168.77.255 >/dev/null 2>&1 &
       timeout 4 tcpdump -lni vethwe-tap icmp and host ${db} 2>&1 || true`;
