@@ -222,7 +222,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       this.#linkMayHaveActions = true;
     }
     if (frame.isControlFrame) {
-      if (isResendRequest(frame)) return this.#handleResendRequest(source, datagram.nowMs);
+      if (isResendRequest(frame))
+        return this.#deps.forwarder.handleResendRequest(frame, source, datagram.nowMs);
       return this.#handleProbe(link, buffer, offset, frameBytes);
     }
     const { routes, guard } = this.#deps;
@@ -293,17 +294,12 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     return DropReason.unsealed;
   }
 
-  #handleResendRequest(source: PeerName, nowMs: number): DropReason {
-    this.#deps.forwarder.handleResendRequest(this.#frame, source, nowMs);
-    return DropReason.none;
-  }
-
   /**
    * Decrypts and delivers the current frame, which is sealed. `from` is null if the frame arrived
    * over VXLAN.
    */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { pairKeys, guard } = this.#deps;
+    const { pairKeys, guard, forwarder } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairKeys.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_FRAME_OVERHEAD_BYTES;
@@ -313,7 +309,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_FRAME_HEADER_BYTES, frameBytes);
     if (frame.isControlFrame) {
-      if (isResendRequest(frame)) return this.#handleResendRequest(source, nowMs);
+      if (isResendRequest(frame)) return forwarder.handleResendRequest(frame, source, nowMs);
       return DropReason.specialMisdirected;
     }
     if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);

@@ -120,16 +120,6 @@ export class SleeveTransport implements OverlayTransport {
     });
   }
 
-  /** Starts the data plane thread and opens it immediately. Throws the same errors as `open`. */
-  static async start(
-    options: DataPlaneThreadOptions,
-    deps: { readonly log: Logger },
-  ): Promise<SleeveTransport> {
-    const overlay = new SleeveTransport(options, deps.log);
-    await overlay.open();
-    return overlay;
-  }
-
   /**
    * Waits until the thread has loaded its code and finished its self-tests.
    * @throws {WeaveError} If the thread exits first.

@@ -180,9 +180,9 @@ export class FrameForwarder implements FragmentSink {
   }
 
   /** Answers an authenticated resend request, if this host flooded the requested frame. */
-  handleResendRequest(request: Frame, peer: PeerName, nowMs: number): void {
+  handleResendRequest(request: Frame, peer: PeerName, nowMs: number): DropReason {
     const frame = this.#resendBuffer.takeForResend(request, peer, nowMs);
-    if (frame === null) return;
+    if (frame === null) return DropReason.none;
     if (
       isRequestFromMacOwner(request) &&
       this.#macs.lookup(frame.destinationMac) === UNKNOWN_PEER
@@ -190,6 +190,7 @@ export class FrameForwarder implements FragmentSink {
       this.#macs.learnRemote(frame.destinationMac, peer, nowMs);
     }
     this.sendToPeer(frame, peer, nowMs);
+    return DropReason.none;
   }
 
   /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */

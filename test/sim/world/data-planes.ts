@@ -157,6 +157,8 @@ export interface DataPlaneNode {
   readonly attributes: Map<number, TransportAttributes>;
   /** Peers whose workloads have exchanged frames with local workloads. */
   readonly active: Set<PeerName>;
+  /** The reports of the address guard. */
+  readonly refusals: [PeerName, Ip][];
 }
 
 interface Connection {
@@ -201,6 +203,8 @@ export class DataPlaneNetwork {
   readonly nodes: DataPlaneNode[] = [];
   /** Address family for new connections. */
   family: Family = 4;
+  /** The ID of the next connection's first end. Hole-punched links have negative IDs. */
+  nextConnId = 1;
   /** Whether new connections may fall back to TCP. */
   hasTcpFallback = false;
   /** Whether the TAP devices of new nodes take GSO frames. */
@@ -223,7 +227,6 @@ export class DataPlaneNetwork {
   readonly #connections: Connection[] = [];
   readonly #events = new EventQueue();
   readonly #random = new SeededRandom(12345);
-  #nextConnId = 1;
   #inBrokenGroup = false;
   /** The batch in flight, to which further datagrams of the same batch are appended. */
   #arriving: { from: DataPlaneNode; group: number; parts: Uint8Array[] } | null = null;
@@ -240,10 +243,12 @@ export class DataPlaneNetwork {
     const datagrams = new FakeDatagrams();
     const tap = new FakeTap(this.takesGsoFrames);
     const localPeer = name as PeerName;
+    const refusals: [PeerName, Ip][] = [];
+    const onAddressRefused = (peer: PeerName, ip: Ip): void => void refusals.push([peer, ip]);
     const plane = new DataPlane(
       { localPeer, lane },
       // By default, AES-GCM stands in for the other AEADs, as libaegis may not be installed.
-      { datagramPort: datagrams, tap, secretbox: plainSecretbox, ...ciphers },
+      { datagramPort: datagrams, tap, secretbox: plainSecretbox, onAddressRefused, ...ciphers },
     );
     const node: DataPlaneNode = {
       name: localPeer,
@@ -256,6 +261,7 @@ export class DataPlaneNetwork {
       failed: new Map(),
       attributes: new Map(),
       active: new Set(),
+      refusals,
     };
     datagrams.onFlush = (datagram) => this.#send(node, datagram);
     tap.onFrame = (frame) => this.#note(node, `writes ${showBytes(frame)}`);
@@ -272,8 +278,8 @@ export class DataPlaneNetwork {
     sessionKey: Uint8Array | null,
     cipher: DataCipher = sessionKey === null ? 'none' : 'nacl',
   ): [number, number] {
-    const aId = this.#nextConnId++;
-    const bId = this.#nextConnId++;
+    const aId = this.nextConnId++;
+    const bId = this.nextConnId++;
     const [aIp, bIp] = this.family === 4 ? [a.ip, b.ip] : [a.ipv6, b.ipv6];
     const common = {
       connectionUid: UID + BigInt(aId),

@@ -9,6 +9,7 @@ import type { TestContext } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
+import type { DataPlaneThreadOptions } from '../../../../fastdp/io/thread-messages.js';
 import type { Family } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
@@ -23,6 +24,7 @@ export interface PairOptions {
   readonly disabled?: readonly DataPathFeature[];
   /** Address family of the underlay link. Defaults to IPv4. */
   readonly underlay?: Family;
+  readonly beforeOpen?: (overlay: SleeveTransport) => void;
 }
 
 export interface LabHost {
@@ -32,18 +34,29 @@ export interface LabHost {
   readonly events: TransportEvent[];
 }
 
+/** Starts a data plane thread and opens it. */
+export async function startSleeve(
+  options: DataPlaneThreadOptions,
+  beforeOpen?: PairOptions['beforeOpen'],
+): Promise<SleeveTransport> {
+  const overlay = new SleeveTransport(options, silentLogger);
+  beforeOpen?.(overlay);
+  await overlay.open();
+  return overlay;
+}
+
 async function addHost(
   t: TestContext,
   index: number,
   host: TestNetns,
-  { disabled = [] }: PairOptions,
+  { disabled = [], beforeOpen }: PairOptions,
 ): Promise<LabHost> {
   const workload = addNetns(t, `w${index}`);
   const netnsPath = host.path;
   const localPeer = index as PeerName;
-  const overlay = await SleeveTransport.start(
+  const overlay = await startSleeve(
     { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath, disabledFeatures: disabled },
-    { log: silentLogger },
+    beforeOpen,
   );
   t.after(() => overlay.close());
   host.ip('link', 'add', 'weave', 'mtu', String(INNER_MTU), 'type', 'bridge');

@@ -13,6 +13,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.js';
 import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
 import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/thread-messages.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../lib/core/log.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { withNetns } from '../../../../lib/sys/netns.js';
@@ -37,11 +38,11 @@ import {
   type LabHost,
   type PairOptions,
   renewKeys,
+  startSleeve,
   waitFor,
 } from './overlay-lab.js';
 
 const localPeer = 1 as PeerName;
-const deps = { log: silentLogger };
 /** Only stops a test that hangs. The steps have their own load-adjusted timeouts. */
 const TEST_TIMEOUT_MS = 300_000;
 
@@ -257,22 +258,22 @@ test('if the sleeve transport fails to start, it reports the cause and releases 
   const netns = addNetns(t, 'h');
   const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
   const portOwner = withNetns(netns.path, () => UdpSocketPair.open({ port: 6783 }));
-  await assert.rejects(SleeveTransport.start(options, deps), {
+  await assert.rejects(startSleeve(options), {
     code: 'udp-port-in-use',
     message: 'failed to listen on UDP 0.0.0.0:6783: address already in use',
   });
   portOwner.close();
   const nowhere = { ...options, netnsPath: '/run/netns/no-such-name' };
-  await assert.rejects(SleeveTransport.start(nowhere, deps), { code: 'ENOENT' });
+  await assert.rejects(startSleeve(nowhere), { code: 'ENOENT' });
   netns.ip('link', 'add', 'other', 'type', 'bridge');
-  await assert.rejects(SleeveTransport.start({ ...options, tapName: 'other' }, deps), {
+  await assert.rejects(startSleeve({ ...options, tapName: 'other' }), {
     code: 'EINVAL',
     message: /not a TAP device/,
   });
-  const first = await SleeveTransport.start(options, deps);
+  const first = await startSleeve(options);
   t.after(() => first.close());
   const second = { ...options, udpPort: 6784 };
-  await assert.rejects(SleeveTransport.start(second, deps), { message: /in use by another/ });
+  await assert.rejects(startSleeve(second), { message: /in use by another/ });
 });
 
 test('closing the sleeve transport frees its UDP port, and calls made after closing do not throw', async (t) => {
@@ -280,7 +281,7 @@ test('closing the sleeve transport frees its UDP port, and calls made after clos
   const netns = addNetns(t, 'h');
   const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
   for (let round = 0; round < 2; round++) {
-    const overlay = await SleeveTransport.start(options, deps);
+    const overlay = await startSleeve(options);
     assert.equal(overlay.tapName, 'wtap');
     assert.equal(overlay.port, 6783);
     assert.match(overlay.cryptoLibrary, /sodium/);
@@ -298,7 +299,7 @@ test('the data plane loop does not crash on a command with an unknown connection
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, udpPort: 6783, tapName: 'wtap', netnsPath: netns.path };
-  const overlay = await SleeveTransport.start(options, deps);
+  const overlay = await startSleeve(options);
   t.after(() => overlay.close());
   const failed: string[] = [];
   overlay.onEvent = (event) => {
@@ -329,10 +330,10 @@ test('the sleeve transport opens its TAP device only when `open` is called', asy
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
   const options = { localPeer, udpPort: 6783, tapName: 'weave-tap', netnsPath: netns.path };
-  const unopened = new SleeveTransport(options, deps.log);
+  const unopened = new SleeveTransport(options, silentLogger);
   await unopened.close();
   await assert.rejects(unopened.open(), { code: 'start-cancelled' });
-  const overlay = new SleeveTransport(options, deps.log);
+  const overlay = new SleeveTransport(options, silentLogger);
   t.after(() => overlay.close());
   await overlay.waitUntilLoaded();
   const [, before] = await run(netns, 'ip', 'link', 'show');
@@ -340,4 +341,40 @@ test('the sleeve transport opens its TAP device only when `open` is called', asy
   await overlay.open();
   const [, after] = await run(netns, 'ip', 'link', 'show');
   assert.ok(after.includes('weave-tap'), after);
+});
+
+test('an address guard table reaches a thread that is not open yet, and the lanes', {
+  timeout: TEST_TIMEOUT_MS,
+}, async (t) => {
+  if (!hasPrerequisites(t)) return;
+  const table = {
+    admins: new Set([localPeer]),
+    groups: [{ cidrs: [parseCidr('10.32.0.2/32')], workers: [] }],
+  };
+  // This transport is never opened. Host a stands in for its lane.
+  const primary = new SleeveTransport(
+    { localPeer, udpPort: 6783, tapName: 'unused' },
+    silentLogger,
+  );
+  t.after(() => primary.close());
+  const refusals: string[] = [];
+  const beforeOpen = (overlay: SleeveTransport): void => {
+    if (primary.lanes.length > 0) return;
+    primary.lanes = [overlay];
+    primary.setAddressGuard(table);
+    overlay.onAddressRefused = (peer, address) => refusals.push(`${peer} ${address}`);
+  };
+  const [, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm', { beforeOpen });
+  const [code] = await run(b.workload, 'ping', '-c1', '-W1', '10.32.0.1');
+  assert.notEqual(code, 0);
+  await waitFor(() => refusals.length > 0, 'a refusal');
+  assert.equal(refusals[0], '2 10.32.0.2');
+  primary.setAddressGuard(null);
+  b.workload.ip('neigh', 'flush', 'all');
+  await assertReplies(b, '10.32.0.1', 1);
+  let reports = 0;
+  primary.onAddressRefused = () => reports++;
+  for (const peer of [2, 2, 3])
+    primary.reportRefusedAddress(peer as PeerName, parseIp('10.32.0.2'));
+  assert.equal(reports, 2, 'the reports of several threads share one limit');
 });

@@ -14,7 +14,8 @@ const PROGRAM = `
 import { SleeveTransport } from '${new URL('../../../../fastdp/io/sleeve-transport.js', import.meta.url)}';
 const say = (text) => console.log('log: ' + text);
 const log = { error: say, warn: say, info: say, debug: () => {} };
-const overlay = await SleeveTransport.start({ localPeer: 1, udpPort: 6783, tapName: 'wtap' }, { log });
+const overlay = new SleeveTransport({ localPeer: 1, udpPort: 6783, tapName: 'wtap' }, log);
+await overlay.open();
 overlay.onEvent = async ({ type, code }) => {
   console.log([type, code].join(' '));
   const { offloads } = await overlay.status();
