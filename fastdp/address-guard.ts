@@ -35,8 +35,6 @@ export type AddressRefusalSink = (peer: PeerName, address: Ip) => void;
 interface GuardedRange {
   readonly first: bigint;
   readonly last: bigint;
-  /** `first` and `last` as four 32-bit words each, because bigint arithmetic allocates. */
-  readonly words: readonly number[];
   readonly workers: ReadonlySet<PeerName>;
   /** The smallest range that contains this one. */
   parent?: GuardedRange | undefined;
@@ -48,6 +46,9 @@ const IPV4_MAPPED = 0xffff_0000_0000n;
 /** The first two bytes of an LLC header that introduces an EtherType. Source: RFC 1042. */
 const LLC_SNAP = 0xaaaa;
 const MAX_802_3_LENGTH = 1500;
+const CACHE_BITS = 12;
+/** A cache entry is a key of this many words, followed by 1 if the table allows it. */
+const KEY_WORDS = 6;
 
 export class AddressGuard {
   readonly #routes: ForwardingTable;
@@ -56,8 +57,11 @@ export class AddressGuard {
   #table: AddressGuardTable | null = null;
   /** The ranges by first address, wider ones first. They are compiled when a worker needs them. */
   #ranges: GuardedRange[] | null = null;
-  /** The address that was checked last. */
-  readonly #address = new DataView(new ArrayBuffer(16));
+  /** The address (16 bytes) and the peer name (8 bytes) that were checked last. */
+  readonly #key = new Int32Array(KEY_WORDS);
+  readonly #keyView = new DataView(this.#key.buffer);
+  /** A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates. */
+  readonly #cache = new Int32Array((KEY_WORDS + 1) << CACHE_BITS);
 
   constructor(routes: ForwardingTable, onRefused?: AddressRefusalSink) {
     this.#routes = routes;
@@ -67,6 +71,7 @@ export class AddressGuard {
   setTable(table: AddressGuardTable | null): void {
     this.#table = table;
     this.#ranges = null;
+    this.#cache.fill(0);
   }
 
   /** Returns whether a peer may use the frame's IP source address or ARP sender address. */
@@ -90,31 +95,43 @@ export class AddressGuard {
   /** Reports the address that `allowsSource` has just refused. The frame must be provably the peer's. */
   refuse(peer: PeerName, nowMs: number): DropReason {
     if (this.#reportLimiter.allows(peer, nowMs))
-      this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#address.buffer)));
+      this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#key.buffer, 0, 16)));
     return DropReason.notGranted;
   }
 
   #allows(table: AddressGuardTable, peer: PeerName, frame: FrameBytes, isSource: boolean): boolean {
-    if (table.admins.has(peer) || !this.#readAddress(frame, isSource)) return true;
+    if (!this.#readAddress(frame, isSource)) return true;
+    this.#keyView.setFloat64(16, peer);
+    const key = this.#key;
+    const cache = this.#cache;
+    const hash = Math.imul(this.#keyView.getInt32(12) ^ peer, 0x9e37_79b1);
+    const at = (KEY_WORDS + 1) * (hash >>> (32 - CACHE_BITS));
+    for (let i = 0; i < KEY_WORDS; i++) {
+      if (cache[at + i] === key[i]) continue;
+      cache[at + KEY_WORDS] = Number(table.admins.has(peer) || this.#isGranted(table, peer));
+      cache.set(key, at);
+    }
+    return cache[at + KEY_WORDS] === 1 || this.#routes.isLegacyNeighbour(peer);
+  }
+
+  #isGranted(table: AddressGuardTable, peer: PeerName): boolean {
+    const address = (this.#keyView.getBigUint64(0) << 64n) | this.#keyView.getBigUint64(8);
     this.#ranges ??= compileRanges(table);
-    const ranges = this.#ranges;
     // Find the last range that starts at or before the address. CIDRs never overlap partly, so any
     // other range that contains the address is one of its parents.
     let low = 0;
-    for (let high = ranges.length; low < high; ) {
+    for (let high = this.#ranges.length; low < high; ) {
       const middle = (low + high) >> 1;
-      if (this.#compareTo(ranges[middle] as GuardedRange, 0) < 0) high = middle;
+      if (address < (this.#ranges[middle] as GuardedRange).first) high = middle;
       else low = middle + 1;
     }
-    for (let range = low > 0 ? ranges[low - 1] : undefined; range; range = range.parent) {
-      if (this.#compareTo(range, 4) <= 0 && !range.workers.has(peer))
-        return this.#routes.isLegacyNeighbour(peer);
-    }
+    for (let range = this.#ranges[low - 1]; range; range = range.parent)
+      if (address <= range.last && !range.workers.has(peer)) return false;
     return true;
   }
 
   /**
-   * Fills in `#address`, or returns false if the frame has none. Unlike `parseFrame`, it validates
+   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it validates
    * nothing and skips any number of VLAN tags, because Linux strips any number of priority tags.
    */
   #readAddress({ buffer, offset, bytes }: FrameBytes, isSource: boolean): boolean {
@@ -134,21 +151,12 @@ export class AddressGuard {
     else return false;
     const last = isV6 ? at + 12 : at;
     if (last + 4 > end) return false;
-    const address = this.#address;
+    const address = this.#keyView;
     address.setUint32(0, isV6 ? readU32(buffer, at) : 0);
     address.setUint32(4, isV6 ? readU32(buffer, at + 4) : 0);
     address.setUint32(8, isV6 ? readU32(buffer, at + 8) : 0xffff);
     address.setUint32(12, readU32(buffer, last));
     return true;
-  }
-
-  /** Returns −1, 0 or 1 if `#address` is below, equal to or above the bound that starts at word `at`. */
-  #compareTo({ words }: GuardedRange, at: number): number {
-    for (let i = 0; i < 4; i++) {
-      const difference = this.#address.getUint32(4 * i) - (words[at + i] as number);
-      if (difference !== 0) return difference < 0 ? -1 : 1;
-    }
-    return 0;
   }
 }
 
@@ -158,10 +166,7 @@ function compileRanges({ groups }: AddressGuardTable): GuardedRange[] {
     return group.cidrs.map((cidr) => {
       const base = isIpv6(cidr.address) ? 0n : IPV4_MAPPED;
       const [first, last] = getCidrBounds(cidr);
-      const words = [first, last].flatMap((bound) =>
-        [96n, 64n, 32n, 0n].map((shift) => Number(((base + bound) >> shift) & 0xffff_ffffn)),
-      );
-      return { first: base + first, last: base + last, words, workers };
+      return { first: base + first, last: base + last, workers };
     });
   });
   let parent: GuardedRange | undefined;

@@ -4,7 +4,7 @@
  */
 
 import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.js';
-import { AddressGuard, type AddressGuardTable } from '../../fastdp/address-guard.js';
+import { AddressGuard } from '../../fastdp/address-guard.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js';
 import { ForwardingTable } from '../../fastdp/forwarding-table.js';
@@ -18,11 +18,11 @@ import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-sele
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
 import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import { parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
 import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
+import { makeGuardTable } from '../guard-table.js';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
 
 export const BENCH_LOCAL_PEER = 0x8200_0000_0001 as PeerName;
@@ -41,15 +41,10 @@ const MTU_VERIFIED = 3;
  * With GUARDED_RANGES=N in the environment, both peers are workers, and N IPv4 ranges are guarded
  * together with as many IPv6 ranges. The frames' addresses are in one of them.
  */
-export const GUARD_TABLE = makeGuardTable(Number(process.env['GUARDED_RANGES'] ?? 0));
-
-function makeGuardTable(count: number): AddressGuardTable | null {
-  const groups = Array.from({ length: count }, (_, i) => ({
-    cidrs: [`10.${77 + (i >> 8)}.${i & 255}.0/24`, `fd00:${i.toString(16)}::/64`].map(parseCidr),
-    workers: [BENCH_LOCAL_PEER, BENCH_REMOTE_PEER],
-  }));
-  return count === 0 ? null : { admins: new Set([0x8200_0000_0009 as PeerName]), groups };
-}
+export const GUARD_TABLE = makeGuardTable(Number(process.env['GUARDED_RANGES'] ?? 0), [
+  BENCH_LOCAL_PEER,
+  BENCH_REMOTE_PEER,
+]);
 
 export const BENCH_CIPHERS: readonly DataCipher[] = ['aes-256-gcm', 'nacl', 'none'];
 export const secretbox: Secretbox = await loadSecretbox();

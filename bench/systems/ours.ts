@@ -31,6 +31,8 @@ interface Variant {
   readonly overlay?: string;
   /** Whether the hosts connect over an IPv6 underlay. */
   readonly isOverIpv6?: boolean;
+  /** Whether both routers check every frame against 100 guarded ranges. */
+  readonly isGuarded?: boolean;
 }
 
 const AEGIS = ['--cipher', 'aegis-256'];
@@ -53,6 +55,14 @@ const OVER_IPV4: readonly Variant[] = [
 const VARIANTS: readonly Variant[] = [
   ...OVER_IPV4,
   ...['ours-aes', 'ours-kernel'].map(overIpv6),
+  {
+    id: 'ours-aes-guarded',
+    label: 'Weave Net, AES-256-GCM, between workers',
+    cipher: 'aes-256-gcm',
+    flags: [AES],
+    optional: true,
+    isGuarded: true,
+  },
   ...engine('no-groups', ['--disable=udp-segment,udp-gro,tap-segmentation,tap-join']),
   ...engine('no-vnet', ['--disable=tap-checksum']),
 ];
@@ -111,19 +121,17 @@ async function startVariant(
   program: string,
   flags: readonly string[],
 ) {
+  const preload = variant.isGuarded
+    ? ['--import', join(import.meta.dirname, '../guard-preload.js')]
+    : [];
   const kind: RouterKind = {
     ...ownRouter,
-    argv: (...args) => ownRouter.argv(...args).map((word) => (word === WEAVER ? program : word)),
+    argv: (...args) =>
+      ownRouter.argv(...args).flatMap((word) => (word === WEAVER ? [...preload, program] : word)),
   };
   const hosts = network.hosts.map(
     ({ index, netns, address, ipv6 }) =>
-      new Host(
-        network.lab,
-        index,
-        netns,
-        [variant.isOverIpv6 === true ? ipv6 : address],
-        program === WEAVER ? ownRouter : kind,
-      ),
+      new Host(network.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address], kind),
   ) as [Host, Host];
   const [h1, h2] = hosts;
   const args = ['--mtu', `${network.workloadMtu}`, ...flags];

@@ -114,9 +114,10 @@ function chain({ isHostile = false, exemptsUnknownMacs = false, isCabinAdmin = t
   ] as const;
   setRoutes(network, links, nodes, { exemptsUnknownMacs });
   const agreed = new Set<number>();
+  let epoch = 0;
   network.onPairWanted = (node, peer) => {
     const id = 2 ** (node.name - NAME_A) + 2 ** (peer - NAME_A);
-    if (!agreed.has(id)) network.agree(node, nodes[peer - NAME_A] as Node, KEY, 1);
+    if (!agreed.has(id)) network.agree(node, nodes[peer - NAME_A] as Node, KEY, ++epoch);
     agreed.add(id);
   };
   // The links are unencrypted, so that their datagrams show what the server can read. They look
@@ -420,19 +421,25 @@ test('a broadcast that is resent over a hole-punched link is not flooded again',
 
 for (const exemptsUnknownMacs of [false, true]) {
   test(`a router that has forgotten a MAC address reaches it through an ungranted relay without delay (${exemptsUnknownMacs ? 'large' : 'small'} network)`, () => {
-    const { network, home, shed, agreed, delivered, hasServerSeenSecret } = chain({
-      exemptsUnknownMacs,
-    });
     for (const ip of [packet(HOME, CABIN), packet(HOME6, CABIN6)]) {
-      home.plane.forgetPeer(shed.name);
-      agreed.clear();
+      const { network, home, shed, agreed, delivered, hasServerSeenSecret } = chain({
+        exemptsUnknownMacs,
+      });
       const frame = frameOf(ip, HOME_MAC, SHED_MAC);
+      home.plane.forgetPeer(shed.name);
       network.capture(home, frame);
       assert.deepEqual(delivered(), [[], [], [], [frame]]);
       assert.ok(hasLearnt(home, SHED_MAC));
+      // A restart also loses the pair key. The request that uses the old key only starts an exchange.
       network.run(1000);
+      home.plane.forgetPeer(shed.name);
+      agreed.clear();
+      network.capture(home, frame);
+      delivered();
+      network.capture(home, frame);
+      assert.deepEqual(delivered(), [[], [], [], [frame]]);
+      assert.ok(!hasServerSeenSecret());
     }
-    assert.ok(!hasServerSeenSecret());
   });
 }
 
