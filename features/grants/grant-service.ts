@@ -132,7 +132,7 @@ export class GrantService {
         throw refusal(
           `${host} would keep ${kept.join(', ')}, because it ${key?.isAdmin ? 'is an admin' : `has ${remaining.join(', ')}`}`,
         );
-      const token = key === null ? '' : tokenHolder(key);
+      const token = tokenHolder(key?.tokenId ?? null);
       const shared = byHolder
         .get(token)
         ?.filter((each) => subjects.some((subject) => coversSubject([each], subject)));

@@ -244,8 +244,7 @@ export class JoinService {
         maxUses: token.usesLeft === null ? null : token.useCount + token.usesLeft,
         replaces: token.replaces === undefined ? null : formatPeerName(token.replaces as PeerName),
         removeAfterSeconds: token.removeAfterSeconds ?? null,
-        grants:
-          members?.grants.byHolder.get(tokenHolder({ tokenId: token.id })) ?? token.grants ?? [],
+        grants: members?.grants.byHolder.get(tokenHolder(token.id)) ?? token.grants ?? [],
         members: this.#listMembersOf(used?.get(token.id)),
       }));
   }

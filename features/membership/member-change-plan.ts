@@ -15,7 +15,7 @@ import type {
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { sh } from '../../lib/core/shell.js';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
-import { holderOfGrant, listHolders } from '../../mesh/members/grants.js';
+import { formatFullGrantKey, holderOfGrant, listHolders } from '../../mesh/members/grants.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatCertificateKey } from '../../mesh/members/network-membership.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
@@ -139,13 +139,12 @@ export function planChange(
   }
   // A grant ends with its last holder, and is then not listed.
   const holders = new Set(
-    directory.certifiedKeys
-      .filter((key) => (fates.get(key) ?? 'kept') === 'kept')
-      .flatMap(({ name, publicKey }) => members.store.findCertificate(name, publicKey) ?? [])
+    [members.name, ...keptNames]
+      .flatMap((name) => members.store.unrevokedKeysOf(name))
       .flatMap(listHolders),
   );
   for (const entry of policies) {
-    if (entry.type !== 'grant' || holders.has(holderOfGrant(entry.text)))
+    if (entry.type !== 'grant' || holders.has(holderOfGrant(entry)))
       fates.set(entry, decide(entry));
   }
 
@@ -178,8 +177,8 @@ export function planChange(
   const remainingHosts = new Map(keptKeys.map((key) => [key.name, describeKey(key, directory)]));
   const describeLegacy = (name: PeerName): ListedHost => describeLegacyPeer(name, directory);
 
-  // The grant `*` of an admin is listed only if it is dropped.
-  const implied = new Set(policies.filter(({ isImplied }) => isImplied).map(formatEntryId));
+  // The grant `*` of an admin is listed only if it is dropped. That of a worker is always listed.
+  const implied = new Set(keys.filter(({ isAdmin }) => isAdmin).map(formatFullGrantKey));
   const rotation = {
     isNewCa: !members.isAdmin,
     kept: [...keptEntries].flatMap(([id, entry]) => (implied.has(id) ? [] : entry)),

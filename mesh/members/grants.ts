@@ -18,13 +18,12 @@ type Holder = Pick<HostCertificate, 'name' | 'publicKey' | 'ephemeral'>;
 export const hostHolder = (key: Holder): string =>
   `${formatPeerName(key.name)} ${firstKeyIdOf(key)}`;
 
-export const tokenHolder = ({ tokenId }: Pick<HostCertificate, 'tokenId'>): string =>
-  `token:${tokenId}`;
+export const tokenHolder = (tokenId: string | null): string => `token:${tokenId}`;
 
-export const listHolders = (key: Holder & Pick<HostCertificate, 'tokenId'>): string[] =>
-  key.tokenId === null ? [hostHolder(key)] : [hostHolder(key), tokenHolder(key)];
+export const listHolders = (key: HostCertificate): string[] =>
+  key.tokenId === null ? [hostHolder(key)] : [hostHolder(key), tokenHolder(key.tokenId)];
 
-export const holderOfGrant = (text: string): string => text.slice(text.indexOf(' ') + 1);
+export const holderOfGrant = ({ text }: PolicyEntry): string => text.slice(text.indexOf(' ') + 1);
 
 /** Returns an active grant, in a version that any withdrawal supersedes. */
 export const createGrant = (subject: string, holder: string, author: PeerName): PolicyEntry => ({
@@ -39,10 +38,6 @@ export const createGrant = (subject: string, holder: string, author: PeerName): 
 export const formatFullGrantKey = (key: Holder): string =>
   `grant ${EVERY_SUBJECT} ${hostHolder(key)}`;
 
-/** Returns whether a host is an admin, or was one and has had no entry for `*` since. */
-export const isUnrestricted = (key: HostCertificate, policies: TrustStore['policies']): boolean =>
-  key.isAdmin || (key.wasAdmin === true && !policies.has(formatFullGrantKey(key)));
-
 /** The grants at one moment. Create a new object whenever the trust store changes. */
 export class Grants {
   /** The admins, and the hosts that a password rotation has demoted, until they lose `*`. */
@@ -54,10 +49,11 @@ export class Grants {
 
   constructor(store: Pick<TrustStore, 'policies' | 'certificates' | 'acceptedKeyOf'>) {
     const signed = new Map<string, string[]>();
-    for (const { type, text, isActive, hasUnknownFields } of store.policies.values()) {
+    for (const entry of store.policies.values()) {
+      const { type, text, isActive, hasUnknownFields } = entry;
       const [subject = ''] = text.split(' ');
       if (type === 'grant' && isActive && !hasUnknownFields && isGrantSubject(subject))
-        getOrInsert(signed, holderOfGrant(text), () => []).push(subject);
+        getOrInsert(signed, holderOfGrant(entry), () => []).push(subject);
     }
     for (const name of store.certificates.keys()) {
       const key = store.acceptedKeyOf(name);
@@ -65,7 +61,9 @@ export class Grants {
       const subjects = listHolders(key).flatMap((holder) =>
         getOrInsert(this.byHolder, holder, () => signed.get(holder) ?? []),
       );
-      if (isUnrestricted(key, store.policies)) this.admins.add(name);
+      // Any entry for `*`, such as a withdrawal, takes the place of the flag.
+      if (key.isAdmin || (key.wasAdmin && !store.policies.has(formatFullGrantKey(key))))
+        this.admins.add(name);
       else this.byWorker.set(name, [...new Set(subjects)].sort());
     }
   }

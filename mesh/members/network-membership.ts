@@ -32,8 +32,6 @@ import {
   Grants,
   holderOfGrant,
   hostHolder,
-  isUnrestricted,
-  listHolders,
   tokenHolder,
 } from './grants.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
@@ -424,9 +422,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns the entries that a rotation can keep, including the grant `*` of each other admin. */
   activePolicies(): PolicySummary[] {
-    const { policies } = this.#store;
     const implied = this.#nameHolders()
-      .filter((key) => key.name !== this.name && isUnrestricted(key, policies))
+      .filter((key) => key.name !== this.name && this.grants.admins.has(key.name))
       .map((key) => ({
         ...createGrant(EVERY_SUBJECT, hostHolder(key), key.author),
         firstSeenMs: this.#firstSeenMsById.get(formatFullGrantKey(key)) ?? this.#deps.wallMs(),
@@ -615,7 +612,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     // A member that joins again may keep the token ID of its first certificate.
     const known = this.#store.findCertificate(host.name, host.publicKey);
     const isOtherToken = known !== null && known.tokenId !== options.tokenId;
-    const holder = isOtherToken ? hostHolder({ ...host, ephemeral }) : tokenHolder(options);
+    const holder = isOtherToken ? hostHolder({ ...host, ephemeral }) : tokenHolder(options.tokenId);
     const grants = (options.grants ?? []).map((each) => createGrant(each, holder, this.name));
     this.#assertPoliciesFit(grants);
     const record = this.#certify(
@@ -778,11 +775,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     if (entries.length > 0) this.#sign(entries);
   }
 
-  /** The grants of former members do not count, because a snapshot omits them. */
+  /** The grants of former members do not count, because a rotation drops them. */
   #assertPoliciesFit(entries: readonly PolicyEntry[]): void {
     if (!entries.some(({ isActive }) => isActive)) return;
     const counted = [...this.#store.policies.values()].filter(
-      ({ type, text }) => type !== 'grant' || this.grants.byHolder.has(holderOfGrant(text)),
+      (entry) => entry.type !== 'grant' || this.grants.byHolder.has(holderOfGrant(entry)),
     );
     const after = new Map([...counted, ...entries].map((entry) => [formatPolicyKey(entry), entry]));
     if ([...after.values()].filter(({ isActive }) => isActive).length <= MAX_POLICIES) return;
@@ -858,29 +855,19 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...rejected.filter(({ keyId }) => !keptKeyIds.has(keyId)),
       ...(options.removedLegacyPeers ?? []).map((name) => this.#revokeKeyless(name, 'removed')),
     ];
-    const holders = new Set(kept.flatMap(listHolders));
-    const policies = this.activePolicies().filter(
-      (each) =>
-        keepsPolicy(each) && (each.type !== 'grant' || holders.has(holderOfGrant(each.text))),
-    );
-    // Losing a grant closes access, whereas losing a rule may open it, so grants come last.
+    const policies = this.activePolicies().filter(keepsPolicy);
     const entries = policies
       .filter(({ isImplied }) => !isImplied)
-      .sort(
-        (a, b) =>
-          Number(a.type === 'grant') - Number(b.type === 'grant') || a.firstSeenMs - b.firstSeenMs,
-      )
+      .sort((a, b) => a.firstSeenMs - b.firstSeenMs)
       .slice(0, MAX_POLICIES);
-    const granted = new Set(
-      entries.flatMap(({ type, text }) => (type === 'grant' ? holderOfGrant(text) : [])),
-    );
-    const unrestricted = new Set(
-      policies.filter(({ isImplied }) => isImplied).map(formatPolicyKey),
-    );
-    // This host needs the flag too, because its admin certificate may arrive after the snapshot.
+    const holders = new Set(entries.map(holderOfGrant));
+    const implied = new Set(policies.filter(({ isImplied }) => isImplied).map(holderOfGrant));
     const certificates = kept.map((key) => ({
-      ...this.#toSnapshotCertificate(key, options, granted),
-      wasAdmin: key.name === this.name || unrestricted.has(formatFullGrantKey(key)),
+      ...this.#toSnapshotCertificate(key, options),
+      // This host needs the flag too, because its admin certificate may arrive after the snapshot.
+      wasAdmin: key.name === this.name || implied.has(hostHolder(key)),
+      // A grant may name the first key.
+      ...(holders.has(hostHolder(key)) && { ephemeral: key.ephemeral }),
     }));
     const link = this.#ca === null ? [] : [signCaKeyLink(this.#ca.signingKey, nextCaKey)];
     // Only a stolen admin can exceed these limits. The oldest members and rules are then kept.
@@ -892,12 +879,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     ];
   }
 
-  /** @param granted The holders of the grants that the snapshot keeps. */
-  #toSnapshotCertificate(
-    key: CertifiedHostKey,
-    options: RotationOptions,
-    granted: ReadonlySet<string>,
-  ): CertifiedHostKey {
+  #toSnapshotCertificate(key: CertifiedHostKey, options: RotationOptions): CertifiedHostKey {
     const member = this.#summarise(key, this.#store.holderOf(key.name) === key ? 0 : 1);
     const label = options.hostNameOf?.(member) ?? member.hostName;
     // A stolen admin can date a name so far ahead that no later name could replace it.
@@ -907,11 +889,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       ...key,
       isAdmin: false,
       hostName: label === null ? undefined : { label, signedAtMs },
-      // No host can return after a rotation, so only a grant still needs the ID. The IDs of all
-      // members would not fit in the largest snapshot.
-      ephemeral: granted.has(hostHolder(key))
-        ? key.ephemeral
-        : key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },
+      // No host can return after a rotation, and the IDs would not fit in the largest snapshot.
+      ephemeral: key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },
       unknown: isReset ? undefined : key.unknown,
     };
   }
@@ -1146,7 +1125,7 @@ export const formatCertificateKey = ({
   name,
   publicKey,
   tokenId,
-}: Pick<HostCertificate, 'name' | 'publicKey' | 'tokenId'>): string =>
+}: HostCertificate | MemberSummary): string =>
   `host ${name} ${Buffer.from(publicKey).toString('base64')} ${tokenId}`;
 
 /** A promotion is dated too, so that `--since` does not leave `*` to a stolen admin's choice. */

@@ -48,6 +48,7 @@ admin.removeWorkers([REMOVED]);
 admin.setPolicies([
   { type: 'rule', text: 'web db', isActive: true },
   { type: 'route', text: '192.0.2.0/24', isActive: true },
+  { type: 'grant', text: 'network:shop_* token:0102030405060708', isActive: true },
 ]);
 const beforeRotation = recordsOf(admin);
 admin.prepareRotation().apply();

@@ -54,5 +54,9 @@ export const SECOND_HOST_COMMANDS: readonly string[] = [
 export const ADMIN_COMMANDS: readonly string[] = [
   'rename host2 spare',
   'rmpeer spare',
+  // This rotation makes host3 a worker with the grant `*`.
+  'remove --yes spare',
+  'grant host3 db',
+  'grant --remove host3 * db',
   'remove --yes spare host3',
 ];

@@ -226,6 +226,7 @@ const DECODERS: readonly Decoder[] = [
     (s) => [
       formatPolicyText({ type: 'rule', text: `${s('web')} [${s('db')}]` }, String),
       formatPolicyText({ type: 'route', text: `${s(LAN)} ${s(MAC)} ${'0'.repeat(32)}` }, String),
+      formatPolicyText({ type: 'grant', text: `${s('db')} ${s(MAC)} ${'0'.repeat(32)}` }, String),
     ],
   ],
   [

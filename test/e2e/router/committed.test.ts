@@ -108,6 +108,8 @@ function listSteps({ late, pod, stopped, tokenId }: Names): Step[] {
     post('/rules', { from: 'client', to: 'db', action: 'remove' }),
     post('/rules/file', { text: '', mode: 'apply' }),
     post('/rules/file', { text: `${rules}${LAN} vault\n`, mode: 'apply' }),
+    post('/grants', { host: 'host2', subjects: ['*'], action: 'remove' }),
+    post('/grants', { host: 'host2', subjects: ['*'], action: 'add' }),
     post('/attach', { target: late, addresses: [], options: { names: ['vault'], gateway: true } }),
     post('/routes', { network: LAN, action: 'approve', gateway: 'host2' }),
     post('/exit-node', { host: 'host2' }),

@@ -18,6 +18,7 @@ const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000'
 const INVALID_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
 const INVALID_PORTS = ['0', '70000', '80/icmp'];
 const INVALID_TIMES = ['recently', '2026-13-45'];
+const INVALID_SUBJECTS = ['network:', 'a*b', 'db;id'];
 const UNKNOWN_NAMES = ['nobody'];
 
 /**
@@ -40,6 +41,7 @@ const IMPOSSIBLE: Readonly<
   'report -f': null,
   'bugreport --file': null,
   'compose NETWORK': null,
+  'compose PLACE': null,
   'compose -f': null,
   'compose -p': null,
   'compose --env-file': null,
@@ -53,6 +55,7 @@ const IMPOSSIBLE: Readonly<
   'join-token --uses': ['--uses ?', ['0', '-1', 'many']],
   'join-token --remove-after': ['--ephemeral --remove-after ?', ['0s', '5', '-1h', '4000d']],
   'join-token --replace': ['--replace ?', UNKNOWN_NAMES],
+  'join-token --grant': ['--grant ?', INVALID_SUBJECTS],
   'join-token ID': ['revoke ?', ['0123', 'weave-short']],
   'rename HOST': null,
   'rename NAME': null,
@@ -98,6 +101,8 @@ const IMPOSSIBLE: Readonly<
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
   'allow --remove': ['--remove ? db', INVALID_NAMES],
   'allow --file': ['--file ?', ['no-such-file']],
+  'grant HOST': null,
+  'grant NAME': null,
   'route NETWORK': [
     'add ? --no-masquerade',
     ['10.0.0.300/24', '0.0.0.0/0', '224.0.0.0/8', '169.254.0.0/16', 'fd00::/64'],

@@ -159,7 +159,7 @@ test('removing an admin lists everything that stays, even with --yes', async (t)
   assert.deepEqual(linesOf(stdout), [
     'Removed host2.',
     'The new password is in /etc/weave/password. Save a copy in a safe place.',
-    "host5 is now a worker. To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.",
+    `host5 is now a worker. A former admin keeps the grant *, which covers every name and network; to withdraw it, run "weave grant --remove HOST '*'". To make a worker an admin again, run 'weave join-token --admin' on this host, then run the printed command on the worker.`,
     "The join tokens of all admins are revoked. If a script or launch template has one, replace it with a new token from 'weave join-token'.",
   ]);
 });

@@ -13,6 +13,7 @@ import { ByteWriter, concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js'
 import { SigningKey } from '../../../lib/core/crypto/host-key.js';
 import { parseCidr, parseIp } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import { hostHolder } from '../../../mesh/members/grants.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { decodeTrustRecord } from '../../../mesh/members/trust-record.js';
 import { testContext } from '../../support/context.js';
@@ -68,7 +69,7 @@ for (const [what, record, target] of [
   ['target', replaceGrant('web [db@h2]:80/TCP'), 'any'],
   ['second target', replaceGrant('web [cache] [db]'), 'any'],
   ['action', replaceGrant('deny evil [db]'), 'any'],
-  ['entry type', replaceGrant(GRANT, 8), 'any'],
+  ['entry type', replaceGrant(GRANT, 127), 'any'],
   ['record flag', sign([encodeEntry(RULE, GRANT, 0)], 0x02), 'any'],
 ] as const) {
   test(`a rule with an unknown ${what} closes ${target} until an admin removes it`, () => {
@@ -90,7 +91,7 @@ for (const [what, record, target] of [
 
 test('neither an optional entry nor a record that the CA did not sign closes anything', () => {
   const admin = createAdmin(1);
-  const forged = sign([encodeEntry(8, GRANT)], 0, new SigningKey(new Uint8Array(32)));
+  const forged = sign([encodeEntry(127, GRANT)], 0, new SigningKey(new Uint8Array(32)));
   admin.receive([sign([encodeEntry(128, GRANT)]), forged], 'gossip');
   assert.deepEqual(openRules(admin).enforced(), []);
 });
@@ -118,6 +119,24 @@ for (const [what, replace] of Object.entries({
     assert.match(problemLines(env.health).join(), /192.168.1.0.24 needs a newer version/);
     approvals.revoke(lan, 'host1');
     assert.deepEqual([approvals.networks(), problemLines(env.health)], [[], []]);
+  });
+}
+
+for (const [what, encode] of Object.entries({
+  flag: (text: string) => encodeEntry(8, text, 0x03),
+  field: (text: string) => encodeEntry(8, text, 1, 'more'),
+  condition: (text: string) => encodeEntry(8, `${text} on Mondays`),
+})) {
+  test(`a grant with an unknown ${what} grants nothing, even after a rotation`, () => {
+    const admin = createAdmin(1);
+    const name = 5 as PeerName;
+    const worker = { name, publicKey: new Uint8Array(64) };
+    admin.admit(worker, { isAdmin: false, tokenId: null });
+    const holder = hostHolder(worker);
+    admin.receive([sign([encodeEntry(8, `web ${holder}`), encode(`db ${holder}`)])], 'gossip');
+    assert.deepEqual(admin.grants.subjectsOf(name), ['web']);
+    admin.prepareRotation().apply();
+    assert.deepEqual(admin.grants.subjectsOf(name), ['web']);
   });
 }
 

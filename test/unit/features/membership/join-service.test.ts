@@ -172,6 +172,15 @@ const joinAs = (
   identity: JoiningIdentity,
 ) => startJoin(t, service, token, '192.0.2.9:1', identity).proceed()?.grant ?? assert.fail();
 
+test("a token's grants survive a restart of its issuer, and an admin token has none", (t) => {
+  const { service, start, members } = serve(t);
+  const token = tokenOf(service, { ...ANY, grants: ['web'] });
+  assert.deepEqual(service.listTokens()[0]?.grants, ['web']);
+  joinAs(t, start(), token, { name: HOST, hostKey: newKey() });
+  assert.deepEqual(members.grants.subjectsOf(HOST), ['web']);
+  assert.throws(() => service.issueToken({ ...ADMIN, grants: ['web'] }), /omit --grant/);
+});
+
 test('only an admin token transfers the password, and the certificate is saved before the reply', (t) => {
   const { service, members, saved } = serve(t);
   const host = { name: HOST, hostKey: newKey() };

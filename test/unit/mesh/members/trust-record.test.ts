@@ -37,6 +37,8 @@ const ENTRIES: TrustEntry[] = [
   { type: 'route', text: 'x'.repeat(255), version: 0, isActive: false, author },
   link,
   { type: 'revokedToken', tokenId: '0102030405060708' },
+  { type: 'grant', text: 'db token:0102030405060708', version: 0, isActive: true, author },
+  { type: 'certificate', name, publicKey, isAdmin: false, wasAdmin: true, tokenId: null, author },
 ];
 const record = signTrustRecord(ca, { isSnapshot: true, author, entries: ENTRIES });
 

@@ -6,7 +6,7 @@ import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import { hostHolder } from '../../../../mesh/members/grants.js';
+import { Grants, hostHolder } from '../../../../mesh/members/grants.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import { toSerialRange } from '../../../../mesh/members/serial-ranges.js';
 import {
@@ -56,7 +56,8 @@ function admit(
 ) {
   const host = { name: workerOf(pick), publicKey: keyOf(100 + 2 * pick + variant).publicKey };
   const tokenId = tokenOf(admin, variant);
-  admin.admit(host, { isAdmin: false, tokenId, label: 'worker', removeAfterSeconds });
+  const grants = variant === 0 ? ['ci'] : [];
+  admin.admit(host, { isAdmin: false, tokenId, label: 'worker', removeAfterSeconds, grants });
   return host;
 }
 
@@ -129,10 +130,14 @@ export class TrustObserver {
 
   observe() {
     const { members, rules, approvals } = this.#parts;
+    // A host deliberately keeps denying a key whose revocation a rotation has dropped, so neither
+    // the grants nor the members are compared with the denylist applied.
+    const { policies, certificates } = members.store;
+    const acceptedKeyOf = (name: PeerName) => members.store.holderOf(name);
+    const grants = new Grants({ policies, certificates, acceptedKeyOf });
     return {
       caKey: members.caKey,
-      grants: [...members.grants.byWorker].sort(([a], [b]) => a - b),
-      // A host deliberately keeps denying a key whose revocation a rotation has dropped.
+      grants: [grants.admins, grants.byWorker],
       members: Object.fromEntries(
         members.list().map(({ status: _, publicKey: __, ...member }) => [member.keyId, member]),
       ),
