@@ -295,9 +295,9 @@ export const join = defineChangeCommand({
       notes.push(...explainNameSuffix(report));
       if (isPairOfAdmins(report.members) && !context.isJsonOutput) {
         const other = report.members?.hosts.find(({ peer }) => peer !== report.localPeer);
-        const withdraw = sh`weave grant --remove ${other?.peer ?? ''} '*'`;
+        const command = sh`weave password rotate --yes && weave grant --remove ${other?.peer ?? ''} '*'`;
         notes.push(
-          `Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    weave password rotate --yes && ${withdraw}\n`,
+          `Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    ${command}\n`,
         );
       }
       const isInteractive = context.host.isTerminal && !context.isJsonOutput;

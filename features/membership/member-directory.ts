@@ -21,7 +21,7 @@ const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
 /** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
 const GRANT_TEXT =
-  /^([\w.:*-]+) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
+  /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
 
 export const MAX_NAMED_ADMINS = 5;
 

@@ -173,7 +173,7 @@ interface VoidRange extends SerialRange {
   readonly type: 'void';
 }
 
-/** Adds or removes an access rule, a route approval or a grant. This module does not interpret the text. */
+/** Adds or removes an access rule, a route approval or a grant, whose text is opaque here. */
 export interface PolicyEntry {
   readonly type: 'rule' | 'route' | 'grant';
   /** The access rule or route approval in text form, as at most 255 bytes of UTF-8. */

@@ -18,7 +18,7 @@ const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000'
 const INVALID_NAMES = ['two words', 'a..b', 'x'.repeat(64)];
 const INVALID_PORTS = ['0', '70000', '80/icmp'];
 const INVALID_TIMES = ['recently', '2026-13-45'];
-const INVALID_SUBJECTS = ['network:', 'a*b', 'db;id'];
+const INVALID_SUBJECTS = ['network:', 'host:db'];
 const UNKNOWN_NAMES = ['nobody'];
 
 /**

@@ -174,7 +174,7 @@ test('without a password file, the new password is printed as text and as JSON',
   assert.equal(password, rig.members.password());
   assert.deepEqual(
     rotation?.kept.map(({ type }) => type),
-    ['rule', 'host', 'host', 'host'],
+    ['rule', 'host', 'host', 'grant', 'host'],
   );
 });
 
