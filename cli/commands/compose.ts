@@ -1,6 +1,7 @@
 /**
  * `weave compose` writes an override file that puts a Compose project's networks on Weave Net and
- * says which services run here, and prints the command that applies it. It changes no container or network itself.
+ * says which services run here, and prints the command that applies it. It changes no container or
+ * network itself.
  */
 
 import { sh } from '../../lib/core/shell.js';
@@ -169,7 +170,9 @@ function describeData(project: ComposeProject, placement: Placement, host: strin
   });
 }
 
-/** Warns about the local services that the moved networks leave out, or whose routing they change. */
+/**
+ * Warns about the local services that the moved networks leave out, or whose routing they change.
+ */
 function describeServices(project: ComposeProject, moved: string[], split: Split | null): string[] {
   return Object.entries(project.services).flatMap(([name, service]) => {
     const { network_mode: mode, privileged, cap_add = [], networks = {} } = service;
@@ -239,8 +242,8 @@ function explainExternal(name: string, { containers, outsiders, drivers }: Compo
 
 /**
  * Returns the commands that apply the override. The obvious ones are wrong: `down` loses anonymous
- * volumes, and `up` reconnects containers without their aliases. `up --force-recreate` fails halfway
- * if a service that it does not name is running, and old versions keep the bridge.
+ * volumes, and `up` reconnects containers without their aliases. `up --force-recreate` fails
+ * halfway if a service that it does not name is running, and old versions keep the bridge.
  */
 function planMove(
   project: ComposeProject,

@@ -1,6 +1,7 @@
 /**
- * Reads and writes the override file of `weave compose`. This runs as root, and the project's author
- * may be hostile. So no file is written through a link, and the project cannot choose the directory.
+ * Reads and writes the override file of `weave compose`. This runs as root, and the project's
+ * author may be hostile. So no file is written through a link, and the project cannot choose the
+ * directory.
  */
 import { createHash } from 'node:crypto';
 import {
@@ -74,8 +75,9 @@ export const repeat = (option: string, values: string[]) =>
   values.flatMap((value) => [option, value]);
 
 /**
- * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the directory
- * of a Python environment. FIFOs, devices and files in /proc, which can block, have a size of zero.
+ * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the
+ * directory of a Python environment. FIFOs, devices and files in /proc, which can block, have a
+ * size of zero.
  */
 export function read(path: string): string {
   const stats = statSync(path, { throwIfNoEntry: false });

@@ -104,7 +104,9 @@ export class NetworkDirectory {
     );
   }
 
-  /** Lists the containers whose hosts lack the grant for their network, or for one of their names. */
+  /**
+   * Lists the containers whose hosts lack the grant for their network, or for one of their names.
+   */
   listUngranted(): { host: PeerName; subject: string; address: Ip }[] {
     return [...this.#entriesByHost.values()].flat().flatMap((entry) => {
       const { origin: host, network, address, names } = entry;

@@ -38,6 +38,9 @@ export interface GrantsContext extends FeatureContext<unknown, GrantsState> {
   } | null;
 }
 
-/** A subnet within the allocation range is not guarded, because any workload may get an address there. */
+/**
+ * A subnet within the allocation range is not guarded, because any workload may get an address
+ * there.
+ */
 export const isGuardedNetwork = ({ kind, subnet }: DockerEntry, { ipam }: GrantsContext): boolean =>
   kind !== 'open' && !(ipam && cidrsOverlap(subnet, ipam.universe));

@@ -30,7 +30,9 @@ import { GRANT_MISSING } from './problems.js';
 
 /** How long a refused frame is remembered. The data plane reports one per host and second. */
 const REFUSAL_MS = 60_000;
-/** The number of reports that make a warning. Fewer can come from a change that is still spreading. */
+/**
+ * The number of reports that make a warning. Fewer can come from a change that is still spreading.
+ */
 const MIN_REFUSALS = 3;
 const MAX_WARNINGS = 20;
 
@@ -83,7 +85,8 @@ export class GrantService {
     const { names, sleeve, store } = this.#context;
     const { admins, byWorker } = this.#authority.members.grants;
     const hasWorkers = byWorker.size > 0;
-    // The notification is deferred, because the rules may be compiling, and they listen to the table.
+    // The notification is deferred, because the rules may be compiling, and they listen to the
+    // table.
     if (hasWorkers && this.#names?.update())
       queueMicrotask(() => names?.table.handleHostNamesChanged());
     const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];

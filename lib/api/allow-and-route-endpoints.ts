@@ -1,4 +1,7 @@
-/** The endpoints of `weave allow`, `weave grant` and `weave route`, with their request and reply types. */
+/**
+ * The endpoints of `weave allow`, `weave grant` and `weave route`, with their request and reply
+ * types.
+ */
 
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem } from '../core/problem.js';
@@ -30,7 +33,10 @@ export const AllowRuleEndpoints = {
 };
 
 export const GrantEndpoints = {
-  /** Grants subjects (lib/core/grant.ts) to a worker or withdraws them, and lists those that changed. */
+  /**
+   * Grants subjects (lib/core/grant.ts) to a worker or withdraws them, and lists those that
+   * changed.
+   */
   change: definePostEndpoint<
     {
       readonly host: string;

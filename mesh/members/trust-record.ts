@@ -125,8 +125,8 @@ export interface HostCertificate {
   /** Whether the host has the network password. */
   readonly isAdmin: boolean;
   /**
-   * Whether a password rotation has demoted the host, and left it the grant `*`. This is not a grant
-   * entry, because a snapshot has no room for one per member.
+   * Whether a password rotation has demoted the host, and left it the grant `*`. This is not a
+   * grant entry, because a snapshot has no room for one per member.
    */
   readonly wasAdmin?: boolean | undefined;
   /** The ID of the join token that the host used, in hex, or null if it used none. */
@@ -201,8 +201,8 @@ export interface CaKeyLink {
 }
 
 /**
- * Revokes a join token. Any admin can sign this entry, and the token's issuer enforces it. Snapshots
- * omit it, because a rotation invalidates every token.
+ * Revokes a join token. Any admin can sign this entry, and the token's issuer enforces it.
+ * Snapshots omit it, because a rotation invalidates every token.
  */
 interface TokenRevocation {
   readonly type: 'revokedToken';

@@ -79,7 +79,7 @@ e2e(
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
-    const token = await issueToken(h1);
+    const token = await issueToken(h1, '--grant=db.weave.local', '--grant=network:shop_*');
     const other = await issueToken(h1);
     const repeat = async (text: string, ...extra: string[]): Promise<boolean> => {
       const args = [`10.0.2.15,${h1.address}`, text, ...withPasswordFile(h2), ...extra];
@@ -93,6 +93,11 @@ e2e(
     assert.match(`${early.code} ${early.stderr}`, /^7 .*add --wait/s);
     await h1.weaveOk('launch', ...withPasswordFile(h1), ...RANGE);
     assert.deepEqual((await twice).sort(), [false, true], SAFETY_VIOLATION);
+    for (const host of [h2, h1])
+      assert.match(
+        await host.weaveOk('status', 'members'),
+        /worker .*may run db network:shop_\*\n/,
+      );
     assert.deepEqual((await h2.report()).Router.Targets, [h1.address]);
     const identity = [await nameOf(h2), hostKeyOf(h2)];
 

@@ -87,7 +87,9 @@ export async function move(shell: ProjectShell, args = ''): Promise<string> {
   return output;
 }
 
-/** Launches a network on the first host, and joins the others to it as workers with these grants. */
+/**
+ * Launches a network on the first host, and joins the others to it as workers with these grants.
+ */
 export async function connectHosts(
   [first, ...others]: readonly WholeHost[],
   grants = ['network:*'],
