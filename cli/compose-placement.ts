@@ -12,9 +12,9 @@ export type Placement = ReadonlyMap<string, readonly string[]>;
 
 type Project = Pick<ComposeProject, 'services' | 'volumes'>;
 
+const HOST_DIRECTORIES = 'dev|proc|sys|lib/modules|var/lib/docker|etc/(localtime|timezone)';
 /** Matches the paths that describe a host, so that each service should see its own host's. */
-const HOST_PATH =
-  /^\/($|(dev|proc|sys|lib\/modules|var\/lib\/docker|etc\/(localtime|timezone))(\/|$)|.*\/docker\.sock$)/;
+const HOST_PATH = new RegExp(`^/($|(${HOST_DIRECTORIES})(/|$)|.*/docker\\.sock$)`);
 
 /**
  * Parses words of the form `HOST=SERVICE,SERVICE`.

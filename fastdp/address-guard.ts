@@ -198,7 +198,8 @@ export function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boo
   }
   if (kind !== FrameKind.ipv6) return readU16(buffer, ip - 2) === ETHERTYPE_ARP;
   const icmpType = buffer[ip + 6] === 58 ? buffer[ip + 40] : 0;
-  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in 1:ffxx:xxxx.
+  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in
+  // 1:ffxx:xxxx.
   const isAutomatic =
     (buffer[ip + 25] as number) <= 5 &&
     (readU32(buffer, ip + 36) <= 2 || readU16(buffer, ip + 35) === 0x01ff);

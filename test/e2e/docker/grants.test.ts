@@ -36,7 +36,8 @@ const macOf = (address: string): string =>
 
 /** Adds a namespace behind a port that its host's own rules take for the overlay. */
 const addPort = (name: string, mac: string, cidr: string): string => `set -e; ip netns add ${name}
-  ip link add vethwe-${name} group ${OVERLAY_INTERFACE_GROUP} up type veth peer name eth0 address ${mac} netns ${name}
+  ip link add vethwe-${name} group ${OVERLAY_INTERFACE_GROUP} up type veth \
+    peer name eth0 address ${mac} netns ${name}
   ip link set vethwe-${name} master weave; ip -n ${name} link set eth0 up
   ip -n ${name} addr add ${cidr} dev eth0 ${cidr.includes(':') ? 'nodad' : ''}`;
 
