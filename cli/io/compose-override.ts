@@ -75,8 +75,9 @@ export const repeat = (option: string, values: string[]) =>
   values.flatMap((value) => [option, value]);
 
 /**
- * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the directory
- * of a Python environment. FIFOs, devices and files in /proc, which can block, have a size of zero.
+ * Returns a file's text, or nothing if the file is absent or implausible. `.env` may be the
+ * directory of a Python environment. FIFOs, devices and files in /proc, which can block, have a
+ * size of zero.
  */
 export function read(path: string): string {
   const stats = statSync(path, { throwIfNoEntry: false });

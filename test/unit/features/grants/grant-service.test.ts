@@ -1,0 +1,156 @@
+/** Tests which records count, and which addresses the data plane is told to guard. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { HostNameGuard } from '../../../../dns/host-name-guard.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { AddressGuardTable } from '../../../../fastdp/address-guard.js';
+import type { GrantsContext } from '../../../../features/grants/context.js';
+import { GrantService } from '../../../../features/grants/grant-service.js';
+import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.js';
+import { cidrContains, parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { fake, testContext } from '../../../support/context.js';
+import { hostKeyOf } from '../../../support/members.js';
+import { authorityOf } from '../../../support/policy-authority.js';
+import { createMember } from '../../properties/order/trust-consumers.js';
+
+const [HOME, CABIN, SERVER, OTHER] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
+const DOMAIN = 'weave.local.';
+
+function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
+  const members = createMember(HOME);
+  for (const [name, label] of [
+    [CABIN, 'cabin'],
+    [SERVER, 'server'],
+    [OTHER, 'other'],
+  ] as const)
+    members.admit(
+      { name, publicKey: hostKeyOf(name).publicKey },
+      { isAdmin: name === CABIN, tokenId: null, label },
+    );
+  const table = new DnsNameTable(HOME, new HostNameGuard(DOMAIN, () => members.hostNames));
+  const state = {
+    guard: null as AddressGuardTable | null,
+    rules: [] as string[],
+    commit: async () => {},
+  };
+  const context = fake<GrantsContext>({
+    ...testContext({
+      names: { table, domain: DOMAIN },
+      mesh: { admitsLegacyPeers: () => false },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')) },
+    }),
+    sleeve: { setAddressGuard: (guard) => void Object.assign(state, { guard }) },
+    enforcement: {
+      get ruleNames() {
+        return { sources: state.rules, all: state.rules };
+      },
+      commit: () => state.commit(),
+    },
+    listLans: () => lans,
+    dockerNetworks: null,
+  });
+  const service = new GrantService(context, authorityOf(members));
+  let version = 0;
+  return {
+    service,
+    state,
+    table,
+    async publish(origin: PeerName, name: string, data: string, fields = {}) {
+      const type = data.endsWith('.') ? 'CNAME' : 'A';
+      const record = { hostname: `${name}.${DOMAIN}`, type, data, origin } as const;
+      table.merge([{ ...record, containerId: 'c1', version: ++version, tombstone: 0, ...fields }]);
+      await nextTurn();
+    },
+    addRule(name: string): string[] {
+      const granted = service.grantToHolders([name]);
+      state.rules.push(name);
+      service.update();
+      return granted;
+    },
+    resolve: (name: string) => [...table.lookUp(`${name}.${DOMAIN}`)].map(({ data }) => data),
+    /** Returns the workers that may use an address. */
+    usersOf: (address: string) =>
+      [SERVER, OTHER].filter((host) =>
+        state.guard?.groups.every(
+          ({ cidrs, workers }) =>
+            workers.includes(host) || !cidrs.some((cidr) => cidrContains(cidr, parseIp(address))),
+        ),
+      ),
+  };
+}
+
+test("a rule's name, and the name behind its CNAME, count only with a grant", async () => {
+  const { publish, addRule, resolve, usersOf } = setUp();
+  await publish(HOME, 'clients', `web.${DOMAIN}`, { containerId: EXTERNAL_ADDRESS_ID });
+  await publish(SERVER, 'web', '10.32.0.3');
+  assert.deepEqual(addRule('clients'), ['web on server']);
+  await publish(OTHER, 'WEB', '10.32.0.4');
+  assert.deepEqual(resolve('web'), ['10.32.0.3']);
+  for (const address of ['10.32.0.3', 'fd00::a20:3']) assert.deepEqual(usersOf(address), [SERVER]);
+  assert.deepEqual(usersOf('10.32.0.4'), [SERVER, OTHER]);
+});
+
+test("a worker gains nothing by giving its name to another's address", async () => {
+  const { publish, addRule, usersOf } = setUp();
+  await publish(SERVER, 'web', '10.32.0.3');
+  await publish(OTHER, 'backup', '10.32.0.4');
+  await publish(CABIN, 'wiki', '10.32.0.2');
+  for (const name of ['web', 'backup']) addRule(name);
+  for (const address of ['10.32.0.2', '10.32.0.4']) {
+    await publish(SERVER, 'web', address);
+    assert.ok(!usersOf(address).includes(SERVER));
+  }
+});
+
+test("a new rule does not grant a worker the name of an admin's workload", async () => {
+  const { publish, addRule, resolve } = setUp();
+  await publish(CABIN, 'db', '10.32.0.2');
+  await publish(SERVER, 'db', '10.32.0.3');
+  assert.deepEqual(addRule('db'), []);
+  assert.deepEqual(resolve('db'), ['10.32.0.2']);
+});
+
+test("an admin's names and addresses stay guarded while its records are withheld", async () => {
+  const { publish, service, table, resolve, usersOf } = setUp();
+  await publish(CABIN, 'db', '10.32.0.2');
+  table.dropPeer(CABIN);
+  await publish(SERVER, 'db', '10.32.0.3');
+  await service.check();
+  assert.deepEqual([resolve('db'), usersOf('10.32.0.2')], [[], []]);
+});
+
+test('an address is freed only after nftables has stopped trusting it', async () => {
+  const { publish, addRule, service, state, usersOf } = setUp();
+  await publish(SERVER, 'web', '10.32.0.3');
+  addRule('web');
+  await publish(SERVER, 'web', '10.32.0.3', { tombstone: 1 });
+  state.commit = () => Promise.reject(new Error('nft failed'));
+  await assert.rejects(service.check());
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
+  state.commit = async () => {};
+  await service.check();
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER, OTHER]);
+});
+
+test('withdrawing a name takes its address away, and a typo is refused', async () => {
+  const { publish, addRule, service, usersOf } = setUp();
+  await publish(SERVER, 'db', '10.32.0.3');
+  addRule('db');
+  assert.throws(() => service.change('server', ['bd'], false), /no grant for bd/);
+  service.change('server', ['db'], false);
+  await service.check();
+  assert.deepEqual(usersOf('10.32.0.3'), []);
+  assert.match(service.explain('10.32.0.3')?.text ?? '', /'weave grant server db'/);
+});
+
+test('a routed LAN is open only to its gateways, even if a rule names a machine there', async () => {
+  const { publish, addRule, usersOf } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [OTHER] },
+  ]);
+  await publish(HOME, 'nas', '192.168.1.9', { containerId: EXTERNAL_ADDRESS_ID });
+  addRule('nas');
+  assert.deepEqual(usersOf('192.168.1.9'), [OTHER]);
+});
