@@ -120,6 +120,7 @@ export class NetworkDirectory {
     );
   }
 
+  /**
    * Lists the containers whose hosts lack the grant for their network, or for one of their names.
    */
   listUngranted(): { host: PeerName; subject: string; address: Ip }[] {
