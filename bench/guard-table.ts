@@ -3,7 +3,9 @@ import type { AddressGuardTable } from '../fastdp/address-guard.js';
 import { parseCidr } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 
-/** Grants `count` IPv4 ranges, starting with 10.77.0.0/24, and as many IPv6 ranges to the workers. */
+/**
+ * Grants `count` IPv4 ranges, starting with 10.77.0.0/24, and as many IPv6 ranges to the workers.
+ */
 export function makeGuardTable(count: number, workers: PeerName[]): AddressGuardTable | null {
   const groups = Array.from({ length: count }, (_, i) => ({
     cidrs: [`10.${77 + (i >> 8)}.${i & 255}.0/24`, `fd00:${i.toString(16)}::/64`].map(parseCidr),

@@ -60,7 +60,9 @@ export class AddressGuard {
   /** The address (16 bytes) and the peer name (8 bytes) that were checked last. */
   readonly #key = new Int32Array(KEY_WORDS);
   readonly #keyView = new DataView(this.#key.buffer);
-  /** A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates. */
+  /**
+   * A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates.
+   */
   readonly #cache = new Int32Array((KEY_WORDS + 1) << CACHE_BITS);
 
   constructor(routes: ForwardingTable, onRefused?: AddressRefusalSink) {
@@ -92,7 +94,10 @@ export class AddressGuard {
     );
   }
 
-  /** Reports the address that `allowsSource` has just refused. The frame must be provably the peer's. */
+  /**
+   * Reports the address that `allowsSource` has just refused. The frame must be provably the
+   * peer's.
+   */
   refuse(peer: PeerName, nowMs: number): DropReason {
     if (this.#reportLimiter.allows(peer, nowMs))
       this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#key.buffer, 0, 16)));
@@ -131,8 +136,8 @@ export class AddressGuard {
   }
 
   /**
-   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it validates
-   * nothing and skips any number of VLAN tags, because Linux strips any number of priority tags.
+   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it
+   * validates nothing and skips any number of VLAN tags, as Linux does with priority tags.
    */
   #readAddress({ buffer, offset, bytes }: FrameBytes, isSource: boolean): boolean {
     const end = offset + bytes;
@@ -203,7 +208,8 @@ export function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boo
   }
   if (kind !== FrameKind.ipv6) return readU16(buffer, ip - 2) === ETHERTYPE_ARP;
   const icmpType = buffer[ip + 6] === 58 ? buffer[ip + 40] : 0;
-  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in 1:ffxx:xxxx.
+  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in
+  // 1:ffxx:xxxx.
   const isAutomatic =
     (buffer[ip + 25] as number) <= 5 &&
     (readU32(buffer, ip + 36) <= 2 || readU16(buffer, ip + 35) === 0x01ff);

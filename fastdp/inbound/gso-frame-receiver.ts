@@ -76,7 +76,9 @@ export class GsoFrameReceiver {
     return DropReason.none;
   }
 
-  /** Fills in `#gsoFrame`. Returns false unless the frame is one TCP packet of ordinary segments. */
+  /**
+   * Fills in `#gsoFrame`. Returns false unless the frame is one TCP packet of ordinary segments.
+   */
   #parse(frame: Frame, segmentBytes: number): boolean {
     const { buffer, offset, bytes, kind, ipOffset } = frame;
     if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return false;

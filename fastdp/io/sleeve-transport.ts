@@ -65,7 +65,9 @@ export class SleeveTransport implements OverlayTransport {
   onEvent: (event: TransportEvent) => void = () => {};
   /** Called when the state of the TAP device or the thread changes. See DataPlaneDeviceEvent. */
   onDeviceEvent: (event: DataPlaneDeviceEvent) => void = () => {};
-  /** Called at most once per second and peer for a frame whose source address that peer may not use. */
+  /**
+   * Called at most once per second and peer for a frame whose source address that peer may not use.
+   */
   onAddressRefused: AddressRefusalSink = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onSnoopingEvent: (message: MulticastSnoopingEvent) => void = () => {};

@@ -430,7 +430,8 @@ for (const exemptsUnknownMacs of [false, true]) {
       network.capture(home, frame);
       assert.deepEqual(delivered(), [[], [], [], [frame]]);
       assert.ok(hasLearnt(home, SHED_MAC));
-      // A restart also loses the pair key. The request that uses the old key only starts an exchange.
+      // A restart also loses the pair key. The request that uses the old key only starts an
+      // exchange.
       network.run(1000);
       home.plane.forgetPeer(shed.name);
       agreed.clear();
