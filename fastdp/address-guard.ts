@@ -60,7 +60,9 @@ export class AddressGuard {
   /** The address (16 bytes) and the peer name (8 bytes) that were checked last. */
   readonly #key = new Int32Array(KEY_WORDS);
   readonly #keyView = new DataView(this.#key.buffer);
-  /** A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates. */
+  /**
+   * A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates.
+   */
   readonly #cache = new Int32Array((KEY_WORDS + 1) << CACHE_BITS);
 
   constructor(routes: ForwardingTable, onRefused?: AddressRefusalSink) {
@@ -92,7 +94,10 @@ export class AddressGuard {
     );
   }
 
-  /** Reports the address that `allowsSource` has just refused. The frame must be provably the peer's. */
+  /**
+   * Reports the address that `allowsSource` has just refused. The frame must be provably the
+   * peer's.
+   */
   refuse(peer: PeerName, nowMs: number): DropReason {
     if (this.#reportLimiter.allows(peer, nowMs))
       this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#key.buffer, 0, 16)));
@@ -131,8 +136,8 @@ export class AddressGuard {
   }
 
   /**
-   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it validates
-   * nothing and skips any number of VLAN tags, because Linux strips any number of priority tags.
+   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it
+   * validates nothing and skips any number of VLAN tags, as Linux does with priority tags.
    */
   #readAddress({ buffer, offset, bytes }: FrameBytes, isSource: boolean): boolean {
     const end = offset + bytes;
