@@ -48,8 +48,8 @@ test('a router disconnects if its own certificate has an unknown critical flag',
   assert.match(warningsOf(worker), /this host's certificate .*upgrade Weave Net/);
 });
 
-test('a host with an unknown flag that is not critical stays a member', () => {
-  const { world, admin, other, worker, record } = setUp(0x08);
+test('a host with an unknown extension and no critical flag stays a member', () => {
+  const { world, admin, other, worker, record } = setUp(0);
   admin.members.receive([record], 'local');
   world.awaitMesh([admin, other, worker]);
 });
@@ -61,7 +61,7 @@ test('unknown fields survive a rename, a new key and a rotation', () => {
     worker: { name },
     unknown,
     record,
-  } = setUp(0x18);
+  } = setUp(0x30);
   const { members } = admin;
   members.receive([record], 'local');
   members.rename(name, 'renamed');

@@ -80,13 +80,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
   'a snapshot includes hidden keys': {
     firstSeed: 37,
     violation: /no admin approved/,
-    patches: [
-      [
-        'network-membership',
-        'kept.push(this.#toSnapshotCertificate(chosen, options));',
-        'kept.push(...keys.map((key) => this.#toSnapshotCertificate(key, options)));',
-      ],
-    ],
+    patches: [['network-membership', 'kept.push(chosen);', 'kept.push(...keys);']],
   },
   'a rotation forgets the void serials': {
     hasEphemeralHosts: true,

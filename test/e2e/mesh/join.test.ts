@@ -79,7 +79,7 @@ e2e(
   [],
   async (lab) => {
     const [h1, h2] = await foundNetwork(lab);
-    const token = await issueToken(h1, '--grant=db.weave.local', '--grant=network:shop_*');
+    const token = await issueToken(h1, '--grant=db', '--grant=network:shop_*');
     const other = await issueToken(h1);
     const repeat = async (text: string, ...extra: string[]): Promise<boolean> => {
       const args = [`10.0.2.15,${h1.address}`, text, ...withPasswordFile(h2), ...extra];
