@@ -2,6 +2,7 @@
 import { GrantEndpoints } from '../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { coversSubject, formatGrantCommand, networkSubject } from '../lib/core/grant.js';
+import { sh } from '../lib/core/shell.js';
 import type { CommandContext } from './command-interface.js';
 import type { Placement } from './compose-placement.js';
 import type { ComposeProject } from './io/compose-project.js';
@@ -30,6 +31,13 @@ export async function arrangeGrants(
   for (const { peer, nickname, role, grants } of report.members?.hosts ?? []) {
     const needed = new Set(placement.get(nickname)?.flatMap(listSubjects));
     const subjects = [...needed].filter((subject) => !coversSubject(grants, subject));
+    const unused = Object.keys(project.networks)
+      .map((key) => networkSubject(`${project.name}_${key}`))
+      .filter((subject) => grants.includes(subject) && !needed.has(subject));
+    if (placement.has(nickname) && unused.length > 0)
+      lines.push(
+        sh`Once ${nickname} has applied this, run 'weave grant --remove ${nickname} ${unused}' on an admin.`,
+      );
     if (role === 'admin' || subjects.length === 0) continue;
     if (report.members?.role === 'admin') {
       await router.call(GrantEndpoints.change, { host: peer, subjects, action: 'add' });

@@ -26,6 +26,8 @@ export interface AddressGuardTable {
   readonly groups: readonly {
     readonly cidrs: readonly Cidr[];
     readonly workers: readonly PeerName[];
+    /** Whether the addresses are on this host, so that no relayed frame comes from them. */
+    readonly isLocal?: boolean;
   }[];
 }
 
@@ -42,6 +44,8 @@ interface GuardedRange {
 
 /** A peer name that no table lists. */
 const UNGRANTED_PEER = -1 as PeerName;
+/** A peer name that stands for all other hosts together. Only local groups lack it. */
+const ANY_REMOTE_PEER = -2 as PeerName;
 const IPV4_MAPPED = 0xffff_0000_0000n;
 /** The first two bytes of an LLC header that introduces an EtherType. Source: RFC 1042. */
 const LLC_SNAP = 0xaaaa;
@@ -92,6 +96,19 @@ export class AddressGuard {
       this.allowsDestination(UNGRANTED_PEER, frame) &&
       (this.allowsSource(UNGRANTED_PEER, frame) || mayCrossAnyRelay(frame))
     );
+  }
+
+  /**
+   * Returns whether a relayed frame counts only if its origin is proven. That includes ARP for a
+   * local address, which could otherwise replace the gateway of this host's workloads.
+   */
+  needsProof(frame: Frame): boolean {
+    if (this.allowsSource(UNGRANTED_PEER, frame)) return false;
+    return !mayCrossAnyRelay(frame) || this.hasLocalSource(frame);
+  }
+
+  hasLocalSource(frame: Frame): boolean {
+    return !this.allowsSource(ANY_REMOTE_PEER, frame);
   }
 
   /**
@@ -167,7 +184,7 @@ export class AddressGuard {
 
 function compileRanges({ groups }: AddressGuardTable): GuardedRange[] {
   const ranges: GuardedRange[] = groups.flatMap((group) => {
-    const workers = new Set(group.workers);
+    const workers = new Set(group.isLocal ? group.workers : [...group.workers, ANY_REMOTE_PEER]);
     return group.cidrs.map((cidr) => {
       const base = isIpv6(cidr.address) ? 0n : IPV4_MAPPED;
       const [first, last] = getCidrBounds(cidr);
@@ -199,7 +216,7 @@ export class RefusalRateLimiter {
  * from any source: ARP, multicast NDP, IGMP, and multicast to a group that is not joined
  * automatically. MLD needs no exception, because its source address is link-local.
  */
-export function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boolean {
+function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boolean {
   const ip = offset + ipOffset;
   if (kind === FrameKind.ipv4) {
     const group = readU32(buffer, ip + 16);

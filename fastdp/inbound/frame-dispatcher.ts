@@ -7,7 +7,6 @@
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { mayCrossAnyRelay } from '../address-guard.js';
 import { DropReason } from '../drop-reason.js';
 import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
 import type { ForwardingTable } from '../forwarding-table.js';
@@ -243,7 +242,13 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (!guard.allowsSource(link.remotePeer, frame)) {
       if (source === link.remotePeer) return guard.refuse(source, nowMs);
       if (destination !== localPeer) return DropReason.notGranted;
-      if (!mayCrossAnyRelay(frame)) toFloodNotice(frame, frame);
+      if (guard.needsProof(frame)) toFloodNotice(frame, frame);
+    } else if (source !== link.remotePeer && destination === localPeer) {
+      // An honest relay may not know that the address is guarded, for example without Docker.
+      const isDoubtful = this.#mayAskForFloods(source)
+        ? guard.needsProof(frame)
+        : guard.hasLocalSource(frame);
+      if (isDoubtful) toFloodNotice(frame, frame);
     }
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) {
@@ -272,6 +277,12 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (policy === undefined || isMulticastOrBroadcastMac(mac)) return false;
     if (policy.legacyPeers.has(source)) return false;
     return !policy.exemptsUnknownMacs || macs.lookup(mac) !== -1;
+  }
+
+  /** Returns whether this host can afford to ask a peer for sealed copies of its floods. */
+  #mayAskForFloods(source: PeerName): boolean {
+    const policy = this.#deps.routes.sealingPolicy;
+    return policy?.exemptsUnknownMacs === false && !policy.legacyPeers.has(source);
   }
 
   /**

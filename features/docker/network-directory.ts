@@ -48,6 +48,8 @@ interface Index {
   readonly claims: readonly SubnetClaim[];
   /** The key is the network and the name, separated by a space. */
   readonly byName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
+  /** The keys of `byName` that an admin's container has. */
+  readonly adminKeys: ReadonlySet<string>;
   readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
 }
 
@@ -104,20 +106,22 @@ export class NetworkDirectory {
     );
   }
 
+  /** Returns whether a host may put names on a closed network. */
+  mayJoin(host: PeerName, network: string): boolean {
+    return host === this.#deps.localPeer || this.#deps.isGranted(host, networkSubject(network));
+  }
+
   /**
-   * Returns whether a name on a network is out of a host's reach: another host has it there, and
-   * this one could not share it. That host must not answer for the name from another network.
+   * Returns whether another host has a name on a network, where this host could not share it. This
+   * host must then not answer for that name from another network either.
    */
   isNameWithheld(host: PeerName, network: string, name: string): boolean {
     const { isGranted, localPeer } = this.#deps;
-    return (
-      host !== localPeer &&
-      this.findByName(network, name).some(({ kind, origin }) =>
-        kind === 'open'
-          ? isGranted(origin, EVERY_SUBJECT) && !isGranted(host, name)
-          : !isGranted(host, networkSubject(network)),
-      )
-    );
+    const key = `${network} ${name}`;
+    const kind = this.#index.byName.get(key)?.[0]?.kind;
+    if (kind === undefined || host === localPeer) return false;
+    if (kind !== 'open') return !this.mayJoin(host, network);
+    return this.#index.adminKeys.has(key) && !isGranted(host, name);
   }
 
   /**
@@ -191,13 +195,15 @@ export class NetworkDirectory {
   }
 
   get #index(): Index {
-    this.#cachedIndex ??= buildIndex(this.#listCounted());
+    this.#cachedIndex ??= buildIndex(this.#listCounted(), (host) =>
+      this.#deps.isGranted(host, EVERY_SUBJECT),
+    );
     return this.#cachedIndex;
   }
 
   /** Leaves out what other hosts have published without a grant. */
   #listCounted(): ListedNetworkEntry[] {
-    const { localPeer, isGranted } = this.#deps;
+    const { localPeer } = this.#deps;
     // Sorting makes the result independent of the order in which the records arrived.
     const all = [...this.#entriesByHost]
       .sort(([a], [b]) => a - b)
@@ -206,8 +212,7 @@ export class NetworkDirectory {
     // A worker could also add names to a closed network by calling it open.
     const closed = new Set(all.flatMap(({ kind, network }) => (kind === 'open' ? [] : network)));
     return all.filter(
-      ({ origin, network }) =>
-        origin === localPeer || !closed.has(network) || isGranted(origin, networkSubject(network)),
+      ({ origin, network }) => !closed.has(network) || this.mayJoin(origin, network),
     );
   }
 
@@ -219,14 +224,15 @@ export class NetworkDirectory {
   #lacksNameGrant({ origin, network, kind }: ListedNetworkEntry, name: string): boolean {
     const { isGranted, isProtectedName } = this.#deps;
     if (kind !== 'open' || isGranted(origin, name)) return false;
-    const holders = this.#index.byName.get(`${network} ${name}`) ?? [];
-    return (
-      isProtectedName(origin, name) || holders.some((each) => isGranted(each.origin, EVERY_SUBJECT))
-    );
+    return this.#index.adminKeys.has(`${network} ${name}`) || isProtectedName(origin, name);
   }
 }
 
-function buildIndex(entries: readonly ListedNetworkEntry[]): Index {
+function buildIndex(
+  entries: readonly ListedNetworkEntry[],
+  isAdmin: (host: PeerName) => boolean,
+): Index {
+  const adminKeys = new Set<string>();
   const claims = new Map<string, SubnetClaim>();
   const byName = new Map<string, ListedNetworkEntry[]>();
   const byAddress = new Map<Ip, ListedNetworkEntry>();
@@ -239,7 +245,8 @@ function buildIndex(entries: readonly ListedNetworkEntry[]): Index {
     byAddress.set(address, entry);
     for (const key of names.map((name) => `${network} ${name}`)) {
       if (byName.get(key)?.push(entry) === undefined) byName.set(key, [entry]);
+      if (isAdmin(origin)) adminKeys.add(key);
     }
   }
-  return { claims: [...claims.values()], byName, byAddress };
+  return { claims: [...claims.values()], byName, adminKeys, byAddress };
 }

@@ -1,6 +1,6 @@
 /** What grants need from the router and from the other features. */
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { type Cidr, cidrsOverlap, type Ip } from '../../lib/core/ip.js';
+import { type Cidr, cidrsOverlap } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { GrantsState } from './state.js';
@@ -33,7 +33,6 @@ export interface GrantsContext extends FeatureContext<unknown, GrantsState> {
     readonly claims: readonly DockerEntry[];
     /** Lists the containers whose hosts lack a grant. */
     listUngranted(): { host: PeerName; subject: string; address: string | null }[];
-    findByAddress(address: Ip): DockerEntry | null;
     onChange: () => void;
   } | null;
 }

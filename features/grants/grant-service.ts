@@ -41,6 +41,7 @@ interface GuardedGroup {
   readonly subject: string | null;
   readonly cidrs: readonly Cidr[];
   readonly workers: readonly PeerName[];
+  readonly isLocal?: boolean;
 }
 
 export class GrantService {
@@ -49,6 +50,7 @@ export class GrantService {
   readonly #names: GuardedNames | null;
   #groups: readonly GuardedGroup[] = [];
   #table: AddressGuardTable | null = null;
+  #hostAddresses: string | null = null;
   #pendingUpdate: NodeJS.Immediate | null = null;
   /** The latest refused source address of each worker. */
   readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
@@ -92,18 +94,22 @@ export class GrantService {
     const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];
     if (!isDeepStrictEqual(guardedAddresses, store.state.guardedAddresses))
       store.update({ guardedAddresses });
-    this.#groups = hasWorkers ? [...this.#listSubjectGroups(), ...this.#listLanGroups()] : [];
+    this.#groups = hasWorkers
+      ? [...this.#listSubjectGroups(), this.#findLocalGroup(), ...this.#listLanGroups()]
+      : [];
     const table = hasWorkers ? { admins, groups: this.#groups } : null;
     if (isDeepStrictEqual(table, this.#table)) return;
     this.#table = table;
     sleeve.setAddressGuard(table);
   }
 
-  /** Frees addresses that have lost their names. Call this periodically. */
+  /** Frees addresses that have lost their names, and follows this host's. Call this periodically. */
   async check(): Promise<void> {
     for (const [host, { atMs }] of this.#refusals)
       if (this.#context.env.clock.nowMs() - atMs >= REFUSAL_MS) this.#refusals.delete(host);
-    if (await this.#names?.release()) this.update();
+    const before = this.#hostAddresses;
+    this.#hostAddresses = this.#table && `${this.#context.host.exposedCidrs().map(formatCidr)}`;
+    if ((await this.#names?.release()) || this.#hostAddresses !== before) this.update();
   }
 
   /**
@@ -189,22 +195,38 @@ export class GrantService {
   }
 
   #listSubjectGroups(): GuardedGroup[] {
-    const { dockerNetworks, hostDeps } = this.#context;
-    const { grants, hostNames } = this.#authority.members;
+    const { dockerNetworks } = this.#context;
     const cidrsBySubject = new Map<string, Map<string, Cidr>>();
     const add = (subject: string, cidr: Cidr): void =>
       void getOrInsert(cidrsBySubject, subject, () => new Map()).set(formatCidr(cidr), cidr);
     for (const { subject, address } of this.#names?.addresses ?? [])
-      add(subject, { address, prefixLength: isIpv6(address) ? 128 : 32 });
+      add(subject, toHostCidr(address));
     for (const claim of dockerNetworks?.claims ?? [])
       if (isGuardedNetwork(claim, this.#context)) add(networkSubject(claim.network), claim.subnet);
-    return [...cidrsBySubject].map(([subject, cidrs]) => ({
+    return [...cidrsBySubject].map(([subject, cidrs]) =>
+      this.#toGroup(subject, [...cidrs.values()]),
+    );
+  }
+
+  /** This host's addresses are its workloads' gateway, so it guards them even if it is a worker. */
+  #findLocalGroup(): GuardedGroup {
+    const { host, localPeer } = this.#context;
+    const workloads = (this.#names?.addresses ?? []).filter(
+      ({ origin, subject }) => origin === localPeer && subject === EVERY_SUBJECT,
+    );
+    const cidrs = [...host.exposedCidrs(), ...workloads].map(({ address }) => toHostCidr(address));
+    return { ...this.#toGroup(EVERY_SUBJECT, cidrs), isLocal: true };
+  }
+
+  #toGroup(subject: string, cidrs: readonly Cidr[]): GuardedGroup {
+    const { grants, hostNames } = this.#authority.members;
+    return {
       subject,
-      cidrs: [...cidrs.values()].flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
+      cidrs: cidrs.flatMap((cidr) => this.#context.hostDeps.ipv6Mapping.withDerived([cidr])),
       workers: [...grants.byWorker.keys()].filter(
         (host) => grants.has(host, subject) || hostNames.nameOf(host) === subject,
       ),
-    }));
+    };
   }
 
   /** Nested LANs share their gateways, because an address must be allowed by all of its groups. */
@@ -237,14 +259,14 @@ export class GrantService {
       if (count < MIN_REFUSALS || missing.length === 0) return [];
       const name = this.#nameOf(host);
       const owners = missing.map((each) =>
-        each === EVERY_SUBJECT ? 'an admin' : (each ?? 'a routed network'),
+        each === EVERY_SUBJECT ? 'this host or an admin' : (each ?? 'a routed network'),
       );
       // Never advise a grant for an address that the host does not even publish.
       const own = ungranted.find((each) => each.host === host && each.address === address);
       const remove = sh`if the host may be hacked, run 'weave remove ${name}' on an admin`;
       return GRANT_MISSING.create(
         `grants/${name}`,
-        `${name} keeps sending from ${address} without a grant, so those frames are dropped; the address belongs to ${owners.join(', ')}`,
+        `${name} keeps sending from ${address} without a grant, so those frames are dropped; the address belongs to ${[...new Set(owners)].join(', ')}`,
         own ? `${this.#advise(host, [own.subject])}; ${remove}` : remove,
       );
     });
@@ -266,6 +288,8 @@ export class GrantService {
     return this.#authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
   }
 }
+
+const toHostCidr = (address: Ip): Cidr => ({ address, prefixLength: isIpv6(address) ? 128 : 32 });
 
 const isRefused = ({ workers, cidrs }: GuardedGroup, host: PeerName, address: Ip | null): boolean =>
   address !== null && !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address));

@@ -3,16 +3,18 @@
  *
  *   name                               a worker's record counts    its addresses are open to
  *   a rule's source or target          with a grant for the name   the workers with that grant
- *   that of an admin or its workload   likewise                    no worker
+ *   one that an admin has published    likewise                    no worker
  *   any other                          always                      every worker
  */
+import { isDeepStrictEqual } from 'node:util';
 import { type DnsNameEntry, isAddressRecord, isLiveNameEntry } from '../../dns/name-entry.js';
 import type { DnsNameTable } from '../../dns/name-table.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { stripDnsDomain } from '../../lib/core/domain-name.js';
-import { EVERY_SUBJECT } from '../../lib/core/grant.js';
-import { cidrContains, type Ip } from '../../lib/core/ip.js';
+import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.js';
+import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
@@ -28,7 +30,10 @@ export class GuardedNames {
   readonly #table: DnsNameTable;
   readonly #domain: string;
   #ruleNames: ReadonlySet<string> = new Set();
-  #adminNames: ReadonlySet<string> = new Set();
+  /** The data of the admins' records, by name. */
+  #adminNames: ReadonlyMap<string, readonly string[]> = new Map();
+  /** The closed networks that admins have. */
+  #adminNetworks: readonly { readonly network: string; readonly subnet: Cidr }[] = [];
   /** The guarded addresses by `keyOf`, including those that are `#obsolete`. */
   readonly #addresses: Map<string, GuardedAddress>;
   /** The keys of the addresses that stay guarded only because nftables may still trust them. */
@@ -55,15 +60,22 @@ export class GuardedNames {
     const name = stripDnsDomain(entry.hostname, this.#domain);
     if (this.#mayRun(entry.origin, name)) return false;
     if (this.#ruleNames.has(name)) return true;
-    if (!this.#adminNames.has(name)) return false;
-    // The replicas of a Compose service share their names. Only their own network reaches them.
-    const container = this.#context.dockerNetworks?.findByAddress(entry.data as Ip);
-    return container?.origin !== entry.origin || !isGuardedNetwork(container, this.#context);
+    const adminData = this.#adminNames.get(name);
+    // The replicas of a Compose service share their names, within a network that both hosts have.
+    return (
+      adminData !== undefined &&
+      !this.#adminNetworks.some(
+        ({ network, subnet }) =>
+          isWithin(subnet, entry.data) &&
+          adminData.some((data) => isWithin(subnet, data)) &&
+          this.#members.grants.has(entry.origin, networkSubject(network)),
+      )
+    );
   }
 
   /** Lists the live records whose hosts lack a grant. */
   listUngranted(): { host: PeerName; subject: string; address: string }[] {
-    return [...new Set([...this.#ruleNames, ...this.#adminNames])].flatMap((subject) =>
+    return [...new Set([...this.#ruleNames, ...this.#adminNames.keys()])].flatMap((subject) =>
       this.#lookUp(subject)
         .filter((entry) => this.lacksGrant(entry))
         .map(({ origin, data }) => ({ host: origin, subject, address: data })),
@@ -72,13 +84,17 @@ export class GuardedNames {
 
   /** Lists the workers that run these names, or the names that they lead to, without a grant. */
   listHolders(names: readonly string[]): { host: PeerName; subject: string }[] {
-    const isTrusted = (entry: DnsNameEntry): boolean => !this.lacksGrant(entry);
-    return [...this.#followAliases(names, isTrusted)].flatMap((subject) => {
-      const entries = this.#lookUp(subject).filter(isTrusted);
-      // An operator can give the name to the address of another host's workload.
+    // A worker could choose its own grants with CNAMEs.
+    const isAdmins = ({ origin }: DnsNameEntry): boolean => this.#members.grants.admins.has(origin);
+    const guarded = new Set(this.addresses.map(({ address }) => address));
+    const isFree = (address: Ip): boolean => !guarded.has(address) && !this.#isInLan(address);
+    return [...this.#followAliases(names, isAdmins)].flatMap((subject) => {
+      const entries = this.#lookUp(subject).filter((entry) => !this.lacksGrant(entry));
+      // An admin can give the name to the address of a worker's workload.
       const owners = entries
-        .filter((entry) => isAddressRecord(entry) && isStatic(entry))
-        .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry))]);
+        .filter((entry) => isAdmins(entry) && isAddressRecord(entry) && isFree(entry.data as Ip))
+        .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry))])
+        .filter((entry) => !isStatic(entry));
       return [...new Set([...entries, ...owners].map(({ origin }) => origin))]
         .filter((host) => this.#members.grants.byWorker.has(host) && !this.#mayRun(host, subject))
         .map((host) => ({ host, subject }));
@@ -87,17 +103,18 @@ export class GuardedNames {
 
   /** Follows the rules, the grants and the name table. Returns whether other names need a grant. */
   update(): boolean {
-    const { enforcement, localPeer, listLans } = this.#context;
+    const { enforcement, localPeer, dockerNetworks } = this.#context;
     const { grants } = this.#members;
     const isGranted = ({ origin, hostname }: DnsNameEntry): boolean =>
       origin === localPeer || this.#mayRun(origin, stripDnsDomain(hostname, this.#domain));
     const ruleNames = this.#followAliases(enforcement.ruleNames.all, isGranted);
     const sources = this.#followAliases(enforcement.ruleNames.sources, isGranted);
-    const lans = listLans();
+    const adminEntries = [...grants.admins].flatMap((admin) =>
+      [...this.#table.entriesOf(admin)].filter(isLiveNameEntry),
+    );
     // A name that an operator added says nothing about the host of its address.
     const isPrivileged = (entry: DnsNameEntry, name: string): boolean =>
-      !isStatic(entry) ||
-      (sources.has(name) && !lans.some(({ cidr }) => cidrContains(cidr, entry.data as Ip)));
+      !isStatic(entry) || (sources.has(name) && !this.#isInLan(entry.data as Ip));
     const current = [
       ...[...ruleNames].flatMap((name) =>
         this.#lookUp(name)
@@ -108,11 +125,9 @@ export class GuardedNames {
           )
           .map((entry) => this.#toRow(entry, name)),
       ),
-      ...[...grants.admins].flatMap((admin) =>
-        [...this.#table.entriesOf(admin)]
-          .filter((entry) => isLiveNameEntry(entry) && guardsAddress(entry) && !isStatic(entry))
-          .map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
-      ),
+      ...adminEntries
+        .filter((entry) => guardsAddress(entry) && !isStatic(entry))
+        .map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
       // A relay can withhold a host's records, so their absence frees nothing.
       ...this.addresses.filter(
         ({ origin, subject }) =>
@@ -129,12 +144,21 @@ export class GuardedNames {
       obsolete.delete(keyOf(row));
     }
     this.#obsolete = obsolete;
-    const before = `${[...this.#ruleNames]} ${[...this.#adminNames]}`;
-    this.#ruleNames = ruleNames;
-    this.#adminNames = new Set(
-      current.flatMap(({ name, subject }) => (subject === EVERY_SUBJECT ? name : [])),
+    const adminNames = new Map<string, string[]>();
+    const adminRows = [
+      ...current,
+      ...adminEntries.map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
+    ];
+    for (const { name, address, subject } of adminRows)
+      if (subject === EVERY_SUBJECT) getOrInsert(adminNames, name, () => []).push(address);
+    const adminNetworks = (dockerNetworks?.claims ?? []).filter(
+      (claim) => grants.admins.has(claim.origin) && isGuardedNetwork(claim, this.#context),
     );
-    return before !== `${[...this.#ruleNames]} ${[...this.#adminNames]}`;
+    const before = [this.#ruleNames, this.#adminNames, this.#adminNetworks];
+    this.#ruleNames = ruleNames;
+    this.#adminNames = adminNames;
+    this.#adminNetworks = adminNetworks;
+    return !isDeepStrictEqual(before, [ruleNames, adminNames, adminNetworks]);
   }
 
   /** Frees the obsolete addresses once nftables has the current rules. Returns whether any were. */
@@ -146,11 +170,16 @@ export class GuardedNames {
     return true;
   }
 
-  /** A host has its own name. One without a certificate runs Weave Net 2, and has the password. */
   #mayRun(host: PeerName, name: string): boolean {
     const { grants, hostNames } = this.#members;
-    if (grants.subjectsOf(host) === null) return this.#context.mesh.admitsLegacyPeers();
-    return grants.has(host, name) || hostNames.nameOf(host) === name;
+    return (
+      grants.mayRun(host, name, this.#context.mesh.admitsLegacyPeers()) ||
+      hostNames.nameOf(host) === name
+    );
+  }
+
+  #isInLan(address: Ip): boolean {
+    return this.#context.listLans().some(({ cidr }) => cidrContains(cidr, address));
   }
 
   #lookUp(name: string): DnsNameEntry[] {
@@ -174,6 +203,11 @@ export class GuardedNames {
   #toRow({ origin, hostname, data }: DnsNameEntry, subject: string): GuardedAddress {
     return { origin, name: stripDnsDomain(hostname, this.#domain), address: data as Ip, subject };
   }
+}
+
+function isWithin(subnet: Cidr, data = ''): boolean {
+  const address = parseIpOrNull(data);
+  return address !== null && cidrContains(subnet, address);
 }
 
 const isStatic = ({ containerId }: DnsNameEntry): boolean => containerId === EXTERNAL_ADDRESS_ID;

@@ -73,6 +73,11 @@ export class Grants {
     return this.admins.has(host) ? [EVERY_SUBJECT] : (this.byWorker.get(host) ?? null);
   }
 
+  /** Like `has`, but also for a host without a certificate, which runs Weave Net 2 if it may. */
+  mayRun(host: PeerName, subject: string, admitsLegacyPeers: boolean): boolean {
+    return this.subjectsOf(host) === null ? admitsLegacyPeers : this.has(host, subject);
+  }
+
   /** Returns whether a member may run a subject. */
   has(host: PeerName, subject: string): boolean {
     return coversSubject(this.subjectsOf(host) ?? [], subject);

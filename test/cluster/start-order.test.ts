@@ -1,5 +1,5 @@
 /**
- * Tests a node whose router starts before kube-proxy, and one that is told to found a second ring. On
+ * Tests a node whose router starts before kube-proxy, and one that founds a second ring. On
  * node-1, kube-proxy starts first. The gateway drops packets for Services, as the Internet does.
  *
  *   gateway ── br0 ┬─ node-1

@@ -247,7 +247,8 @@ export class NetworkCoordinator {
   }
 
   #isGranted(host: PeerName, subject: string): boolean {
-    return this.#context.members?.grants.has(host, subject) ?? true;
+    const { members, mesh } = this.#context;
+    return members?.grants.mayRun(host, subject, mesh.admitsLegacyPeers()) ?? true;
   }
 
   #listLocalEntries(): NetworkEntry[] {

@@ -116,7 +116,10 @@ export class ContainerZone {
           other !== network && this.#directory.isNameWithheld(origin, other.name, relative),
       );
     const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter(
-      (entry) => this.#isOnNetwork(entry, network) && mayAnswer(entry),
+      (entry) =>
+        this.#isOnNetwork(entry, network) &&
+        (network.isOpen || this.#directory.mayJoin(entry.origin, network.name)) &&
+        mayAnswer(entry),
     );
     const containers = this.#directory
       .findByName(network.name, relative)

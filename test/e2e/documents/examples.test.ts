@@ -41,6 +41,8 @@ const TESTED_ELSEWHERE = {
   'README.md, Run it on Kubernetes': 'cluster/install',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
   'docs/guides/docker.md, Podman': 'e2e/cni/podman',
+  'docs/guides/docker.md, Move a Compose project': 'e2e/docker/split-project',
+  'docs/guides/grants.md': 'e2e/docker/grants',
   'docs/guides/home-and-cloud.md': 'cluster/home-and-cloud',
   'docs/guides/kubernetes.md': 'cluster/install',
   'docs/guides/operate.md': 'boot/service',

@@ -366,6 +366,36 @@ for (const path of ['TCP', 'a lane']) {
   });
 }
 
+for (const exemptsUnknownMacs of [false, true]) {
+  test(`no relay delivers ARP for a host's own address (${exemptsUnknownMacs ? 'large' : 'small'} network)`, () => {
+    const { home, cabin, shed, forge, delivered } = chain({ isHostile: true, exemptsUnknownMacs });
+    const [cabinsOwn, shedsOwn] = [CABIN, '10.32.0.3'];
+    for (const [node, own] of [
+      [cabin, cabinsOwn],
+      [shed, shedsOwn],
+    ] as const) {
+      const { admins, groups } = tableOf([home, cabin, shed]);
+      const local = { cidrs: [parseCidr(`${own}/32`)], workers: [], isLocal: true };
+      node.plane.setAddressGuard({ admins, groups: [...groups, local] });
+    }
+    const forShed = arpFrom(shedsOwn, SERVER_MAC);
+    forge(home, cabin, arpFrom(cabinsOwn, SERVER_MAC), forShed);
+    assert.deepEqual(delivered(), [[], [], [forShed], []]);
+  });
+}
+
+test('an admin that does not know a guarded address cannot pass on a forged broadcast', () => {
+  const { server, home, cabin, forge, delivered } = chain({ isHostile: true });
+  cabin.plane.setAddressGuard(null);
+  for (const [type, source] of [server, home].entries()) {
+    forge(source, cabin, frameOf(packet(HOME, '10.32.0.3', 17, type), SERVER_MAC, MAC_BROADCAST));
+    assert.deepEqual(
+      delivered().map(({ length }) => length),
+      [0, 0, 1, 0],
+    );
+  }
+});
+
 test('ARP, NDP, IGMP and multicast cross an ungranted relay without a key exchange', () => {
   const { network, home, agreed, delivered } = chain();
   const frames = [
@@ -430,8 +460,8 @@ for (const exemptsUnknownMacs of [false, true]) {
       network.capture(home, frame);
       assert.deepEqual(delivered(), [[], [], [], [frame]]);
       assert.ok(hasLearnt(home, SHED_MAC));
-      // A restart also loses the pair key. The request that uses the old key only starts an
-      // exchange.
+      // A restart also loses the pair key. The request that uses the old key only starts
+      // an exchange.
       network.run(1000);
       home.plane.forgetPeer(shed.name);
       agreed.clear();

@@ -18,6 +18,12 @@ import { createMember } from '../../properties/order/trust-consumers.js';
 
 const [HOME, CABIN, SERVER, OTHER] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
 const DOMAIN = 'weave.local.';
+const NETWORKS = ['front', 'private'].map((network, index) => ({
+  origin: CABIN,
+  network,
+  kind: 'automatic',
+  subnet: parseCidr(`10.48.${index}.0/24`),
+}));
 
 function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
   const members = createMember(HOME);
@@ -39,6 +45,7 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
   const context = fake<GrantsContext>({
     ...testContext({
       names: { table, domain: DOMAIN },
+      host: { exposedCidrs: () => [parseCidr('10.32.0.1/12')] },
       mesh: { admitsLegacyPeers: () => false },
       hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')) },
     }),
@@ -50,7 +57,7 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
       commit: () => state.commit(),
     },
     listLans: () => lans,
-    dockerNetworks: null,
+    dockerNetworks: { claims: NETWORKS, listUngranted: () => [] },
   });
   const service = new GrantService(context, authorityOf(members));
   let version = 0;
@@ -153,4 +160,27 @@ test('a routed LAN is open only to its gateways, even if a rule names a machine 
   await publish(HOME, 'nas', '192.168.1.9', { containerId: EXTERNAL_ADDRESS_ID });
   addRule('nas');
   assert.deepEqual(usersOf('192.168.1.9'), [OTHER]);
+});
+
+test("a worker shares an admin's name only on a network that both have", async () => {
+  const { publish, service, resolve } = setUp();
+  service.change('server', ['network:front'], true);
+  await publish(CABIN, 'app', '10.48.0.1');
+  await publish(CABIN, 'db', '10.48.1.1');
+  for (const address of ['10.48.0.2', '10.48.1.2', '10.32.0.3', '203.0.113.5'])
+    for (const name of ['app', 'db']) await publish(SERVER, name, address);
+  assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1', '10.48.0.2'], ['10.48.1.1']]);
+});
+
+test('a worker cannot choose its grants with a CNAME, or by naming an address', async () => {
+  const { publish, addRule, resolve } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [] },
+  ]);
+  await publish(SERVER, 'web', `backup.${DOMAIN}`);
+  await publish(SERVER, 'backup', '10.32.0.3');
+  assert.deepEqual(addRule('web'), ['web on server']);
+  await publish(HOME, 'nas', '192.168.1.9', { containerId: EXTERNAL_ADDRESS_ID });
+  await publish(SERVER, 'nas', '10.32.0.3');
+  await publish(SERVER, 'decoy', '192.168.1.9');
+  assert.deepEqual([resolve('nas'), addRule('nas')], [['192.168.1.9'], []]);
 });
