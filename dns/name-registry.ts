@@ -265,6 +265,7 @@ export class DnsNameRegistry {
     const relayed: DnsNameEntry[] = [];
     const accepted: DnsNameEntry[] = [];
     const corrected: DnsNameEntry[] = [];
+    const ownNews: DnsNameEntry[] = [];
     for (const entry of message.entries) {
       if (entry.origin === this.#options.localPeer) {
         const correction = this.#correctOwnEntry(entry, nowS);
@@ -274,7 +275,8 @@ export class DnsNameRegistry {
           ...(correction === null ? [] : [correction]),
         ];
         relayed.push(...current);
-        accepted.push(...current);
+        // Merge now, so that a later entry of this message cannot undo the check.
+        ownNews.push(...this.#merge(current, nowS));
         if (correction !== null) corrected.push(correction);
       } else if (this.publishesSignedNames(entry.origin)) {
         relayed.push(entry);
@@ -286,7 +288,7 @@ export class DnsNameRegistry {
       }
     }
     this.#counters['names-corrected'] += corrected.length;
-    const news = this.#merge(accepted, nowS);
+    const news = [...ownNews, ...this.#merge(accepted, nowS)];
     if (corrected.length > 0) this.onBroadcast(corrected);
     return { news, relayed };
   }

@@ -293,6 +293,25 @@ test('a forged DNS entry with the maximum version number cannot remove or restor
   assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'a removed name is not restored');
 });
 
+test("a message cannot delete this host's name by also deleting its respellings", () => {
+  const us = new NamesFixture();
+  const own = us.names.register('web.weave.local.', 'c1', parseAddressRecord('10.32.0.7'));
+  const forged = { ...own, version: MAX_NAME_ENTRY_VERSION, tombstone: us.nowS };
+  us.gossip([forged, { ...forged, hostname: 'Web.weave.local.' }]);
+  assert.deepEqual(us.addresses('web.weave.local.'), ['10.32.0.7']);
+});
+
+test("a message cannot add a name in this host's name by evicting its tombstone", () => {
+  const us = new NamesFixture();
+  const forged = entry({ hostname: 'wiki.weave.local.', origin: LOCAL_PEER, version: 3 });
+  us.gossip([{ ...forged, version: 5, tombstone: us.nowS - 1 }]);
+  const junk = Array.from({ length: MAX_DNS_ENTRIES_PER_PEER }, (_, i) =>
+    entry({ hostname: `h${i}.weave.local.`, origin: LOCAL_PEER, tombstone: us.nowS }),
+  );
+  us.gossip([...junk, forged]);
+  assert.deepEqual(us.addresses('wiki.weave.local.'), []);
+});
+
 test('DNS entries from an unknown peer are queued until that peer appears in the topology', () => {
   const rig = new NamesFixture();
   const unknownPeer = 77 as PeerName;
