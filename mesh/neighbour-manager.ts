@@ -77,6 +77,7 @@ export class NeighbourManager {
           connectedPeers: sessions.table.admittedPeers(),
           connectionCount: sessions.table.admittedCount,
           linkSelection: linkSelector.selectLinks(peers, nowMs()),
+          isMember: (peer) => options.members?.keyOf(peer) != null,
           peerState: (peer) => peerStates.presenceOf(peer),
         }),
       },

@@ -157,6 +157,8 @@ export interface DialerMeshState {
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
   readonly linkSelection: LinkSelection;
+  /** Returns whether a peer has a certificate. */
+  readonly isMember: (peer: PeerName) => boolean;
   /** Returns whether a peer is in the topology and, if not, why it is absent. */
   readonly peerState: (peer: PeerName) => PeerPresence;
 }
@@ -747,10 +749,11 @@ export class Dialer {
   }
 
   #forgetDepartedPeers(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
-    const isAlone = view.connectionCount === 0;
+    // An isolated host cannot tell which peers are really gone, so it does not expire any.
+    const mayExpire = (peer: PeerName): boolean => view.connectionCount > 0 && !view.isMember(peer);
     for (const { name, address } of this.#knownNeighbours.updatePresence(
       present,
-      isAlone,
+      mayExpire,
       view.peerState,
       nowMs,
     )) {

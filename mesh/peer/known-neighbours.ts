@@ -8,8 +8,9 @@ import type { PeerPresence } from '../records/peer-presence-tracker.js';
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
 /**
- * How long a neighbour is remembered after it disappears from the topology. The timer is reset
- * while this host has no connections, because the fault may then be local.
+ * How long a neighbour without a certificate is remembered after it disappears from the topology.
+ * The timer is reset while this host has no connections, because the fault may then be local. A
+ * member is remembered until it leaves or is removed.
  */
 export const ABSENT_NEIGHBOUR_EXPIRY_MS = 24 * 3600_000;
 
@@ -45,7 +46,7 @@ interface KnownNeighbour {
   isAbsent: boolean;
   /**
    * The start of the neighbour's expiry period, which is when it was found to be missing from the
-   * topology. It is null while the neighbour is present, and while this host has no connections.
+   * topology. It is null while the neighbour is present, and while it may not expire.
    */
   absentSinceMs: number | null;
 }
@@ -128,20 +129,19 @@ export class KnownNeighbours {
    * Updates which neighbours are absent, and forgets those that have expired or left the network.
    * Returns the neighbours that have left.
    * @param present The peers in the topology.
-   * @param isAlone Whether this host has no connections.
+   * @param mayExpire Returns whether a neighbour is forgotten if it stays absent.
    */
   updatePresence(
     present: ReadonlySet<PeerName>,
-    isAlone: boolean,
+    mayExpire: (peer: PeerName) => boolean,
     peerState: (peer: PeerName) => PeerPresence,
     nowMs: number,
   ): KnownPeer[] {
     const left: KnownPeer[] = [];
     this.#forgetAtMs = Number.POSITIVE_INFINITY;
     for (const [name, known] of this.#byName) {
-      // An isolated host cannot tell which peers are really gone, so it does not expire any.
       known.isAbsent = !present.has(name);
-      if (!known.isAbsent || isAlone) known.absentSinceMs = null;
+      if (!known.isAbsent || !mayExpire(name)) known.absentSinceMs = null;
       else known.absentSinceMs ??= nowMs;
       const state = known.isAbsent ? peerState(name) : 'here';
       const hasLeft = state === 'left' || state === 'removed';
