@@ -105,7 +105,12 @@ export const compose = defineChangeCommand({
     const everywhere = placement ?? new Map([[host, Object.keys(project.services)]]);
     lines.push(note, ...(await arrangeGrants(project, networks, everywhere, report, context)));
     if (next !== '')
-      lines.push('Next, run this, which recreates the services that it names:', `  ${next}`);
+      lines.push(
+        project.containers.length > 0
+          ? 'Next, run this, which recreates the services that it names:'
+          : 'Next, run this:',
+        `  ${next}`,
+      );
     lines.push(
       split === null
         ? "Every service runs here. To spread them, run 'weave compose HOST=SERVICE,SERVICE HOST=…' instead."
@@ -286,6 +291,8 @@ function planMove(
   // Docker would create the gateway bridge later, possibly in a removed bridge's subnet.
   const needsGateway =
     !drivers.has(GATEWAY_BRIDGE) && keys.some((key) => project.networks[key]?.ipam?.config);
+  if (split !== null && project.containers.length + bridges.length === 0 && !needsGateway)
+    return split.services.length > 0 ? [[...compose, 'up', '-d']] : [];
   return [
     ...step(
       ['docker', 'network', 'create', ...GATEWAY_OPTIONS],

@@ -1,4 +1,5 @@
 /** Tells DNS and the data plane what each worker may use, and explains what they refuse. */
+
 import { isDeepStrictEqual } from 'node:util';
 import type { AddressGuardTable } from '../../fastdp/address-guard.js';
 import { getOrInsert } from '../../lib/core/caches.js';
@@ -12,12 +13,15 @@ import {
 import {
   type Cidr,
   cidrContains,
+  cidrCovers,
   cidrsOverlap,
   formatCidr,
+  getCidrBounds,
   type Ip,
-  isIpv6,
   parseIpOrNull,
+  toHostCidr,
 } from '../../lib/core/ip.js';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
@@ -229,13 +233,17 @@ export class GrantService {
     };
   }
 
-  /** Nested LANs share their gateways, because an address must be allowed by all of its groups. */
+  /** A LAN is open to its gateways, and to those of the LANs around it. */
   #listLanGroups(): GuardedGroup[] {
     const lans = this.#context.listLans();
-    return lans.map(({ cidr }) => ({
+    const cidrs = lans.map(({ cidr }) => cidr);
+    return cidrs.map((cidr) => ({
       subject: null,
-      cidrs: [cidr],
-      workers: lans.flatMap((other) => (cidrsOverlap(cidr, other.cidr) ? other.gateways : [])),
+      cidrs: excludeCidrs(
+        cidr,
+        cidrs.filter(({ prefixLength }) => prefixLength > cidr.prefixLength),
+      ),
+      workers: lans.flatMap((other) => (cidrCovers(other.cidr, cidr) ? other.gateways : [])),
     }));
   }
 
@@ -247,6 +255,7 @@ export class GrantService {
   /** A worker reports its own missing grants. Other hosts report it only if it sends regardless. */
   #listProblems(): Problem[] {
     const { localPeer } = this.#context;
+    const { admins } = this.#authority.members.grants;
     const isNeeded = !this.#authority.members.isAdmin || this.#refusals.size > 0;
     const ungranted = isNeeded ? this.#listUngranted() : [];
     const subjects = [
@@ -261,8 +270,14 @@ export class GrantService {
       const owners = missing.map((each) =>
         each === EVERY_SUBJECT ? 'this host or an admin' : (each ?? 'a routed network'),
       );
-      // Never advise a grant for an address that the host does not even publish.
-      const own = ungranted.find((each) => each.host === host && each.address === address);
+      // Advise a grant only for an address that the host publishes, or that only an operator named.
+      const rows = this.#names?.addresses.filter((row) => row.address === address) ?? [];
+      const isUnclaimed = rows.every(
+        ({ origin, subject }) => admins.has(origin) && subject !== EVERY_SUBJECT,
+      );
+      const own =
+        ungranted.find((each) => each.host === host && each.address === address) ??
+        (isUnclaimed ? rows[0] : undefined);
       const remove = sh`if the host may be hacked, run 'weave remove ${name}' on an admin`;
       return GRANT_MISSING.create(
         `grants/${name}`,
@@ -289,7 +304,19 @@ export class GrantService {
   }
 }
 
-const toHostCidr = (address: Ip): Cidr => ({ address, prefixLength: isIpv6(address) ? 128 : 32 });
+/** Returns the parts of an IPv4 network that are in none of the holes. */
+function excludeCidrs(network: Cidr, holes: readonly Cidr[]): Cidr[] {
+  const overlapping = holes.filter((hole) => cidrsOverlap(hole, network));
+  if (overlapping.length === 0) return [network];
+  if (overlapping.some((hole) => cidrCovers(hole, network))) return [];
+  const [first, last] = getCidrBounds(network);
+  return [first, (first + last + 1n) / 2n].flatMap((start) =>
+    excludeCidrs(
+      { address: formatIpv4(Number(start) as Ipv4), prefixLength: network.prefixLength + 1 },
+      overlapping,
+    ),
+  );
+}
 
 const isRefused = ({ workers, cidrs }: GuardedGroup, host: PeerName, address: Ip | null): boolean =>
   address !== null && !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address));

@@ -4,7 +4,12 @@ import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import { quoteNickname } from '../../lib/api/host-labels.js';
 import type { RenameHostReply, RenameHostRequest } from '../../lib/api/membership-endpoints.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
-import { isCertifiableHostName, nameSuffixOf, toDnsLabel } from '../../lib/core/domain-name.js';
+import {
+  isCertifiableHostName,
+  nameSuffixOf,
+  stripDnsDomain,
+  toDnsLabel,
+} from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import type { MemberContext } from './context.js';
@@ -120,11 +125,17 @@ function isInUse({ names }: MemberContext, label: string, peer: PeerName): boole
   );
 }
 
-function isUsedInAccessRules({ members }: MemberContext, label: string): boolean {
-  return members
-    .policies('rule')
-    .some(
-      ({ text, isActive }) =>
-        isActive && (text.startsWith(`${label} `) || text.includes(`[${label}]`)),
-    );
+/** A rule can also use a name through CNAMEs. */
+function isUsedInAccessRules({ members, names }: MemberContext, label: string): boolean {
+  const used = new Set(
+    members
+      .policies('rule')
+      .flatMap(({ text, isActive }) => (isActive ? (text.match(/^\S+|(?<=\[)[^\]]+/g) ?? []) : [])),
+  );
+  // Iterating over a Set also visits the elements that are added during the loop.
+  for (const name of used) {
+    for (const { type, data } of names?.table.lookUp(`${name}.${names.domain}`) ?? [])
+      if (type === 'CNAME' && names) used.add(stripDnsDomain(data, names.domain));
+  }
+  return used.has(label);
 }

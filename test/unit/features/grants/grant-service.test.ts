@@ -184,3 +184,12 @@ test('a worker cannot choose its grants with a CNAME, or by naming an address', 
   await publish(SERVER, 'decoy', '192.168.1.9');
   assert.deepEqual([resolve('nas'), addRule('nas')], [['192.168.1.9'], []]);
 });
+
+test('the gateway of one machine does not get the LAN around it', () => {
+  const { usersOf } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [OTHER] },
+    { cidr: parseCidr('192.168.1.9/32'), gateways: [SERVER] },
+  ]);
+  assert.deepEqual(usersOf('192.168.1.9'), [SERVER, OTHER]);
+  for (const last of [0, 8, 10, 255]) assert.deepEqual(usersOf(`192.168.1.${last}`), [OTHER]);
+});

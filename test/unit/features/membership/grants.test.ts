@@ -25,6 +25,7 @@ function start() {
     enforcement: {},
     sleeve: { setAddressGuard: () => {} },
     store: { state: { guardedAddresses: [] } },
+    host: { exposedCidrs: () => [] },
     hostDeps: {},
     listLans: () => [],
   });
