@@ -1,13 +1,14 @@
 /** Tests when an admin confirms its own host name, and which names it withholds from new hosts. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { DnsNameTable } from '../../../../dns/name-table.js';
 import {
   confirmOwnNameWhenSynced,
   isNameWithheld,
 } from '../../../../features/membership/host-naming.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { networkPassword } from '../../../support/members.js';
-import { MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
+import { addRule, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
 /** Starts confirming the name of a host that has no configured peers. */
 function start(t: TestContext, { env, context }: MemberRig) {
@@ -57,4 +58,21 @@ test("a Weave Net 2 host's name is withheld from all other joining hosts", () =>
   assert.equal(isNameWithheld(rig.context, 'old', nameOf(3)), true);
   assert.equal(isNameWithheld(rig.context, 'old', nameOf(2)), false);
   assert.equal(isNameWithheld(rig.context, 'new', nameOf(3)), false);
+});
+
+test('the names in a rule are withheld, and so are those that its CNAMEs lead to', () => {
+  const rig = new MemberRig();
+  const table = new DnsNameTable();
+  const alias = {
+    hostname: 'clients.weave.local.',
+    type: 'CNAME',
+    data: 'nightly.weave.local.',
+  } as const;
+  table.merge([{ ...alias, origin: nameOf(1), containerId: 'c1', version: 0, tombstone: 0 }]);
+  Object.assign(rig.context, { names: { table, domain: 'weave.local.' } });
+  addRule(rig.members, 'clients [vault]');
+  const withheld = ['nightly', 'vault', 'new'].map((name) =>
+    isNameWithheld(rig.context, name, nameOf(3)),
+  );
+  assert.deepEqual(withheld, [true, true, false]);
 });
