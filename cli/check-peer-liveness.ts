@@ -10,25 +10,28 @@ const MAX_NAMED_HOSTS = 5;
 /**
  * Asks the router to probe all hosts, and prints a note if the result is inconclusive for some.
  * @param withDelivery Whether to check as well that frames pass from bridge to bridge.
+ * @returns The RTT in milliseconds to each host that replied, by peer name.
  */
 export async function checkLiveness(
   { router, printNote }: Pick<CommandContext, 'router' | 'printNote'>,
   withDelivery = false,
-): Promise<void> {
+): Promise<Record<string, number>> {
   try {
     const query = withDelivery ? { delivery: 'true' } : {};
-    const { silent, unchecked = [] } = await router.call(LIVENESS_ENDPOINT, query);
+    const { silent, roundTripsMs, unchecked = [] } = await router.call(LIVENESS_ENDPOINT, query);
     if (silent.length > 0) {
       const hosts = joinLabels(silent, MAX_NAMED_HOSTS);
       printNote(`UNKNOWN: no reply from ${hosts} yet, so what follows may be out of date`);
     }
     const others = unchecked.filter((host) => !silent.includes(host));
-    if (others.length === 0) return;
-    printNote(
-      `UNCHECKED: delivery to ${joinLabels(others, MAX_NAMED_HOSTS)}; each run tests up to ${MAX_DELIVERY_CHECKS} hosts, which must run Weave Net 3 and reply`,
-    );
+    if (others.length > 0)
+      printNote(
+        `UNCHECKED: delivery to ${joinLabels(others, MAX_NAMED_HOSTS)}; each run tests up to ${MAX_DELIVERY_CHECKS} hosts, which must run Weave Net 3 and reply`,
+      );
+    return roundTripsMs;
   } catch (error) {
     // Weave Net 2 lacks the endpoint. Any other refusal also affects the command's own requests.
     if (!(error instanceof ApiResponseError)) throw error;
+    return {};
   }
 }

@@ -30,10 +30,18 @@ const MAX_HOSTS_PER_NETWORK = 3;
 const MAX_NICKNAME_CHARS = 48;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT'] as const;
 
-export function formatStatusSummary(overview: NetworkOverview, report: RouterStatusReport): string {
+/**
+ * @param probedRttsMs The RTTs that the command has just measured, by peer name. A router that has
+ *   not been restarted since an upgrade may supply none.
+ */
+export function formatStatusSummary(
+  overview: NetworkOverview,
+  report: RouterStatusReport,
+  probedRttsMs: Record<string, number> = {},
+): string {
   const sections = [
     [formatVerdict(overview.summary)],
-    hostTable(overview),
+    hostTable(overview, probedRttsMs),
     networkTable(overview),
     formatProblemList(overview, MAX_PROBLEMS),
     settingLines(report),
@@ -51,13 +59,16 @@ export function formatStatusSummary(overview: NetworkOverview, report: RouterSta
  * Formats the host table, with this host first and then the hosts that need attention. Hosts that
  * do not fit are summarised in a final line.
  */
-function hostTable({ hosts }: NetworkOverview): string[] {
+function hostTable({ hosts }: NetworkOverview, probedRttsMs: Record<string, number>): string[] {
   const isConnected = ({ state }: HostStatusSummary): number => Number(state === 'connected');
   const others = hosts
     .slice(1)
     .sort((a, b) => compareSeverities(a.level, b.level) || isConnected(a) - isConnected(b));
   const sorted = [...hosts.slice(0, 1), ...others];
-  const table = formatTable(COLUMNS, sorted.slice(0, MAX_HOST_ROWS).map(hostCells));
+  const table = formatTable(
+    COLUMNS,
+    sorted.slice(0, MAX_HOST_ROWS).map((host) => hostCells(host, probedRttsMs[host.name ?? ''])),
+  );
   const omitted = sorted.slice(MAX_HOST_ROWS).map(({ state }) => HOST_STATE_LABELS[state]);
   if (omitted.length === 0) return table;
   const counts = [...new Set(omitted)].map(
@@ -66,14 +77,18 @@ function hostTable({ hosts }: NetworkOverview): string[] {
   return [...table, `… and ${omitted.length} more: ${counts.join(', ')}`];
 }
 
-function hostCells({ nickname, address, state, path }: HostStatusSummary): string[] {
+function hostCells(
+  { nickname, address, state, path }: HostStatusSummary,
+  probedRttMs?: number,
+): string[] {
   const isLong = nickname.length > MAX_NICKNAME_CHARS;
-  const rttMs = path?.roundTripMs ?? null;
+  // A relayed host may also have a link that is avoided, whose RTT would be misleading.
+  const rttMs = (state === 'relayed' ? null : path?.roundTripMs) ?? probedRttMs;
   return [
     isLong ? `${nickname.slice(0, MAX_NICKNAME_CHARS - 1)}…` : nickname,
     address ?? '-',
     HOST_STATE_LABELS[state],
-    rttMs === null ? '-' : formatLatency(rttMs),
+    rttMs === undefined ? '-' : formatLatency(rttMs),
   ];
 }
 

@@ -123,12 +123,13 @@ export class ForwardingTable {
   }
 
   /**
-   * Maps each reachable host to the neighbour that is its next hop. Broadcasts that originate on
-   * this host follow the same routes.
+   * Maps each reachable host to the neighbour through which it receives the broadcasts that
+   * originate on this host.
    * Source: docs/weave-net-2/wire-protocol.md 7.3.
    */
-  get nextHops(): ReadonlyMap<PeerName, PeerName> {
-    return this.#tables.unicast;
+  get ownBranches(): ReadonlyMap<PeerName, PeerName> {
+    const { unicast, ownBranches = [] } = this.#tables;
+    return new Map([...unicast, ...ownBranches]);
   }
 
   /** Returns the link to the next hop for a destination, or null if there is none. */

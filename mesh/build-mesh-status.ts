@@ -96,7 +96,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     counters: countersOf(source),
     warnings: [
       ...sessions.warnings(nowMs),
-      ...source.forcedTcp.warnings(sessions.table, topology.routes.routes.unicast),
+      ...source.forcedTcp.warnings(sessions.table, topology.routes.nextHops),
     ],
   };
 }
@@ -258,11 +258,11 @@ function routeStatus(
   options: MeshOptions,
   { topology: { routes }, directLinks, avoidedLinks }: MeshStatusSources,
 ): RouteStatus {
-  const { unicast, broadcast } = routes.routes;
+  const { broadcast } = routes.routes;
   // The tables grow with the network and few callers need them, so they are listed only on access.
   return {
     get unicast() {
-      const hops = new Map(unicast);
+      const hops = new Map(routes.nextHops);
       for (const { peer, isOpen } of directLinks)
         if (isOpen && !avoidedLinks.has(peer)) hops.set(peer, peer);
       return [

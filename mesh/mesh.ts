@@ -445,6 +445,15 @@ export class Mesh {
     return this.#relayedPeers.nextHops;
   }
 
+  /** Returns true if frames for the peer take a link of their own, rather than a relay. */
+  sendsDirectlyTo(peer: PeerName): boolean {
+    return (
+      this.nextHops.get(peer) === peer ||
+      (this.#relayedPeers.findLinkedPeer(peer) !== undefined &&
+        !this.#linkAvoidance.avoidedLinks.has(peer))
+    );
+  }
+
   /**
    * Asks these hosts to announce their state again, which `msSinceStateChange` then shows. It works
    * without a route. The list replaces the previous one, and takes effect only on an admin.

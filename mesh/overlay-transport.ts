@@ -85,6 +85,11 @@ export interface ForwardingTables {
    */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
+   * The neighbour through which each peer receives this router's broadcasts. It differs from
+   * `unicast` where a cheaper relay was chosen. A peer that is missing here follows `unicast`.
+   */
+  readonly ownBranches?: ReadonlyMap<PeerName, PeerName>;
+  /**
    * Peers to which unicast frames are sent directly, regardless of the next hop in `unicast`. An
    * example is a peer reached by NAT hole punching. Broadcast and multicast frames use these links
    * only if `broadcast` lists them.

@@ -70,7 +70,7 @@ async function printStatus(
   context: CommandContext,
 ): Promise<void> {
   const { router, host, isJsonOutput, stdout } = context;
-  await failIfRouterUnreachable(checkLiveness(context, view === null));
+  const probedRttsMs = await failIfRouterUnreachable(checkLiveness(context, view === null));
   if (isJsonOutput) {
     stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
     return;
@@ -84,21 +84,24 @@ async function printStatus(
   const body = await failIfRouterUnreachable(router.statusView(view));
   // Weave Net 2 has no verdict, and its report is surrounded by empty lines.
   const text = view === null ? `${/^ *Version:/.test(body) ? '\n' : ''}${body}\n` : body;
-  stdout((isSummary ? await fetchSummary(context) : null) ?? text);
+  stdout((isSummary ? await fetchSummary(context, probedRttsMs) : null) ?? text);
 }
 
 /**
  * Returns the health summary. If the router cannot supply the data, prints the reason and returns
  * null.
  */
-async function fetchSummary(context: CommandContext): Promise<string | null> {
+async function fetchSummary(
+  context: CommandContext,
+  probedRttsMs: Record<string, number>,
+): Promise<string | null> {
   const { router, printNote } = context;
   try {
     const [overview, report] = await Promise.all([
       router.call(OverviewEndpoints.overview, {}),
       router.report(),
     ]);
-    return formatStatusSummary(overview, report);
+    return formatStatusSummary(overview, report, probedRttsMs);
   } catch (error) {
     const failure = toFailureOrRethrow(error);
     printNote(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);

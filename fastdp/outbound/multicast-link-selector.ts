@@ -193,7 +193,7 @@ export class MulticastLinkSelector {
     const isLocal = source === this.#localPeer;
     this.#branchRequestLimit ??= new TokenBucket(BRANCH_REQUEST_LIMIT, nowMs);
     if (!isLocal && !this.#branchRequestLimit.tryTake(nowMs)) return null;
-    const tree = { branches: isLocal ? this.#routes.nextHops : null, groupRoutes: new Map() };
+    const tree = { branches: isLocal ? this.#routes.ownBranches : null, groupRoutes: new Map() };
     this.#trees.set(source, tree);
     if (!isLocal) this.onBranchesWanted(source);
     return tree;

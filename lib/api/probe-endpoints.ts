@@ -59,6 +59,8 @@ export const MAX_DELIVERY_CHECKS = 32;
 export interface LivenessReply {
   /** The nicknames of the hosts that did not reply, although they still have a route. */
   readonly silent: readonly string[];
+  /** The RTT of the probe to each host that replied, by peer name. It includes any relays. */
+  readonly roundTripsMs: Record<string, number>;
   /** The nicknames of the hosts to which a requested delivery check gave no result. */
   readonly unchecked?: readonly string[];
 }

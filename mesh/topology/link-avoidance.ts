@@ -4,6 +4,7 @@
  * Weave Net 2 routes by hop count, and mixing routing metrics would create loops. Link costs are
  * therefore not used in the route calculation. Instead, this router advertises a bad link as "not
  * established" for as long as a better path exists. Routers of all versions then route around it.
+ * The costs also decide between relays that are equally many hops away (`Routes.selectRelays`).
  *
  * A link is avoided only if every link on the alternative path is cheaper, with ties broken by peer
  * name. Once all hosts know the same costs, the minimum spanning tree therefore stays in use, and
@@ -72,6 +73,7 @@ export class LinkAvoidance {
     this.#localPeer = self;
     this.#deps = deps;
     this.#costs = new LinkCostTable(self, deps.records, () => this.#reviewSoon(deps.nowMs()));
+    deps.topology.routes.linkCostMs = (a, b) => this.#costs.costBetween(a, b).ms;
   }
 
   /**
@@ -133,6 +135,7 @@ export class LinkAvoidance {
       if (this.#publishLimit.tryTake(nowMs)) this.#costs.publish();
       else this.#reviewAtMs = Math.ceil(this.#publishLimit.nextTokenMs(nowMs));
     }
+    this.#deps.topology.routes.updateForwarding();
     this.reviewLinks(nowMs);
   }
 
@@ -200,7 +203,7 @@ export class LinkAvoidance {
    * not take that path. If that path is idle, its costs can also be several minutes old.
    */
   #minRelayedCostMs(peer: PeerName): number {
-    const relay = this.#deps.topology.routes.routes.unicast.get(peer);
+    const relay = this.#deps.topology.routes.nextHops.get(peer);
     if (relay === undefined) return Infinity;
     const onwardMs = this.#isInUse(relay, peer)
       ? this.#costs.costBetween(relay, peer).ms
@@ -211,8 +214,8 @@ export class LinkAvoidance {
   /**
    * Returns true if advertising the link to `peer` could attract transit traffic that has a much
    * better path elsewhere. The traffic in question is between `peer` and the neighbours in `kept`.
-   * Routing considers only the hop count, so it could choose this host as their relay even if all
-   * of this host's links are bad.
+   * Routing often considers only the hop count, so it could choose this host as their relay even
+   * if all of this host's links are bad.
    */
   #attractsTransit(peer: PeerName, kept: PeerName[], costMs: number, limitMs: number): boolean {
     if (!this.#neighboursWithWorkingLink.has(peer)) return false;

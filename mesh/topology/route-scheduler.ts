@@ -60,11 +60,15 @@ export interface RouteSchedulerDeps {
   readonly random: Random;
   /** Clock for timing calculations. If it is omitted, durations are estimated. */
   readonly clock?: Clock | undefined;
-  /** Called with the new forwarding tables after each recalculation. */
+  /** Called with the forwarding tables after each recalculation or change in link costs. */
   readonly onRecalculated: (tables: ForwardingTables) => void;
 }
 
 export class RouteScheduler {
+  /** Returns the cost of a link. Call `updateForwarding` when the costs have changed. */
+  linkCostMs = (_a: PeerName, _b: PeerName): number => 0;
+  /** The next hop for frames to each peer, with relays chosen by cost. Callers only read it. */
+  nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
   readonly #localPeer: PeerName;
   readonly #deps: RouteSchedulerDeps;
   readonly #graphBuilder = new LinkGraphBuilder();
@@ -137,12 +141,21 @@ export class RouteScheduler {
     return {
       unicastHop: (destination, isOwn = false) => {
         if (!this.#routes.gossipUnicast.has(destination)) refresh(MIN_RECALCULATION_GAP_MS);
-        const strict = isOwn ? this.#routes.unicast.get(destination) : undefined;
+        const strict = isOwn ? this.nextHops.get(destination) : undefined;
         return strict ?? this.#routes.gossipUnicast.get(destination);
       },
       broadcastHops: (source) => this.#broadcastHops(source, nowMs),
       randomNeighbours: (exclude) => this.#routes.randomNeighbours(exclude, this.#deps.random),
     };
+  }
+
+  /** Selects the relays and reports the forwarding tables, without recalculating the routes. */
+  updateForwarding(): void {
+    // The routes are stale, and the pending recalculation will call this method again.
+    if (this.#dueAtMs !== null) return;
+    const { peers, unicast, broadcast } = this.#routes;
+    this.nextHops = this.#routes.selectRelays(this.linkCostMs, this.nextHops);
+    this.#deps.onRecalculated({ peers, unicast: this.nextHops, broadcast, ownBranches: unicast });
   }
 
   handleTimeout(nowMs: number): void {
@@ -190,7 +203,7 @@ export class RouteScheduler {
   }
 
   #recalculate(nowMs: number): void {
-    const { topology, onRecalculated, clock } = this.#deps;
+    const { topology, clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
     this.#dueAtMs = null;
     this.#lastRecalculationAtMs = nowMs;
@@ -199,11 +212,7 @@ export class RouteScheduler {
     // Keep the existing routes if no link has changed.
     if (graphs !== this.#graphs) this.#routes = new Routes(graphs, this.#localPeer, this.#routes);
     this.#graphs = graphs;
-    onRecalculated({
-      peers: this.#routes.peers,
-      unicast: this.#routes.unicast,
-      broadcast: this.#routes.broadcast,
-    });
+    this.updateForwarding();
     this.#lastDurationMs = clock ? clock.nowMs() - startedMs : 0;
   }
 }

@@ -5,6 +5,7 @@
  * so each broadcast reaches every peer exactly once.
  * Source: docs/weave-net-2/wire-protocol.md 7.
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
 import type { AdjacencyGraph, LinkGraphs } from './link-graph.js';
@@ -19,13 +20,16 @@ const UNREACHED = -1;
  */
 const NEIGHBOURS_AT_ONCE = 31;
 
+/** A relay is replaced only if its path costs this many times as much as another relay's. */
+const RELAY_SWITCH_RATIO = 1.25;
+
 /** An immutable set of routing tables. The tables for gossip are computed on first use. */
 export class Routes {
   /** All known peers. */
   readonly peers: ReadonlySet<PeerName>;
   /**
-   * Maps each destination peer to the next hop towards it. Only established links are used. There
-   * is no entry for this router itself.
+   * Maps each destination peer to the next hop towards it, regardless of link costs. Only
+   * established links are used. There is no entry for this router itself.
    */
   readonly unicast: ReadonlyMap<PeerName, PeerName>;
   /**
@@ -157,6 +161,37 @@ export class Routes {
     return this.#unicastTable(firstHop.map((hop) => (hop === start ? UNREACHED : hop)));
   }
 
+  /**
+   * Returns `unicast` with the cheapest relay for each peer that is two hops away. Every candidate
+   * has its own link to the peer, so routers that disagree about costs cannot form a loop.
+   *
+   * The default relay in `unicast` wins a tie, and needs no margin to take over again. A network
+   * without costly links therefore has the same routes as Weave Net 2.
+   * Source: docs/protocol.md 7.4.
+   * @param current The previous result, which is returned if nothing has changed.
+   */
+  selectRelays(
+    linkCostMs: (a: PeerName, b: PeerName) => number,
+    current: ReadonlyMap<PeerName, PeerName>,
+  ): ReadonlyMap<PeerName, PeerName> {
+    const self = this.#names[this.#localIndex] as PeerName;
+    const hops = new Map(this.unicast);
+    for (const [peer, defaultHop] of this.unicast) {
+      if (defaultHop === peer) continue;
+      let lowestMs = linkCostMs(self, defaultHop) + linkCostMs(defaultHop, peer);
+      for (const index of this.#neighbours(this.#establishedLinks, this.#indexOf.get(peer))) {
+        if (this.#strictHops[index] !== index) continue;
+        const relay = this.#names[index] as PeerName;
+        const ratio = relay === current.get(peer) ? 1 : RELAY_SWITCH_RATIO;
+        const ms = ratio * (linkCostMs(self, relay) + linkCostMs(relay, peer));
+        if (ms >= lowestMs) continue;
+        lowestMs = ms;
+        hops.set(peer, relay);
+      }
+    }
+    return isDeepStrictEqual(hops, current) ? current : hops;
+  }
+
   /** Returns the number of neighbours that `randomNeighbours` selects. */
   randomNeighbourCount(except: PeerName | null): number {
     const { names } = this.#weightedNeighbours();
@@ -200,12 +235,10 @@ export class Routes {
     return this.#cachedWeightedNeighbours;
   }
 
-  #neighbours(graph: AdjacencyGraph): number[] {
-    if (this.#localIndex === UNREACHED) return [];
+  #neighbours(graph: AdjacencyGraph, index = this.#localIndex): number[] {
+    if (index === UNREACHED) return [];
     const { edgeOffsets, edgeTargets } = graph;
-    return [
-      ...edgeTargets.subarray(edgeOffsets[this.#localIndex], edgeOffsets[this.#localIndex + 1]),
-    ];
+    return [...edgeTargets.subarray(edgeOffsets[index], edgeOffsets[index + 1])];
   }
 
   #firstHops(graph: AdjacencyGraph): Int32Array {

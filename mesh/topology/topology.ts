@@ -178,6 +178,7 @@ export class Topology {
         sent?.shortIds === shortIds &&
         sent.peers === tables.peers &&
         sent.unicast === tables.unicast &&
+        sent.ownBranches === tables.ownBranches &&
         sent.broadcast === tables.broadcast;
       if (isKnown) return;
       sent = { ...tables, shortIds };

@@ -6,6 +6,8 @@
  * A neighbour is pinged over the data path, and a relayed host through gossip. If a host stays
  * silent, all routers are asked to test their links to it. Testing only the local link is not
  * enough, because the host would then appear to be reachable through the idle links of the others.
+ *
+ * The probes also measure the RTT, which is otherwise unknown for a host without a session.
  * Source: docs/protocol.md 6.3.
  */
 import { setTimeout as delay } from 'node:timers/promises';
@@ -21,6 +23,7 @@ import type { Mesh } from '../../mesh/mesh.js';
 
 const ECHO_REQUEST = 0;
 const ECHO_REPLY = 1;
+const TIMESTAMP_BYTES = 6;
 const ROUND_MS = 250;
 const MAX_ROUNDS = 16;
 /** The number of unanswered probes after which the links to a host are tested. */
@@ -42,6 +45,7 @@ const WATCH_INTERVAL_PER_HOST_MS = 2 * REQUEST_RATE.refillMs;
 interface RunningCheck {
   /** The hosts that have not replied yet. */
   readonly silentPeers: Set<PeerName>;
+  readonly roundTripsMs: Record<string, number>;
   readonly onAllReplied: () => void;
 }
 
@@ -67,11 +71,16 @@ export class PeerLivenessChecker {
     this.#requestRateLimit = new TokenBucket(REQUEST_RATE, clock.nowMs());
     this.#sender = mesh.registerChannel({
       name: 'liveness',
-      onGossipUnicast: ([kind], source, nowMs) => {
-        if (kind === ECHO_REPLY)
-          for (const check of this.#runningChecks) markReplied(check, source);
-        else if (kind === ECHO_REQUEST && this.#requestRateLimit.tryTake(nowMs))
-          this.#sender.unicast(source, Uint8Array.of(ECHO_REPLY));
+      onGossipUnicast: (payload, source, nowMs) => {
+        const timestamp = payload.subarray(1, 1 + TIMESTAMP_BYTES);
+        if (payload[0] === ECHO_REPLY) {
+          const roundTripMs =
+            timestamp.length < TIMESTAMP_BYTES
+              ? null
+              : nowMs - new ByteReader(timestamp).u48be() / 1000;
+          for (const check of this.#runningChecks) markReplied(check, source, roundTripMs);
+        } else if (payload[0] === ECHO_REQUEST && this.#requestRateLimit.tryTake(nowMs))
+          this.#sender.unicast(source, Uint8Array.of(ECHO_REPLY, ...timestamp));
       },
       onGossipBroadcast: (payload, _source, nowMs) => {
         const suspects = decodeSuspects(payload);
@@ -111,7 +120,7 @@ export class PeerLivenessChecker {
     const allReplied = new Promise<void>((resolve) => {
       onAllReplied = resolve;
     });
-    const check = { silentPeers, onAllReplied };
+    const check = { silentPeers, roundTripsMs: {}, onAllReplied };
     this.#runningChecks.add(check);
     const listPending = (): PeerName[] =>
       [...silentPeers].filter((peer) => mesh.nextHops.has(peer));
@@ -130,17 +139,18 @@ export class PeerLivenessChecker {
       .filter(canProbe)
       .map((peer) => mesh.findPeer(peer)?.nickname || formatPeerName(peer));
     if (silentPeers.size > 0) await delay(FALLBACK_MS);
-    return { silent };
+    return { silent, roundTripsMs: check.roundTripsMs };
   }
 
   #probe(peer: PeerName, check: RunningCheck): void {
-    if (this.#mesh.nextHops.get(peer) !== peer) {
-      this.#sender.unicast(peer, Uint8Array.of(ECHO_REQUEST));
+    if (!this.#mesh.sendsDirectlyTo(peer)) {
+      const nowUs = Math.floor(1000 * this.#clock.nowMs());
+      this.#sender.unicast(peer, new ByteWriter().u8(ECHO_REQUEST).u48be(nowUs).finish());
       return;
     }
     this.#sleeve.ping(peer, 0).then(
       (result) => {
-        if (typeof result === 'number') markReplied(check, peer);
+        if (typeof result === 'number') markReplied(check, peer, result);
       },
       // The readiness probe reports a data plane that has stopped.
       () => {},
@@ -148,7 +158,12 @@ export class PeerLivenessChecker {
   }
 }
 
-function markReplied({ silentPeers, onAllReplied }: RunningCheck, peer: PeerName): void {
+function markReplied(
+  { silentPeers, roundTripsMs, onAllReplied }: RunningCheck,
+  peer: PeerName,
+  roundTripMs: number | null,
+): void {
+  if (roundTripMs !== null) roundTripsMs[formatPeerName(peer)] = roundTripMs;
   if (silentPeers.delete(peer) && silentPeers.size === 0) onAllReplied();
 }
 

@@ -6,12 +6,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { IDLE_PROBE_INTERVAL_MS } from '../../fastdp/link/rtt-prober.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
+import { parseMac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { LAST_RESORT_COST_MS } from '../../mesh/overlay-transport.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
 import { searchSize } from '../support/thoroughness.js';
+import {
+  EtherType,
+  ethernet,
+  ipv4,
+  marked,
+  markOf,
+  Protocol,
+  udp,
+} from '../support/traffic/frames.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
@@ -25,6 +36,11 @@ interface Layout {
   readonly isBehindNat?: boolean;
   /** Hosts that use the protocol of Weave Net 2, and know nothing about link costs. */
   readonly legacy?: readonly number[];
+  /**
+   * The RTTs from hosts 1 and 2 to host 3 and to host 4. If they are given, hosts 1 and 2 cannot
+   * reach each other directly.
+   */
+  readonly relayRttsMs?: readonly [number, number];
 }
 
 class Scenario {
@@ -34,7 +50,8 @@ class Scenario {
   intervalMs = 100;
   #pings = 0;
 
-  constructor(random: SeededRandom, { hosts = 3, isBehindNat = false, legacy = [] }: Layout) {
+  constructor(random: SeededRandom, layout: Layout) {
+    const { hosts = 3, isBehindNat = false, legacy = [], relayRttsMs } = layout;
     const network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
     this.network = network;
     this.hosts = Array.from({ length: hosts }, (_, i) =>
@@ -55,10 +72,14 @@ class Scenario {
         network.closed.add(node.ip);
       }
     }
+    if (relayRttsMs) {
+      this.impair(1, 2, () => null);
+      for (const [i, rttMs] of relayRttsMs.entries()) this.setRelayRtt(3 + i, () => rttMs);
+    }
     for (const { node } of this.hosts.slice(0, -1)) node.connect([this.host(hosts).node]);
     network.run(20 * SECOND);
     this.ping(5 + random.float());
-    assert.equal(this.nextHop(), 2);
+    assert.equal(this.nextHop() === 2, relayRttsMs === undefined);
   }
 
   host(number: number): WorkloadHost {
@@ -73,6 +94,10 @@ class Scenario {
   impair(a: number, b: number, impairment: Impairment): void {
     this.impairOneWay(a, b, impairment);
     this.impairOneWay(b, a, impairment);
+  }
+
+  setRelayRtt(relay: number, rttMs: () => number): void {
+    for (const end of [1, 2]) this.impair(end, relay, () => rttMs() / 2);
   }
 
   loss(percent: number): Impairment {
@@ -295,6 +320,64 @@ scenario(
     assert.equal(s.nextHop(2, 3), 3);
   },
 );
+
+const twoRelays = (...relayRttsMs: [number, number]): Layout => ({
+  hosts: 4,
+  isBehindNat: true,
+  relayRttsMs,
+});
+
+for (const [near, far, layout] of [
+  [3, 4, twoRelays(27, 137)],
+  [4, 3, twoRelays(137, 27)],
+] as const) {
+  scenario(`traffic takes the near relay ${near}, and not the far relay ${far}`, layout, (s) => {
+    s.assertCleanVia(near, 5);
+    assert.equal(s.nextHop(2, 1), near);
+    assert.equal(s.ping(0.1).loss, 0, 'the reply arrives within 100 ms');
+
+    // The relays swap places. Neither the routes nor the broadcast trees are calculated again.
+    const { routes } = s.host(1).node.mesh;
+    s.setRelayRtt(near, () => 137);
+    s.setRelayRtt(far, () => 27);
+    s.intervalMs = SECOND;
+    assert.equal(s.ping(IDLE_PROBE_INTERVAL_MS / SECOND + 30).changes, 1);
+    s.assertCleanVia(far, 5);
+    assert.equal(s.host(1).node.mesh.routes, routes);
+  });
+}
+
+scenario('the relay stays the same while RTTs jitter', twoRelays(100, 110), (s) => {
+  const { random } = s.network;
+  const jitterMs = () => 10 * random.float();
+  for (const relay of [3, 4]) s.setRelayRtt(relay, () => (relay === 3 ? 100 : 110) + jitterMs());
+  // One link also drifts enough to change its cost, so each relay is the nearer one for 20 s.
+  const isSlow = () => Math.floor(s.network.nowMs / (20 * SECOND)) % 2 === 0;
+  s.impair(1, 3, () => ((isSlow() ? 145 : 70) + jitterMs()) / 2);
+  assert.deepEqual([s.nextHop(), s.ping(180).changes], [3, 0]);
+});
+
+scenario('a far relay cannot attract traffic by hiding its RTTs', twoRelays(137, 27), (s) => {
+  s.host(3).node.mesh.records.publish(HOST_RECORD_TYPE.linkCosts, 0, new Uint8Array(0));
+  s.assertCleanVia(4, 5);
+});
+
+scenario('multicast follows the broadcast tree beside a nearer relay', twoRelays(137, 27), (s) => {
+  const macs = { from: '02:00:00:00:00:01', to: '01:00:5e:01:02:03' };
+  const ips = { from: '10.40.0.1', to: '239.1.2.3' };
+  for (const { path } of s.hosts) {
+    for (const { node } of s.hosts)
+      path.plane.setMulticastSubscriptions(node.name, node.name === 2 ? [parseMac(macs.to)] : []);
+  }
+  let copies = 0;
+  s.host(2).path.onFrame = (frame) => {
+    copies += markOf(frame) === null ? 0 : 1;
+  };
+  const packet = ipv4(ips, Protocol.udp, udp(ips, [5, 5], marked(1)));
+  s.host(1).path.capture(ethernet(macs, EtherType.ipv4, packet));
+  s.network.run(SECOND);
+  assert.deepEqual([s.nextHop(), copies], [4, 1]);
+});
 
 scenario('link cost updates are rate-limited when the cost changes constantly', {}, (s) => {
   const { node, path } = s.host(1);

@@ -42,7 +42,8 @@ async function faultOf(host: Host): Promise<string | undefined> {
 /** Checks delivery as `weave status` does, and asserts that it was confirmed. */
 async function assertDelivers(host: Host): Promise<void> {
   const { body } = await host.api('GET', '/liveness?delivery=true');
-  assert.deepEqual(JSON.parse(body), { silent: [], unchecked: [] });
+  const { silent, unchecked } = JSON.parse(body);
+  assert.deepEqual({ silent, unchecked }, { silent: [], unchecked: [] });
   assert.equal(await faultOf(host), undefined);
 }
 

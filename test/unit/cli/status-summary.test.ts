@@ -68,6 +68,19 @@ function withExtras(report: ServedReport, extras: object): ServedReport {
   } as ServedReport);
 }
 
+test('weave status shows the probed RTT of a relayed host, not that of its avoided link', async () => {
+  const avoidedLinks = [{ peer: nameOf(1), reason: '30% packet loss' }];
+  const screen = await screenOf({
+    ...answersFor(withExtras(syntheticReport(3), { avoidedLinks })),
+    '/liveness': json({
+      silent: [],
+      roundTripsMs: { [nameOf(1)]: 54, [nameOf(2)]: 99 },
+    }),
+  });
+  assert.match(screen, new RegExp(`^${nicknameOf(1)} .* relayed +54.0 ms$`, 'm'));
+  assert.doesNotMatch(screen, /99.0 ms/, 'a neighbour keeps the median of its recent probes');
+});
+
 test('weave status lists Docker networks, marks absent hosts, and leaves the rest to --full', async () => {
   const containers = [2, 0, 0].map((host) => ({ peer: nameOf(host), id: '', name: 'app' }));
   const networks = Array.from({ length: 12 }, (_, index) => ({

@@ -165,7 +165,7 @@ test('heavy multicast traffic is rate-limited only towards hosts that have not s
   const links = [listener, ...others].map((remotePeer) => ({ remotePeer }));
   const routes = {
     version: 1,
-    nextHops: new Map(links.map(({ remotePeer }) => [remotePeer, remotePeer])),
+    ownBranches: new Map(links.map(({ remotePeer }) => [remotePeer, remotePeer])),
     broadcastLinks: () => links,
   } as unknown as ForwardingTable;
   const localPeer = here as PeerName;

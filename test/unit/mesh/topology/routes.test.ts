@@ -299,3 +299,55 @@ test('incremental route calculation gives the same routes as a full calculation'
     assert.deepEqual(routes.broadcast, expected.broadcast);
   }
 });
+
+const bothWays = (pairs: readonly (readonly [number, number])[]): Link[] =>
+  pairs.flatMap(([from, to]) => [
+    { from, to, established: true },
+    { from: to, to: from, established: true },
+  ]);
+
+test('a relay is left for a clearly cheaper one, and the default returns when it is as cheap', () => {
+  const links = bothWays([3, 4, 5].flatMap((relay) => [[1, relay] as const, [2, relay] as const]));
+  const routes = computeRoutes(viewOf([1, 2, 3, 4, 5], links), 1 as PeerName);
+  let hops = routes.unicast;
+  for (const [costs, relay] of [
+    [[100, 81, 81], 3],
+    [[100, 79, 81], 4],
+    [[100, 99, 81], 4],
+    [[100, 99, 79], 5],
+    [[100, 100, 100], 3],
+  ] as const) {
+    const before = hops;
+    hops = routes.selectRelays((a, b) => costs[Math.max(a, b) - 3] as number, before);
+    assert.equal(hops.get(2 as PeerName), relay, `${costs}`);
+    assert.equal(hops === before, before.get(2 as PeerName) === relay);
+  }
+});
+
+test('frames take a path with the fewest hops even if all routers disagree about costs', () => {
+  const names = [1, 2, 3, 4, 5, 6, 7, 8] as PeerName[];
+  const name = fc.constantFrom(...names);
+  fc.assert(
+    fc.property(
+      fc.array(fc.tuple(name, name), { minLength: 8, maxLength: 20 }),
+      fc.nat(),
+      (pairs, seed) => {
+        const view = viewOf(names, bothWays(pairs));
+        const random = seededRandom(seed);
+        const all = names.map((self) => computeRoutes(view, self));
+        const plain = all.map(({ unicast }) => unicast);
+        const chosen = all.map((routes) => routes.selectRelays(() => random.float(), new Map()));
+        const countHops = (tables: typeof plain, from: PeerName, to: PeerName): number => {
+          let count = 0;
+          for (let at = from; at !== to && count < names.length; count++)
+            at = tables[at - 1]?.get(to) as PeerName;
+          return count;
+        };
+        for (const from of names) {
+          for (const to of names)
+            assert.equal(countHops(chosen, from, to), countHops(plain, from, to));
+        }
+      },
+    ),
+  );
+});

@@ -1,0 +1,42 @@
+/** Tests the RTTs that the liveness check reports. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
+import type { Mesh } from '../../../../mesh/mesh.js';
+import { PeerLivenessChecker } from '../../../../router/peers/peer-liveness-checker.js';
+import { fake } from '../../../support/context.js';
+
+type Channel = Parameters<Mesh['registerChannel']>[0];
+
+test('a check reports the RTT of a neighbour from a ping, and of a relayed host from an echo', async () => {
+  const [neighbour, relayed] = [2, 3] as [PeerName, PeerName];
+  let nowMs = 1_000;
+  const channels: Channel[] = [];
+  // The router's own channel also plays the relayed host, 27 ms away in each direction.
+  const unicast = (peer: PeerName, payload: Uint8Array): boolean => {
+    queueMicrotask(() => {
+      nowMs += 27;
+      channels[0]?.onGossipUnicast?.(payload, peer, nowMs);
+    });
+    return true;
+  };
+  const mesh = fake<Mesh>({
+    nextHops: new Map([neighbour, relayed].map((peer) => [peer, neighbour])),
+    sendsDirectlyTo: (peer: PeerName) => peer === neighbour,
+    topology: { self: { name: 1 as PeerName } },
+    records: { publishesRecords: () => true },
+    registerChannel: (channel: Channel) => {
+      channels.push(channel);
+      return fake({ unicast });
+    },
+  });
+  const checker = new PeerLivenessChecker(
+    mesh,
+    fake({ ping: async () => 12 }),
+    fake({ nowMs: () => nowMs }),
+  );
+  assert.deepEqual(await checker.check(), {
+    silent: [],
+    roundTripsMs: { [formatPeerName(neighbour)]: 12, [formatPeerName(relayed)]: 54 },
+  });
+});
