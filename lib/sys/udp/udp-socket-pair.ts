@@ -149,16 +149,25 @@ function openSocket(
   discovery: number,
   options: UdpSocketPairOptions,
 ): number {
-  const { domain, level, mtuDiscover } = OPTIONS[family];
-  const kind = SOCK_DGRAM | SOCK_NONBLOCK;
-  const fd = createSocket(domain, kind, 0, 'UDP');
+  const fd = createSocket(OPTIONS[family].domain, SOCK_DGRAM | SOCK_NONBLOCK, 0, 'UDP');
   fds.push(fd);
   if (family === 6) setIntSocketOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
-  setIntSocketOption(fd, level, mtuDiscover, discovery);
+  setRouteOptions(fd, family, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
   setSocketBufferSizes(fd, receiveBytes, sendBytes);
   return fd;
+}
+
+/**
+ * Sets the options that the data sockets share with route queries, so that both choose the same
+ * source address. Peers are told only of stable IPv6 addresses, and their firewalls would drop a
+ * hole punching probe from a temporary one (RFC 8981), which the kernel may otherwise prefer.
+ */
+function setRouteOptions(fd: number, family: Family, discovery: number): void {
+  const { level, mtuDiscover } = OPTIONS[family];
+  setIntSocketOption(fd, level, mtuDiscover, discovery);
+  if (family === 6) setIntSocketOption(fd, level, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
 }
 
 function bind(fd: number, to: SocketAddress): void {
@@ -191,17 +200,14 @@ function withRoute<T>(
   source: SocketAddress | null,
   query: (fd: number) => T,
 ): T {
-  const { domain, level, mtuDiscover } = OPTIONS[remote.family];
-  const fd = createSocket(domain, SOCK_DGRAM, 0, 'UDP');
+  const fd = createSocket(OPTIONS[remote.family].domain, SOCK_DGRAM, 0, 'UDP');
   try {
     const address = new NativeMemory(SOCKADDR_BYTES);
     if (source !== null) {
       const length = address.setSocketAddress(0, source);
       checkSyscall(libc.bind(fd, address.bytes, length), 'bind', 'route query');
-    } else if (remote.family === 6) {
-      setIntSocketOption(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
     }
-    setIntSocketOption(fd, level, mtuDiscover, PMTUDISC_DO);
+    setRouteOptions(fd, remote.family, PMTUDISC_DO);
     const length = address.setSocketAddress(0, remote);
     checkSyscall(libc.connect(fd, address.bytes, length), 'connect', 'route query');
     return query(fd);

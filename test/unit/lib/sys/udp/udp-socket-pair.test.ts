@@ -325,7 +325,7 @@ for (const family of FAMILIES) {
   });
 }
 
-test('source address selection prefers a stable address over a temporary IPv6 address', (t) => {
+test('route queries and datagrams use the stable IPv6 address, not a temporary one', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
   const left = addNetns(t, 'l');
   const right = addNetns(t, 'r');
@@ -348,6 +348,8 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
   ];
   left.ip('link', 'set', 'e0', 'addrgenmode', 'eui64');
   sysctl(left.name, 'net.ipv6.conf.e0.use_tempaddr', '2');
+  // The kernel does not use a temporary address until it has passed duplicate address detection.
+  for (const name of ['all', 'e0']) sysctl(left.name, `net.ipv6.conf.${name}.accept_dad`, '0');
   left.ip(...add, 'mngtmpaddr', 'nodad');
   const temporary = left.ip('-6', '-o', 'addr', 'show', 'dev', 'e0', 'temporary');
   assert.match(temporary, /fd08:/);
@@ -355,6 +357,18 @@ test('source address selection prefers a stable address over a temporary IPv6 ad
     withNetns(left.path, () => selectSourceAddress(parseIp('fd08::2'))),
     'fd08::1',
   );
+
+  right.ip('addr', 'add', 'fd08::2/64', 'dev', 'e0', 'nodad');
+  const a = withNetns(left.path, () => open(6));
+  const b = withNetns(right.path, () => open(6));
+  t.after(() => [a, b].map((pair) => pair.close()));
+  // A path has no source address of its own if it was punched, or if its session uses IPv4.
+  for (const fd of [a.dfFd, a.plainFd]) {
+    const batch = new SendBatch(fd, NativeMemory.map(4096), 4);
+    batch.add(0, 100, 100, way(ENDS[6][1], b.port), 0);
+    batch.flush(none);
+    assert.equal(receive(b, 1)[0]?.from.ip, 'fd08::1');
+  }
 });
 
 test('if UDP GSO keeps failing for one destination, it is disabled for that destination for one minute', (t) => {
