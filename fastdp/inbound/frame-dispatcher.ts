@@ -374,7 +374,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   #handleProbe(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     this.#linkMayHaveActions = true;
     const { lifecycle, rttProber } = link;
-    const { nowMs } = this.#datagram;
+    const { from, nowMs } = this.#datagram;
     const taken = rttProber.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
     if (taken === 'taken') return DropReason.none;
     if (taken === 'flood') return DropReason.testFlood;
@@ -382,17 +382,19 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       link.allowsPartialChecksums &&
       readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTATION_PROBE_MARKER
     ) {
-      return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+      return lifecycle.handleFragmentationTest(from, nowMs)
+        ? DropReason.none
+        : DropReason.testFlood;
     }
     if (frameBytes !== FRAGMENTATION_TEST_FRAME_BYTES) {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
-      return lifecycle.handleMtuProbe(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
+      return lifecycle.handleMtuProbe(mtu, from, nowMs) ? DropReason.none : DropReason.testFlood;
     }
     // A valid fragmentation probe contains only zeros. Ignore a corrupted probe: do not acknowledge
     // it, and do not fail the connection.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }
-    return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
+    return lifecycle.handleFragmentationTest(from, nowMs) ? DropReason.none : DropReason.testFlood;
   }
 }

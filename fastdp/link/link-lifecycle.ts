@@ -27,6 +27,7 @@ import { PathMtuDiscovery } from './path-mtu-discovery.js';
 import {
   LinkControlMessageType,
   type ReachabilityAction,
+  ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
 } from './reachability-monitor.js';
@@ -54,6 +55,8 @@ const PROBE_ACK_REFILL_MS = 10;
 const FRAGMENTED_BYTES = 100;
 /** The overlay MTU over TCP, where only the maximum size of a datagram limits a frame. */
 const TCP_MTU = 65_000;
+/** The value that stands for a fragmentation probe where an acknowledgement has an MTU. */
+const FRAGMENTATION_ACK = 0;
 
 export type LinkLifecycleState = 'prepared' | 'probing' | 'established' | 'failed';
 
@@ -230,8 +233,8 @@ export class LinkLifecycle {
   }
 
   /**
-   * Handles a heartbeat, path probe or probe reply. Returns false if it has the wrong connection
-   * UID or comes from a disallowed address.
+   * Handles a heartbeat, path probe, reply or acknowledgement. Returns false if it has the wrong
+   * connection UID or comes from a disallowed address.
    */
   handleReachabilityFrame(
     frameBytes: number,
@@ -245,7 +248,8 @@ export class LinkLifecycle {
     if (!this.#mayUse(from)) return false;
     if (!this.#isLive()) return true;
     if (this.#failAtMs !== null) this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
-    this.#reachability.handleFrame(frameBytes, from, nowMs, token);
+    if (frameBytes === ReachabilityFrame.probeAck) this.#handleProbeAck(token, nowMs);
+    else this.#reachability.handleFrame(frameBytes, from, nowMs, token);
     this.#collectActions(nowMs);
     return true;
   }
@@ -264,23 +268,17 @@ export class LinkLifecycle {
   }
 
   /** Acknowledges a fragmentation probe. Returns false if the peer has exceeded the rate limit. */
-  handleFragmentationTest(nowMs: number): boolean {
-    if (!this.#isLive()) return true;
-    if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#sendControl(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
-    return true;
+  handleFragmentationTest(from: SocketAddress, nowMs: number): boolean {
+    return this.#acknowledgeProbe(FRAGMENTATION_ACK, from, nowMs);
   }
 
   /**
    * Acknowledges an MTU probe. Returns false if the peer has exceeded the rate limit.
    * @param mtu Length of the probe without its Ethernet header, from 1 to 65,521.
    */
-  handleMtuProbe(mtu: number, nowMs: number): boolean {
+  handleMtuProbe(mtu: number, from: SocketAddress, nowMs: number): boolean {
     // Never acknowledge an MTU of 0, which would crash path MTU discovery in Weave Net 2.
-    if (!this.#isLive() || mtu === 0) return true;
-    if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    this.#sendControl(LinkControlMessageType.mtuVerified, new Uint8Array([mtu >>> 8, mtu & 0xff]));
-    return true;
+    return mtu === 0 || this.#acknowledgeProbe(mtu, from, nowMs);
   }
 
   /**
@@ -290,7 +288,7 @@ export class LinkLifecycle {
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (!this.#isLive()) return;
     if (subTag === LinkControlMessageType.fragmentationReceived) {
-      if (this.#fragmentationTestAtMs !== null) this.#isKernelFragmentationTrusted = true;
+      this.#handleProbeAck(FRAGMENTATION_ACK, nowMs);
     } else if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       const mtu = ((data[0] as number) << 8) | (data[1] as number);
       if (mtu !== 0) this.#pmtu.handleProbeAck(mtu, nowMs);
@@ -494,6 +492,32 @@ export class LinkLifecycle {
         ? { type: 'test-fragments', frameBytes }
         : { type: 'send-test', frameBytes: FRAGMENTATION_TEST_FRAME_BYTES, df: false },
     );
+  }
+
+  /**
+   * Acknowledges a probe, unless the peer has exceeded the rate limit. A link without a TCP
+   * connection answers over UDP, because its control messages need a relay, which may be down.
+   */
+  #acknowledgeProbe(mtu: number, from: SocketAddress, nowMs: number): boolean {
+    if (!this.#isLive()) return true;
+    if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
+    if (this.#options.lacksTcpConnection === true) {
+      const frameBytes = ReachabilityFrame.probeAck;
+      const way = { remote: from, source: null };
+      this.#actions.push({ type: 'send-contact', frameBytes, way, token: mtu });
+    } else if (mtu === FRAGMENTATION_ACK)
+      this.#sendControl(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
+    else
+      this.#sendControl(
+        LinkControlMessageType.mtuVerified,
+        new Uint8Array([mtu >>> 8, mtu & 0xff]),
+      );
+    return true;
+  }
+
+  #handleProbeAck(mtu: number, nowMs: number): void {
+    if (mtu !== FRAGMENTATION_ACK) this.#pmtu.handleProbeAck(mtu, nowMs);
+    else if (this.#fragmentationTestAtMs !== null) this.#isKernelFragmentationTrusted = true;
   }
 
   #sendControl(subTag: number, data: Uint8Array): void {

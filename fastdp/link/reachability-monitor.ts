@@ -21,10 +21,15 @@ export const ReachabilityFrame = {
    */
   question: 26,
   answer: 27,
+  /**
+   * Acknowledges a probe on a link that has no TCP connection. The token is the MTU of an MTU
+   * probe, or 0 for a fragmentation probe.
+   */
+  probeAck: 28,
 } as const;
 
 export const isReachabilityFrame = (frameBytes: number): boolean =>
-  frameBytes >= ReachabilityFrame.heartbeat && frameBytes <= ReachabilityFrame.answer;
+  frameBytes >= ReachabilityFrame.heartbeat && frameBytes <= ReachabilityFrame.probeAck;
 
 export type ReachabilityFrame = (typeof ReachabilityFrame)[keyof typeof ReachabilityFrame];
 
