@@ -104,8 +104,12 @@ export class SilenceDetector {
     // Opening a link takes at least one round trip, so that duration is an upper bound on the RTT.
     // Only a hole-punched link uses this estimate, because it always has a relay to fall back to,
     // and its failure does not change the topology.
-    if (this.#options.lacksTcpConnection === true) this.#initialRoundTripMs = setupMs;
-    this.#state = { name: 'responding', probeAtMs: nowMs + this.#keepaliveMs };
+    const isPunched = this.#options.lacksTcpConnection === true;
+    if (isPunched) this.#initialRoundTripMs = setupMs;
+    // The first check finds the datagrams of the setup, and waits half an interval more. A punched
+    // path cannot recover if its NAT mappings expire in that time.
+    const waitMs = isPunched ? this.#keepaliveMs / 2 : this.#keepaliveMs;
+    this.#state = { name: 'responding', probeAtMs: nowMs + waitMs };
   }
 
   handleProbeReply(): void {
