@@ -221,6 +221,9 @@ export class Mesh {
       verifySignature: deps.verifySignature,
       roles: members,
       isPresent: (peer) => this.findPeer(peer) !== undefined,
+      isOnlyLinked: (peer) =>
+        !this.topology.peers.has(peer) &&
+        this.#relayedPeers.holePuncher?.isEstablished(peer) === true,
       nowMs: () => clock?.nowMs() ?? this.#nowMs,
       wallMs: () => clock?.wallMs() ?? 0,
     });

@@ -416,7 +416,9 @@ export class LinkLifecycle {
   }
 
   #startDeadline(nowMs: number): void {
-    if (this.#options.isOptional !== true && !this.#isTcpInUse)
+    // The mesh decides how long a link without a TCP connection is worth probing.
+    const { isOptional, lacksTcpConnection } = this.#options;
+    if (!isOptional && !lacksTcpConnection && !this.#isTcpInUse)
       this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
   }
 

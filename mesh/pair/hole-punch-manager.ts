@@ -69,10 +69,10 @@ const RENEW_MS = 3 * 60_000;
 /** Idle timeout, after which the link is closed and its NAT mapping is allowed to expire. */
 const UNUSED_MS = 5 * 60_000;
 /**
- * How long a lost link is probed if it cannot be replaced. The record store can restore the peer's
- * records for slightly longer.
+ * How long a lost link is probed if it cannot be replaced. It outlasts the restart of a modem, and
+ * is limited because the peer's address may be given to someone else.
  */
-const SILENT_MS = 30_000;
+const SILENT_MS = 10 * 60_000;
 /** Interval between repeated key requests. */
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 const MAX_PAIRS = 200;
@@ -219,6 +219,12 @@ export class HolePunchManager implements PartialGossipChannel {
   probe(peer: PeerName): void {
     const link = this.#stateByPeer.get(peer)?.link;
     if (link?.state === 'open') this.#deps.transports.testPath(link.connId);
+  }
+
+  /** Abandons a silent link to a peer that has a route again, so that a new one can be opened. */
+  handleRouteRestored(peer: PeerName, nowMs: number): void {
+    const link = this.#stateByPeer.get(peer)?.link;
+    if (link?.state === 'silent') link.dueAtMs = nowMs;
   }
 
   status(): readonly DirectLinkStatus[] {

@@ -81,9 +81,11 @@ export class RelayedPeerManager {
     this.#forwardingTables = tables;
     this.#setForwarding();
     this.keyExchange?.handleRoutes(before.unicast, tables.unicast, nowMs);
-    // Either the relay or the peer has failed, and an idle link would take a minute to tell which.
-    for (const peer of this.#linkedPeers.keys())
-      if (before.unicast.has(peer) && !tables.unicast.has(peer)) this.holePuncher?.probe(peer);
+    for (const peer of this.#linkedPeers.keys()) {
+      if (tables.unicast.has(peer)) this.holePuncher?.handleRouteRestored(peer, nowMs);
+      // Either the relay or the peer has failed. An idle link would take a minute to tell which.
+      else if (before.unicast.has(peer)) this.holePuncher?.probe(peer);
+    }
   }
 
   /** Updates forwarding after the set of avoided links has changed. */

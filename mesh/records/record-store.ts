@@ -122,6 +122,11 @@ export interface RecordStoreDeps {
   readonly roles?: { hasAdminCertificate(host: PeerName): boolean } | null;
   /** Whether the host is reachable. */
   readonly isPresent: (host: PeerName) => boolean;
+  /**
+   * Whether only a direct link, which may be silent, leads to the host. Its queued records are then
+   * kept, because the link cannot deliver them again when it recovers.
+   */
+  readonly isOnlyLinked?: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
    * Returns the wall-clock time in milliseconds. A record's version is at least this time, so that
@@ -159,6 +164,8 @@ interface UnverifiedRecord {
   readonly record: SignedRecord;
   readonly sender: PeerName;
   readonly queuedAtMs: number;
+  /** Whether it has waited for WAITING_MS, and is too old for a host that returns by gossip. */
+  isOverdue?: boolean;
 }
 
 /** The progress of one scan of the queue of unverified records. The scan runs in batches. */
@@ -623,6 +630,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #enqueue(waiting: UnverifiedRecord): void {
     const { record } = waiting;
     const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
+    if (this.#unverifiedRecords.get(id)?.isOverdue) this.#dequeue(id);
     if (this.#unverifiedRecords.has(id)) return;
     this.#unverifiedRecords.set(id, waiting);
     this.#unverifiedBytes += sizeOfRecord(record);
@@ -663,10 +671,12 @@ export class RecordStore implements GossipChannel, RecordPubSub {
         // Skip any records that have been removed from the store since this scan accepted them.
         return toUpdate([...accepted].filter((slot) => this.#find(slot.record) === slot));
       }
-      const [id, { record, sender, queuedAtMs }] = next.value;
-      if (this.#keyOf(record.origin) === undefined || !this.#isRetainable(record)) {
-        if (nowMs - queuedAtMs > WAITING_MS) this.#dequeue(id);
-      } else if (!this.#isRateLimited(sender, nowMs)) {
+      const [id, queued] = next.value;
+      const { record, sender, queuedAtMs } = queued;
+      const isWaiting = this.#keyOf(record.origin) === undefined || !this.#isRetainable(record);
+      queued.isOverdue ||= isWaiting && nowMs - queuedAtMs > WAITING_MS;
+      if (queued.isOverdue && !this.#deps.isOnlyLinked?.(record.origin)) this.#dequeue(id);
+      else if (!isWaiting && !this.#isRateLimited(sender, nowMs)) {
         this.#dequeue(id);
         for (const slot of this.#merge([record], sender, nowMs)) accepted.add(slot);
         merged++;

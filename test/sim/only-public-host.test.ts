@@ -39,7 +39,7 @@ const resolves = ({ names }: Host, hostname: string): boolean =>
 class Scenario {
   readonly network: SimNetwork;
   readonly a: Host;
-  readonly b: Host;
+  b: Host;
   #public: Host;
   #pings = 0;
 
@@ -91,6 +91,23 @@ class Scenario {
     pingPublicHost();
   }
 
+  /** Drops all datagrams for a while, during which both hosts notice that the other is absent. */
+  cutPath(forMs: number): void {
+    this.network.underlay.isDown = true;
+    this.a.workload.ping(this.b.workload.ip, 0);
+    this.b.workload.ping(this.a.workload.ip, 0);
+    this.network.run(forMs);
+    this.assertReachable(false);
+    this.network.underlay.isDown = false;
+  }
+
+  /** Crashes and restarts b, which loses all names but its first. */
+  restartB(): void {
+    this.b.node.kill();
+    this.b = this.#start(3);
+    this.b.node.connect([this.#public.node]);
+  }
+
   restorePublicHost(): void {
     this.#public.node.kill();
     this.#public = this.#start(1);
@@ -98,8 +115,8 @@ class Scenario {
   }
 
   /** Pings b from a, and returns whether the reply arrived within a second. */
-  ping(): boolean {
-    this.a.workload.ping(this.b.workload.ip, ++this.#pings);
+  ping(bytes?: number): boolean {
+    this.a.workload.ping(this.b.workload.ip, ++this.#pings, bytes);
     this.network.run(SECOND);
     return this.a.workload.answered.has(this.#pings);
   }
@@ -154,6 +171,22 @@ test('hosts with only a direct link keep traffic and names past the idle and rek
   });
 });
 
+test('a direct link follows a lower path MTU without the public host', (t) => {
+  forSeeds(7150, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    const { a, network } = scenario;
+    const events = t.mock.method(a.path, 'onEvent');
+    scenario.losePublicHost();
+    network.underlay.mtu = 1300;
+    for (let i = 0; i < 10; i++) scenario.ping(1400);
+    const pathMtus = events.mock.calls.flatMap(({ arguments: [event] }) =>
+      event.type === 'attributes' ? [event.pathMtu] : [],
+    );
+    assert.equal(pathMtus.at(-1), 1300);
+    scenario.assertReachable(true);
+  });
+});
+
 test('a direct link carries broadcasts and multicast once, with or without the public host', () => {
   forSeeds(7200, 1, (random) => {
     const scenario = new Scenario(random);
@@ -180,27 +213,44 @@ test('a host is dropped when its direct link fails too, and returns if the outag
   forSeeds(7300, SEEDS, (random) => {
     const scenario = new Scenario(random);
     const { a, b, network } = scenario;
-    const cutPath = (forMs: number): void => {
-      network.underlay.isDown = true;
-      for (const [from, to] of [
-        [a, b],
-        [b, a],
-      ] as const)
-        from.workload.ping(to.workload.ip, 0);
-      network.run(forMs);
-      scenario.assertReachable(false);
-      network.underlay.isDown = false;
-      network.run(10 * SECOND);
-    };
     scenario.losePublicHost();
-    cutPath(15 * SECOND);
-    scenario.assertReachable(true);
-    assert.ok(scenario.ping());
+    for (const outageMs of [15 * SECOND, 45 * SECOND, 9 * MINUTE]) {
+      scenario.cutPath(outageMs);
+      network.run(10 * SECOND);
+      scenario.assertReachable(true);
+      assert.ok(scenario.ping());
+      network.run(MINUTE);
+    }
 
-    cutPath(MINUTE);
+    scenario.cutPath(11 * MINUTE);
+    network.run(10 * SECOND);
     scenario.assertReachable(false);
     assert.ok(a.node.gone.includes(b.node.name));
     scenario.restorePublicHost();
+    scenario.assertReachable(true);
+    assert.ok(scenario.ping());
+  });
+});
+
+test('a silent direct link is replaced when the public host returns, and revives no old name', (t) => {
+  forSeeds(7350, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    const { a, b, network } = scenario;
+    scenario.register(b, 'old.weave.local.');
+    network.run(SECOND);
+    scenario.losePublicHost();
+    assert.ok(resolves(a, 'old.weave.local.'));
+    scenario.cutPath(2 * MINUTE);
+    scenario.restartB();
+    const tick = a.node.mesh.handleTimeout.bind(a.node.mesh);
+    t.mock.method(a.node.mesh, 'handleTimeout', (nowMs: number) => {
+      tick(nowMs);
+      assert.ok(!resolves(a, 'old.weave.local.'));
+    });
+    scenario.restorePublicHost();
+    // The new link carries no frames, so only keepalives stop its NAT mappings from expiring.
+    network.run(10 * SECOND);
+    assert.equal(a.node.status().counters['direct-links-opened'], 2);
     scenario.assertReachable(true);
     assert.ok(scenario.ping());
   });
