@@ -39,7 +39,14 @@ export interface PeerStatusReport {
   }[];
 }
 
-export interface ConnectionStatusReport {
+export interface LinkMeasurements {
+  /** RTT and loss, or null if they have not been measured yet. */
+  readonly roundTrip?: RoundTripStats | null;
+  /** Absent until frames have been measured, which is impossible with a Weave Net 2 peer. */
+  readonly frameLoss?: FrameLossStats;
+}
+
+export interface ConnectionStatusReport extends LinkMeasurements {
   readonly address: string;
   readonly outbound: boolean;
   readonly state: string;
@@ -68,10 +75,6 @@ export interface ConnectionStatusReport {
   readonly peer?: string | null;
   /** Nickname of the remote peer, or empty if unknown. */
   readonly nickname?: string;
-  /** RTT and loss, or null if they have not been measured yet. */
-  readonly roundTrip?: RoundTripStats | null;
-  /** Absent until frames have been measured, which is impossible with a Weave Net 2 peer. */
-  readonly frameLoss?: FrameLossStats;
 }
 
 interface DnsRecordReport {
@@ -400,6 +403,8 @@ export interface RouterStatusReport {
    * is a phrase such as `30% packet loss`.
    */
   readonly avoidedLinks?: readonly { readonly peer: string; readonly reason: string }[];
+  /** The measurements of the links that were opened through NAT. */
+  readonly punchedLinks?: readonly (LinkMeasurements & { readonly peer: string })[];
   /** The hosts with which the delivery check has failed. */
   readonly deliveryFailures?: readonly ({ readonly peer: string } & DeliveryFailure)[];
   /** The network's members, or null if the network has no password. */

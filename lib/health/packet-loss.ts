@@ -1,6 +1,10 @@
 /** Interprets the loss measurements of a connection, and detects that UDP may be throttled. */
 
-import type { ConnectionStatusReport, RouterStatusReport } from '../api/status-report.js';
+import type {
+  ConnectionStatusReport,
+  LinkMeasurements,
+  RouterStatusReport,
+} from '../api/status-report.js';
 import { sh } from '../core/shell.js';
 import { isTcpForced } from './connection-problems.js';
 
@@ -21,7 +25,7 @@ const CHANCE_MARGIN_PROBES = 2;
 const percentOf = (part: number, whole: number): number =>
   Math.round((1000 * part) / Math.max(whole, 1)) / 10;
 
-function frameLossPercentOf({ frameLoss: loss }: ConnectionStatusReport): number {
+function frameLossPercentOf({ frameLoss: loss }: LinkMeasurements): number {
   const directions = loss === undefined ? [] : [loss.outbound, loss.inbound];
   const measured = directions.filter(({ frames }) => frames >= MIN_FRAMES);
   return Math.max(0, ...measured.map(({ lost, frames }) => percentOf(lost, frames)));
@@ -31,7 +35,7 @@ function frameLossPercentOf({ frameLoss: loss }: ConnectionStatusReport): number
  * Returns the loss to show for a connection, or null if it has not been measured. This is the
  * highest of three values: the loss of probes, of outbound frames, and of inbound frames.
  */
-export const lossPercentOf = (connection: ConnectionStatusReport): number | null =>
+export const lossPercentOf = (connection: LinkMeasurements): number | null =>
   connection.roundTrip == null
     ? null
     : Math.max(

@@ -19,7 +19,7 @@ import {
   withFormattedPeer,
 } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
-import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
+import type { DataPlaneStatus, LinkStatus } from '../../lib/core/protocol-status.js';
 import { toSortedDictionary } from '../../lib/core/report-json.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 import { isUnencryptedConnection } from '../../lib/health/host-health.js';
@@ -90,6 +90,9 @@ export function buildReport(input: ReportInput): RouterStatusReport {
       reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
     })),
     avoidedLinks: mesh.avoidedLinks.map(withFormattedPeer),
+    punchedLinks: (dataPlane?.links ?? [])
+      .filter((link) => !mesh.connections.some((connection) => usesLink(connection, link)))
+      .map((link) => ({ peer: formatPeerName(link.peer), ...measurementsOf(link) })),
     counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
     apiRejections: toSortedDictionary(input.apiRejections),
     dataPlane: dataPlane && buildDataPlane(dataPlane),
@@ -196,7 +199,7 @@ function buildConnection(connection: ConnectionStatus, input: ReportInput): Conn
     protocolVersion: connection.protocolVersion,
     peer: peer && formatPeerName(peer.name),
     nickname: escapeUnprintable(peer?.nickname ?? ''),
-    ...measurementsOf(connection, input.dataPlane),
+    ...measurementsOf(input.dataPlane?.links.find((link) => usesLink(connection, link))),
   };
 }
 
@@ -254,9 +257,11 @@ function relayReason(fault: HolePunchFailure, peerNickname: string, port: number
   }
 }
 
-function measurementsOf({ peer, overlay }: ConnectionStatus, dataPlane: DataPlaneStatus | null) {
-  const link = dataPlane?.links.find((candidate) => candidate.peer === peer?.name);
-  if (link === undefined || overlay === null) return { roundTrip: null };
+const usesLink = ({ peer, overlay }: ConnectionStatus, link: LinkStatus): boolean =>
+  overlay !== null && link.peer === peer?.name;
+
+function measurementsOf(link: LinkStatus | undefined) {
+  if (link === undefined) return { roundTrip: null };
   const { peer: _, frameLoss, ...stats } = link;
   const roundTripMs = link.roundTripMs && Math.round(link.roundTripMs * 1000) / 1000;
   return { roundTrip: { ...stats, roundTripMs }, ...(frameLoss && { frameLoss }) };

@@ -21,6 +21,7 @@ import type {
   ConnectionStatusReport,
   DnsStatusReport,
   IpamStatusReport,
+  LinkMeasurements,
   MemberKeyStatus,
   PodNetworkReport,
   RouterStatusReport,
@@ -227,7 +228,7 @@ function renderConnections(report: RouterStatusReport): string {
     const { address, state, info, fastdpError } = connection;
     const start = `${arrow(connection.outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
 
-    const measured = roundTripText(connection);
+    const measured = roundTripText(connection, connection.overlay);
     const end = `${measured}${fastdpError ? ` (no fastdp: ${fastdpError})` : ''}`;
     return `${start} ${info} ${attributes}${end}`;
   });
@@ -257,8 +258,11 @@ function relayedRows(report: RouterStatusReport): string[] {
     reasons.set(peer, `: the direct link is avoided because of ${reason}`);
   }
   const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ dest, via }) => {
+    const measured = roundTripText(report.punchedLinks?.find(({ peer }) => peer === dest));
     const how =
-      dest === via ? 'direct through NAT' : `relayed by ${who(via)}${reasons.get(dest) ?? ''}`;
+      dest === via
+        ? `direct through NAT${measured}`
+        : `relayed by ${who(via)}${reasons.get(dest) ?? ''}`;
     return `   ${who(dest).padEnd(37)} ${how}`;
   });
   const rest = relayed.length - rows.length;
@@ -269,11 +273,11 @@ function relayedRows(report: RouterStatusReport): string[] {
  * Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. The
  * label is `probe-loss` where the loss of workload frames cannot be measured and may be higher.
  */
-function roundTripText(connection: ConnectionStatusReport): string {
-  if (connection.roundTrip == null) return '';
-  const { roundTripMs: ms, answersByDatagram } = connection.roundTrip;
-  const label = connection.overlay === 'fastdp' || !answersByDatagram ? 'probe-loss' : 'loss';
-  return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(connection)}%`;
+function roundTripText(link: LinkMeasurements | undefined, overlay?: string | null): string {
+  if (link?.roundTrip == null) return '';
+  const { roundTripMs: ms, answersByDatagram } = link.roundTrip;
+  const label = overlay === 'fastdp' || !answersByDatagram ? 'probe-loss' : 'loss';
+  return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} ${label}=${lossPercentOf(link)}%`;
 }
 
 function renderPeers({ peers }: RouterStatusReport): string {

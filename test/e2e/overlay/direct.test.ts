@@ -151,7 +151,7 @@ e2e(
     assert.ok(await resolves('db'));
     assert.equal((await a.api('GET', '/readyz')).status, 200);
     await waitForProtection('the rule without the public host', 3_000, isEnforced);
-    assert.match(await lineAbout(a, b), /direct through NAT/);
+    assert.match(await lineAbout(a, b), /direct through NAT rtt=[\d.]+ms loss=/);
     assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);
     assert.ok(await replica.reaches(db.ipv4, 5432, 5000));
     await a.weaveOk('dns-remove', replica.netns, '-h', 'web.weave.local');
