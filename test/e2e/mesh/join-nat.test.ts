@@ -142,7 +142,9 @@ e2e(
     const oldPassword = passwordOf(server);
     const spare = await invite(server, '--admin');
     const { stderr } = await home.weave(...(await invite(server, '--admin')), ...optionsOf(home));
-    await home.weaveOk(...(/^ +weave (.*)$/m.exec(stderr)?.[1] ?? assert.fail(stderr)).split(' '));
+    const advice = /^ +weave (.*)$/m.exec(stderr)?.[1] ?? assert.fail(stderr);
+    for (const command of advice.split(' && weave '))
+      await home.weaveOk(...command.replaceAll("'", '').split(' '));
     await assertHealthy(home, server);
     assert.deepEqual(
       [await isAdmin(home), await isAdmin(server), passwordOf(server)],
