@@ -418,10 +418,16 @@ export class Mesh {
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
-  /** Returns true if some peer is reachable only over a direct link. */
-  hasPeerWithoutGossip(): boolean {
-    const linked = this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [];
-    return [...linked].some((peer) => !this.canGossipWith(peer));
+  /**
+   * Returns true if some peer is reachable only over a direct link.
+   * @param countsSilent Whether to count a silent link too, which may carry frames at any moment.
+   */
+  hasPeerWithoutGossip(countsSilent = false): boolean {
+    const { holePuncher } = this.#relayedPeers;
+    return (holePuncher?.status() ?? []).some(
+      ({ peer, isOpen }) =>
+        (countsSilent ? holePuncher?.isEstablished(peer) : isOpen) && !this.canGossipWith(peer),
+    );
   }
 
   /**

@@ -207,7 +207,7 @@ export class AllowRuleEnforcer {
       this.#network && getHostIdentity(this.#network),
       this.fault?.text,
       this.#network?.lans.plan.routedNetworks,
-      this.#network?.mesh.hasPeerWithoutGossip(),
+      this.#network?.mesh.hasPeerWithoutGossip(true),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -295,7 +295,7 @@ export class AllowRuleEnforcer {
       for (const address of evaluator.trustedAddresses(name))
         this.#seenSources.set(`${name} ${address}`, { name, address });
     }
-    if (!this.#network?.mesh.hasPeerWithoutGossip()) return [];
+    if (!this.#network?.mesh.hasPeerWithoutGossip(true)) return [];
     return [...this.#seenSources.values()]
       .filter(({ name, address }) => !evaluator.has(name, address))
       .map(({ address }) => address);

@@ -63,6 +63,11 @@ type Operation = (model: Model) => Step[];
 
 const WORKLOAD_IDS = ['w1', 'w2', 'w3', 'w4', 'w5'];
 const WORKLOAD_NAMES = ['web', 'db', 'api'];
+/** Any worker may run any of the workloads. An admin needs no grants. */
+const withGrants = (tokenOptions: string): string =>
+  tokenOptions.includes('--admin')
+    ? tokenOptions
+    : tokenOptions + WORKLOAD_NAMES.map((name) => ` --grant ${name}`).join('');
 const VM_IDS = ['vm1', 'vm2'];
 
 const on = ({ id }: Host, command: string): string => `on ${id} "${command}"`;
@@ -115,7 +120,7 @@ function peerOf({ environment }: Model, host: Host, admin: Host): string {
 }
 
 function joinCommand(model: Model, host: Host, admin: Host, tokenOptions: string, options = '') {
-  const token = `$(on ${admin.id} weave join-token${tokenOptions} 2>&1 | grep -o 'weave-[^ ]*')`;
+  const token = `$(on ${admin.id} weave join-token${withGrants(tokenOptions)} 2>&1 | grep -o 'weave-[^ ]*')`;
   return on(host, `echo ${token} | weave join ${peerOf(model, host, admin)}${options}`);
 }
 
@@ -395,7 +400,7 @@ function joinWithToken(model: Model, host: Host, token: Token, waits = false): S
     `echo $(token_of ${token.id}) | weave join ${peerOf(model, host, admin)} ${options}`,
   );
   const tokenOptions = `--ttl 1d --uses 100${tokenOptionsOf(model, token)}`;
-  const issue = `issue_token ${admin.id} ${token.id} ${tokenOptions}`;
+  const issue = `issue_token ${admin.id} ${token.id} ${withGrants(tokenOptions)}`;
   const bootAdminLater = `${command} & sleep 4; ${on(admin, 'weave launch')}; wait $!`;
   return {
     title: `${host.id} with ${isNew ? `a new ${token.kind} token of ${admin.id}` : token.id}`,

@@ -86,7 +86,9 @@ export class Testbed {
     await host1.host.ok('weave launch');
     await finishAll(
       [host2, host3].map(async ({ host }) => {
-        const [command = ''] = (await host1.host.ok('weave join-token')).split('\n');
+        const [command = ''] = (await host1.host.ok("weave join-token --grant 'network:*'")).split(
+          '\n',
+        );
         await host.ok(command);
       }),
     );
