@@ -10,6 +10,7 @@ import {
   formatGrantCommand,
   networkSubject,
 } from '../../lib/core/grant.js';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
 import {
   type Cidr,
   cidrContains,
@@ -48,7 +49,8 @@ interface GuardedGroup {
   readonly isLocal?: boolean;
 }
 
-export class GrantService {
+export class GrantService implements Committable {
+  readonly medium = 'firewall';
   readonly #context: GrantsContext;
   readonly #authority: PolicyAuthority;
   readonly #names: GuardedNames | null;
@@ -105,6 +107,12 @@ export class GrantService {
     if (isDeepStrictEqual(table, this.#table)) return;
     this.#table = table;
     sleeve.setAddressGuard(table);
+  }
+
+  /** Makes the table current before the request that changed it is answered. */
+  async commit(): Promise<void> {
+    this.update();
+    await this.check();
   }
 
   /** Frees addresses that have lost their names, and follows this host's. Call this periodically. */
@@ -192,6 +200,7 @@ export class GrantService {
 
   #scheduleUpdate(): void {
     if (this.#context.scope.isStopping) return;
+    if (this.#table !== null) for (const each of [this, this.#context.store]) noteChange(each);
     this.#pendingUpdate ??= setImmediate(() => {
       this.#pendingUpdate = null;
       this.update();

@@ -565,6 +565,7 @@ e2e('a worker cannot put escape sequences or advice in the output of an admin', 
     const record = { origin: self.name, recordType, number: 0, version: Date.now(), content };
     return { ...record, signature: signRecord(self.hostKey, record) };
   });
+  await h1.weaveOk('grant', stolen.name, 'web');
   for (const payload of encodeSignedRecords(records)) session.gossip('records', payload);
   // The valid parts of the messages must take effect.
   await waitForOutput(h1, 'report', /"ContainerID": ?"owner/);
