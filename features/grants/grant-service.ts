@@ -264,8 +264,10 @@ export class GrantService implements Committable {
   /** A worker reports its own missing grants. Other hosts report it only if it sends regardless. */
   #listProblems(): Problem[] {
     const { localPeer } = this.#context;
-    const { admins } = this.#authority.members.grants;
-    const isNeeded = !this.#authority.members.isAdmin || this.#refusals.size > 0;
+    const { admins, byWorker } = this.#authority.members.grants;
+    // A removed host has no grants, and a problem of its own.
+    if (!admins.has(localPeer) && !byWorker.has(localPeer)) return [];
+    const isNeeded = byWorker.has(localPeer) || this.#refusals.size > 0;
     const ungranted = isNeeded ? this.#listUngranted() : [];
     const subjects = [
       ...new Set(ungranted.flatMap(({ host, subject }) => (host === localPeer ? subject : []))),

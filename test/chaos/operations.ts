@@ -63,11 +63,11 @@ type Operation = (model: Model) => Step[];
 
 const WORKLOAD_IDS = ['w1', 'w2', 'w3', 'w4', 'w5'];
 const WORKLOAD_NAMES = ['web', 'db', 'api'];
-/** Any worker may run any of the workloads. An admin needs no grants. */
+/** Any worker may run any of the workloads and VMs. An admin needs no grants. */
 const withGrants = (tokenOptions: string): string =>
   tokenOptions.includes('--admin')
     ? tokenOptions
-    : tokenOptions + WORKLOAD_NAMES.map((name) => ` --grant ${name}`).join('');
+    : tokenOptions + [...WORKLOAD_NAMES, 'app1', 'app2'].map((name) => ` --grant ${name}`).join('');
 const VM_IDS = ['vm1', 'vm2'];
 
 const on = ({ id }: Host, command: string): string => `on ${id} "${command}"`;

@@ -86,9 +86,12 @@ export class Testbed {
     await host1.host.ok('weave launch');
     await finishAll(
       [host2, host3].map(async ({ host }) => {
-        const [command = ''] = (await host1.host.ok("weave join-token --grant 'network:*'")).split(
-          '\n',
+        // Any container may get any of these aliases. The admin's addresses stay guarded.
+        const grants = 'network: web app db cache api store queue node box'.replace(
+          /\S+/g,
+          "--grant '$&*'",
         );
+        const [command = ''] = (await host1.host.ok(`weave join-token ${grants}`)).split('\n');
         await host.ok(command);
       }),
     );
