@@ -39,19 +39,28 @@ export function checkAddresses(site: Site, kept: ReadonlyMap<string, string>): V
   });
 }
 
+/** Matches a true warning: in `listIntrusions`, each host forges the addresses of the others. */
+const FORGERY = /keeps sending from \S+ without a grant.* belongs to this host or an admin/;
+
 export const checkStatus = (testbed: Testbed, host: HostName): Check =>
   orViolation('router-silent', host, async () => {
     const [summary = ''] = (await testbed.askRouter(host, '/status')).trim().split('\n\n');
-    return unless(summary.startsWith('OK:'), 'status-false-alarm', host, summary);
+    const [heading = '', ...details] = summary.split('\n');
+    const isExplained =
+      /^WARNING: All \d+ hosts are connected; there are problems with grants$/.test(heading) &&
+      details.every((line) => FORGERY.test(line));
+    return isExplained
+      ? []
+      : unless(summary.startsWith('OK:'), 'status-false-alarm', host, summary);
   });
 
 export const checkDoctor = (testbed: Testbed, host: HostName): Check =>
   orViolation('doctor-failed', host, async () => {
     const output = await testbed.hosts[host].host.ok('weave doctor --output=json || true');
     const { problems } = parseJsonOutput(output) as { problems: Problem[] };
-    return problems.map(({ code, message }) =>
-      violation('doctor-false-alarm', host, `${code}: ${message}`),
-    );
+    return problems
+      .filter(({ message }) => !FORGERY.test(message))
+      .map(({ code, message }) => violation('doctor-false-alarm', host, `${code}: ${message}`));
   });
 
 /**
