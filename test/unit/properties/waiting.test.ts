@@ -475,6 +475,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it waits once for each table and store, whose waits are tested above': [
     'lib/core/io/commit-barrier.ts commitChanges',
+    'features/grants/grant-service.ts commit',
     'features/rules/rule-commands.ts #commit',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
