@@ -24,18 +24,6 @@ export interface LinkDetails extends LinkSummary {
   readonly isOverTcp?: boolean;
 }
 
-/**
- * The link details to show for a direct path that was set up by NAT traversal. Such a path is
- * always encrypted. The status report has no MTU, RTT or loss values for it.
- */
-const THROUGH_NAT: LinkDetails = {
-  overlay: 'sleeve',
-  encrypted: true,
-  mtu: null,
-  roundTripMs: null,
-  lossPercent: null,
-};
-
 /** Returns the peer names along the path, including both ends, or null if there is no route. */
 export function findMeshRoute(
   from: string,
@@ -106,9 +94,7 @@ export function getLinkDetails(neighbour: string, report: RouterStatusReport): L
   const connection = report.connections.find(
     ({ peer, state }) => peer === neighbour && state === 'established',
   );
-  const route = report.unicastRoutes.find(({ dest }) => dest === neighbour);
-  if (connection === undefined) return route?.via === neighbour ? THROUGH_NAT : null;
-  if (connection.attributes === null) return null;
+  if (connection?.attributes == null) return null;
   return {
     ...summarizeLink(connection, report.encryption),
     ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),

@@ -70,6 +70,7 @@ import { buildMembershipQuery } from './packet/igmp-mld.js';
 import { isRunOfPieces } from './packet/pieces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
+import { StreamDatagrams } from './stream-datagrams.js';
 
 export interface DataPlaneOptions extends MacTableOptions {
   /**
@@ -135,6 +136,7 @@ const TOO_BIG_REPORTS = { capacity: 16, refillMs: 100 };
 const MIN_BATCH_DATAGRAM_BYTES = 64;
 
 export class DataPlane {
+  readonly streams: StreamDatagrams;
   readonly #localPeer: PeerName;
   readonly #lane: number;
   readonly #datagramPort: DatagramPort;
@@ -258,7 +260,9 @@ export class DataPlane {
     };
     this.#outbound = new OutboundPipeline(options, { macs, forwarder, counters, loopDetector });
     this.#reassembler = new PieceReassembler(counters, datagramPort.reassemblyBuffer);
+    this.streams = new StreamDatagrams(datagramPort, (event) => this.#events.push(event));
     this.#inbound = new InboundPipeline({
+      streams: this.streams,
       routes,
       dispatcher,
       secretbox,

@@ -113,6 +113,11 @@ export class ForwardingTable {
     return isUncertified && this.#links.get(peer)?.allowsPartialChecksums === false;
   }
 
+  /** Returns whether a link carries frames although the topology's routes do not use it. */
+  isShortcut({ remotePeer }: Link): boolean {
+    return this.#tables.direct?.has(remotePeer) === true;
+  }
+
   hasRoute(destination: PeerName): boolean {
     return this.#hopTo(destination) !== undefined;
   }

@@ -118,8 +118,6 @@ export interface IpamMeshView {
    * returns true for the local peer.
    */
   isReachable(peer: PeerName): boolean;
-  /** Returns whether only a direct link, which carries no gossip, leads to the peer. */
-  hasOnlyDirectLink?(peer: PeerName): boolean;
   /**
    * Returns the number of peers that this router is configured to connect to, excluding itself. The
    * Paxos quorum is estimated from this number.

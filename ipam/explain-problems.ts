@@ -69,13 +69,6 @@ function listPeers(inputs: IpamStatusInputs, peers: Iterable<PeerName>): string 
   return joinLabels(names, MAX_NAMES);
 }
 
-/** Returns the advice for owners to which only a direct link leads, if there are any. */
-function adviseOnRelay(inputs: IpamStatusInputs, owners: readonly PeerName[]): string | undefined {
-  const linked = owners.filter((peer) => inputs.peers.hasOnlyDirectLink(peer));
-  if (linked.length === 0) return undefined;
-  return `the direct link to ${listPeers(inputs, linked)} carries traffic but cannot transfer addresses, so bring back a public host that both ends can connect to`;
-}
-
 function explainVote({ vote }: IpamStatus): Problem | null {
   if (vote === null) return null;
   if (!vote.elector) {
@@ -121,7 +114,6 @@ function explainPause(inputs: IpamStatusInputs, { pauseReason }: IpamStatus): Pr
       return CUT_OFF.create(
         'addresses',
         `allocation is paused because most range owners are unreachable (${listPeers(inputs, missing)}) and may take over the IP ranges of this host`,
-        adviseOnRelay(inputs, missing),
       );
     }
   }
@@ -142,17 +134,10 @@ function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: numb
     // `explainPause` already reports this.
     if (status.pauseReason === 'isolated') return [];
     const names = absent.map(({ peer }) => peer);
-    // These peers are running. The mesh reports the missing relay, and `explainSubnets` reports
-    // any shortage of addresses that follows.
-    if (names.every((peer) => peers.hasOnlyDirectLink(peer))) return [];
-    const advice = adviseOnRelay(inputs, names);
-    const verb = advice === undefined ? 'reach' : 'get addresses from';
-    const text = `this host cannot ${verb} any other range owner (${listPeers(inputs, names)}). Addresses already in use are not affected`;
-    return [CUT_OFF.create('addresses', text, advice)];
+    const text = `this host cannot reach any other range owner (${listPeers(inputs, names)}). Addresses already in use are not affected`;
+    return [CUT_OFF.create('addresses', text)];
   }
   return absent.flatMap(({ peer, addresses, free, unreachableMs }) => {
-    // The peer is running, so it must not be removed. The mesh reports the missing relay.
-    if (peers.hasOnlyDirectLink(peer)) return [];
     const doubt = findReasonNotToSuggestRemoval(peer, view, nowMs);
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
@@ -258,8 +243,6 @@ function adviseOnAbsentOwner(inputs: IpamStatusInputs, peer: PeerName, nowMs: nu
   const { peers, allocationState } = inputs;
   if (peers.isRevoked(peer))
     return 'start or reconnect the admins, which release the addresses of removed hosts';
-  const relayAdvice = adviseOnRelay(inputs, [peer]);
-  if (relayAdvice !== undefined) return relayAdvice;
   const reconnect = `start or reconnect ${nameOf(inputs, peer)}`;
   const view = { peers, rangeOwners: allocationState.ring.owners() };
   // The command would be refused until the peer has been absent for long enough.

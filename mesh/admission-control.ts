@@ -508,7 +508,7 @@ export class AdmissionControl {
 }
 
 function describeExisting(
-  { connId, introduction, establishedAtMs, socketError }: AdmittedSession,
+  { connId, introduction, establishedAtMs, socketError, isPunched = false }: AdmittedSession,
   { uid, openConnectionIds }: PeerHandshakeInfo,
   { outbound, openedAtMs }: Session,
   hasAsked: boolean,
@@ -519,7 +519,7 @@ function describeExisting(
     socketError !== undefined ||
     (hasAsked && uid !== introduction.uid) ||
     (!outbound && hasInitiatorLostConnection(old, openConnectionIds, openedAtMs));
-  return { connId, connectionUid, isLost };
+  return { connId, connectionUid, isLost, isPunched };
 }
 
 const impostorReason = ({ name, nickname }: PeerHandshakeInfo): CloseReason =>

@@ -13,14 +13,13 @@ import type {
   RouteStatus,
 } from './mesh-status-types.js';
 import type { MeshOptions } from './mesh-types.js';
-import type { DirectLinkStatus } from './pair/hole-punch-manager.js';
 import type { Dialer, DialTargetStatus } from './peer/dialer.js';
 import { selectProtocolVersionRange } from './peer/handshake.js';
 import type { RefusedConnection } from './peer/refused-connection-log.js';
 import type { AdmittedSession } from './peer/session-table.js';
 import type { PeerPresenceTracker } from './records/peer-presence-tracker.js';
 import type { SessionManager } from './session-manager.js';
-import { formatLinkAddress } from './topology/link-address.js';
+import { formatLinkAddress, isPunchedLink } from './topology/link-address.js';
 import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Topology } from './topology/topology.js';
 import type { TransportSelector } from './transport-selector.js';
@@ -38,7 +37,9 @@ export interface MeshStatusSources {
   readonly gossip: Gossip;
   readonly transports: TransportSelector;
   readonly forcedTcp: ForcedTcpList;
-  readonly directLinks: readonly DirectLinkStatus[];
+  /** The peers that get this host's frames over a hole-punched link, instead of their route. */
+  readonly shortcuts: ReadonlySet<PeerName>;
+  readonly holePunchFailures: MeshStatus['holePunchFailures'];
   /** The reason for each avoided link, by peer. */
   readonly avoidedLinks: ReadonlyMap<PeerName, string>;
   /**
@@ -86,9 +87,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     connections: connectionStatuses(source).map((status) => withCertifiedName(status, options)),
     routes: routeStatus(options, source),
     avoidedLinks: [...source.avoidedLinks].map(([peer, reason]) => ({ peer, reason })),
-    holePunchFailures: source.directLinks.flatMap(({ peer, fault }) =>
-      fault === null ? [] : [{ peer, fault }],
-    ),
+    holePunchFailures: source.holePunchFailures,
     terminationCount: sessions.terminationCount,
     targets: dialer.configuredTargets(),
     trustedSubnets: options.trustedSubnets.map(formatCidr),
@@ -129,7 +128,9 @@ class LazyPeerStatus implements PeerStatus {
   }
 
   get connections(): readonly PeerConnectionStatus[] {
-    return [...this.#links.values()].map((link) => {
+    // A hole-punched link that is in reserve would look like a fault.
+    const links = [...this.#links.values()].filter((l) => l.established || !isPunchedLink(l));
+    return links.map((link) => {
       const { address, outbound } = formatLinkAddress(link);
       const nickname = this.#table.peers.get(link.remotePeer)?.nickname ?? '';
       return { peer: link.remotePeer, nickname, address, outbound, established: link.established };
@@ -159,7 +160,9 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
   return {
     state: session.established ? 'established' : 'pending',
     address: session.remoteAddr,
-    outbound: session.outbound,
+    // Callers take the address of an outbound connection for one that can be dialled.
+    outbound: session.outbound && !session.isPunched,
+    ...(session.isPunched && { isPunched: true }),
     // Prefer the nickname from the topology, because the peer may have been renamed since the
     // handshake.
     peer: { name, nickname: peers.get(name)?.nickname ?? nickname },
@@ -256,15 +259,14 @@ function refusalStatus({ address, code, text }: RefusedConnection): ConnectionSt
 
 function routeStatus(
   options: MeshOptions,
-  { topology: { routes }, directLinks, avoidedLinks }: MeshStatusSources,
+  { topology: { routes }, shortcuts }: MeshStatusSources,
 ): RouteStatus {
   const { broadcast } = routes.routes;
   // The tables grow with the network and few callers need them, so they are listed only on access.
   return {
     get unicast() {
       const hops = new Map(routes.nextHops);
-      for (const { peer, isOpen } of directLinks)
-        if (isOpen && !avoidedLinks.has(peer)) hops.set(peer, peer);
+      for (const peer of shortcuts) hops.set(peer, peer);
       return [
         { dest: options.name, via: UNKNOWN_PEER },
         ...[...hops].map(([dest, via]) => ({ dest, via })),

@@ -21,8 +21,9 @@ type ForcedTcpOptions = Pick<MeshOptions, 'forceTcp' | 'members' | 'ciphers' | '
 /** Returns whether both ends of a session can carry datagrams over it. */
 export const canCarryDatagrams = (
   { extraFeatures, ciphers }: Pick<MeshOptions, 'ciphers' | 'extraFeatures'>,
-  { introduction }: AdmittedSession,
+  { introduction, isPunched }: AdmittedSession,
 ): boolean =>
+  !isPunched &&
   extraFeatures[TCP_FALLBACK_FEATURE_KEY] === '1' &&
   introduction.features.get(TCP_FALLBACK_FEATURE_KEY) === '1' &&
   formatCiphersHandshakeField(ciphers) !== null &&
@@ -45,7 +46,8 @@ export class ForcedTcpList {
 
   /** Returns a warning for each listed host whose traffic may still use UDP. */
   warnings(sessions: SessionTable, nextHops: ReadonlyMap<PeerName, PeerName>): Problem[] {
-    const unsupported = [...sessions.admitted()]
+    const unsupported = sessions
+      .overTcp()
       .filter((session) => !canCarryDatagrams(this.#options, session))
       .map(({ introduction }) => introduction.name)
       .filter((peer) => this.includes(peer))

@@ -41,6 +41,8 @@ export interface ConnectionStatus {
   readonly state: ReportedConnectionState;
   readonly address: string;
   readonly outbound: boolean;
+  /** Present if the session runs on a hole-punched UDP path. */
+  readonly isPunched?: true;
   /**
    * The remote peer, or null if unknown. For a failed connection, this is the peer last seen or
    * advertised at the address.

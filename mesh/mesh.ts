@@ -16,7 +16,7 @@
 
 import { strict as assert } from 'node:assert';
 import { fromHex, toHex } from '../lib/core/bytes.js';
-import { errorCode } from '../lib/core/errors.js';
+import { errorCode, errorText } from '../lib/core/errors.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.js';
 import { RateLimitedLog } from '../lib/core/log.js';
 import type { PeerName } from '../lib/core/peer-name.js';
@@ -68,7 +68,7 @@ import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionManager } from './sessi
 import { SessionTransportManager } from './session-transport-manager.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
 import { TopologyVersionLimits } from './topology/entry-version-limits.js';
-import { findPeerAddress } from './topology/link-address.js';
+import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.js';
 import { LinkAvoidance } from './topology/link-avoidance.js';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
@@ -103,10 +103,9 @@ type MeshEvent =
   | { readonly type: 'version-limit-raised' }
   /** The owner of a peer name has answered a query about a connecting host with the same name. */
   | { readonly type: 'name-checked'; readonly uid: bigint; readonly kept: Uint8Array | null }
-  | { readonly type: 'avoided-links-changed' }
+  | { readonly type: 'links-changed' }
   /** A neighbour has reported the source address of this host's datagrams. */
   | { readonly type: 'address-observed' }
-  | { readonly type: 'direct-link-changed'; readonly peer: PeerName }
   | { readonly type: 'endpoints-changed'; readonly peer: PeerName }
   | { readonly type: 'peer-states-changed' };
 
@@ -221,9 +220,6 @@ export class Mesh {
       verifySignature: deps.verifySignature,
       roles: members,
       isPresent: (peer) => this.findPeer(peer) !== undefined,
-      isOnlyLinked: (peer) =>
-        !this.topology.peers.has(peer) &&
-        this.#relayedPeers.holePuncher?.isEstablished(peer) === true,
       nowMs: () => clock?.nowMs() ?? this.#nowMs,
       wallMs: () => clock?.wallMs() ?? 0,
     });
@@ -290,8 +286,7 @@ export class Mesh {
       records,
       log,
       nowMs,
-      holePunchedPeers: () => this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [],
-      onChange: () => onEvent({ type: 'avoided-links-changed' }),
+      onChange: () => onEvent({ type: 'links-changed' }),
     });
     this.#linkAvoidance = linkAvoidance;
     const forcedTcp = new ForcedTcpList(this.#options, peerTable);
@@ -305,6 +300,7 @@ export class Mesh {
       countEvent,
       dataHoldReason: () => this.dataHoldReason(),
       onAddressObserved: () => onEvent({ type: 'address-observed' }),
+      moveStream: (connId, remote) => this.#relayedPeers.streams?.setRemote(connId, remote),
     });
 
     // Peers that have no session: relaying to them, and dialling them.
@@ -313,14 +309,22 @@ export class Mesh {
       refreshNatMapping: () => this.#sessionTransports.refreshNatMapping(),
       random,
       transports: overlays,
-      sessions: sessionTable,
+      sessions,
       linkAvoidance,
       forcedTcp,
       nowMs,
       countEvent,
-      topologyPeers: peerTable.peers,
-      canGossipWith: (peer) => this.canGossipWith(peer),
-      onDirectLinkChanged: (peer) => onEvent({ type: 'direct-link-changed', peer }),
+      canReach: (peer) => this.canReach(peer),
+      formerEndpoints: () => this.#neighbours.dialer.punchedEndpoints(),
+      onBytes: (connId, bytes, nowMs) => {
+        try {
+          sessions.handleBytes(connId, bytes, nowMs);
+        } catch (error) {
+          const text = 'internal error while handling a message; closing the connection';
+          log.warn(text, text, { connId, error: errorText(error) }, nowMs);
+          this.handleInternalError(connId, nowMs);
+        }
+      },
     });
     this.#peerStates = new PeerPresenceTracker({
       localPeer: name,
@@ -339,7 +343,7 @@ export class Mesh {
       peerStates: this.#peerStates,
       nowMs,
       countEvent,
-      canGossipWith: (peer) => this.canGossipWith(peer),
+      canReach: (peer) => this.canReach(peer),
       onTargetsChanged: onAction,
     });
 
@@ -388,10 +392,7 @@ export class Mesh {
     });
   }
 
-  /**
-   * The names, nicknames and links of the peers that gossip reaches. Callers must not modify the
-   * table, and should use `canReach` or `findPeer` to ask whether a peer is present.
-   */
+  /** The peers' names, nicknames and links. Callers must not modify the table. */
   get topology(): PeerTable {
     return this.#topology.table;
   }
@@ -401,66 +402,30 @@ export class Mesh {
     return this.#options.members?.hostNames.displayName(peer, nickname) ?? nickname;
   }
 
-  /**
-   * Returns true if the topology or an open direct link leads to the peer. This is the definition
-   * of reachable (README.md, "Reachable peers").
-   */
+  /** Returns true if messages have a route to the peer. */
   canReach(peer: PeerName): boolean {
-    return this.canGossipWith(peer) || this.#relayedPeers.findLinkedPeer(peer) !== undefined;
-  }
-
-  /**
-   * Returns true if unicast gossip has a route to the peer. Direct links carry no gossip, so use
-   * this instead of `canReach` where the peer has to receive or answer a message.
-   */
-  canGossipWith(peer: PeerName): boolean {
     const routes = this.#topology.routes.routesForGossip(this.#nowMs);
     return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
   }
 
-  /**
-   * Returns true if some peer is reachable only over a direct link.
-   * @param countsSilent Whether to count a silent link too, which may carry frames at any moment.
-   */
-  hasPeerWithoutGossip(countsSilent = false): boolean {
-    const { holePuncher } = this.#relayedPeers;
-    return (holePuncher?.status() ?? []).some(
-      ({ peer, isOpen }) =>
-        (countsSilent ? holePuncher?.isEstablished(peer) : isOpen) && !this.canGossipWith(peer),
-    );
-  }
-
-  /**
-   * Returns the entry of a reachable peer, without waiting for the next route calculation. A peer
-   * that only a direct link reaches has its last entry, without connections.
-   */
+  /** Returns a peer's entry in the topology, without waiting for the next route calculation. */
   findPeer(peer: PeerName): PeerEntry | undefined {
-    const entry = this.topology.peers.get(peer);
-    // A returning peer is a placeholder without a UID until its own entry arrives.
-    const last = entry?.uid ? undefined : this.#relayedPeers.findLinkedPeer(peer);
-    if (last === undefined) return entry;
-    return { ...last, nickname: this.displayName(peer, last.nickname), connections: new Map() };
+    return this.topology.peers.get(peer);
   }
 
-  /** Returns the entries of all reachable peers, including this one. */
+  /** Returns the entries of all peers in the topology, including this one. */
   listPeers(): PeerEntry[] {
-    const linked = this.#relayedPeers.holePuncher?.peersWithOpenLink ?? [];
-    const names = new Set([...this.topology.peers.keys(), ...linked]);
-    return [...names].flatMap((name) => this.findPeer(name) ?? []);
+    return [...this.topology.peers.values()];
   }
 
-  /** The next hop for frames to each reachable peer whose links currently carry them. */
+  /** The topology's next hop for frames to each peer whose links currently carry them. */
   get nextHops(): ReadonlyMap<PeerName, PeerName> {
-    return this.#relayedPeers.nextHops;
+    return this.#topology.routes.nextHops;
   }
 
   /** Returns true if frames for the peer take a link of their own, rather than a relay. */
   sendsDirectlyTo(peer: PeerName): boolean {
-    return (
-      this.nextHops.get(peer) === peer ||
-      (this.#relayedPeers.findLinkedPeer(peer) !== undefined &&
-        !this.#linkAvoidance.avoidedLinks.has(peer))
-    );
+    return this.nextHops.get(peer) === peer || this.#relayedPeers.shortcuts.has(peer);
   }
 
   /**
@@ -578,6 +543,7 @@ export class Mesh {
     this.#neighbours.dialer.start(nowMs);
     this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
     this.#neighbours.start(nowMs);
+    this.#relayedPeers.holePuncher?.start(nowMs);
     this.#nameConflicts.start(nowMs);
     this.#topology.start(this.#topologySender, nowMs);
     this.#peerStates.publishState('here');
@@ -596,7 +562,7 @@ export class Mesh {
     this.#peersChangedListeners.push(listener);
   }
 
-  /** Registers a listener that is called when a peer has neither a route nor a direct link. */
+  /** Registers a listener that is called when a peer has left the topology. */
   onPeerGone(listener: (name: PeerName) => void): void {
     this.#peerGoneListeners.push(listener);
   }
@@ -659,14 +625,12 @@ export class Mesh {
    * until `handleWritable` is called.
    */
   handleBlocked(connId: number): void {
-    const session = this.#sessionTable.get(connId);
-    if (session !== undefined) session.isWriteBlocked = true;
+    this.#sessions.setWriteBlocked(connId, true);
   }
 
   handleWritable(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
-    const session = this.#sessionTable.get(connId);
-    if (session !== undefined) session.isWriteBlocked = false;
+    this.#sessions.setWriteBlocked(connId, false);
   }
 
   /**
@@ -721,6 +685,7 @@ export class Mesh {
       const action = this.#actions[this.#nextAction];
       if (action !== undefined) {
         this.#nextAction++;
+        if (this.#relayedPeers.performOnStream(action, this.#nowMs)) continue;
         return action;
       }
       this.#actions = [];
@@ -810,6 +775,7 @@ export class Mesh {
     this.#sessions.closeOnLostAddresses(lost, nowMs);
     this.endpoints.refresh();
     for (const connId of rerouted) this.#sessions.probe(connId, nowMs);
+    this.#relayedPeers.handleNetworkChange(nowMs);
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
@@ -819,7 +785,6 @@ export class Mesh {
    */
   probeLink(peer: PeerName, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#relayedPeers.holePuncher?.probe(peer);
     const connId = this.#sessionTable.byPeer(peer)?.connId;
     if (connId === undefined) return;
     this.#transports.testPath(connId);
@@ -833,10 +798,10 @@ export class Mesh {
    */
   suspendPath(peer: PeerName, durationMs: number, nowMs: number): void {
     this.#nowMs = nowMs;
-    const connId = this.#sessionTable.byPeer(peer)?.connId;
-    if (connId === undefined || this.nextHops.get(peer) !== peer)
+    const session = this.#sessionTable.byPeer(peer);
+    if (session === undefined || session.isPunched || this.nextHops.get(peer) !== peer)
       this.#relayedPeers.suspendPath(peer, durationMs, nowMs);
-    else this.#transports.suspend(connId, durationMs);
+    else this.#transports.suspend(session.connId, durationMs);
     this.onPending();
   }
 
@@ -884,7 +849,8 @@ export class Mesh {
       gossip: this.#gossip,
       transports: this.#transports,
       forcedTcp: this.#forcedTcp,
-      directLinks: this.#relayedPeers.holePuncher?.status() ?? [],
+      shortcuts: this.#relayedPeers.shortcuts,
+      holePunchFailures: this.#relayedPeers.holePuncher?.listFailures() ?? [],
       avoidedLinks: this.#linkAvoidance.avoidedLinks,
       dataHoldReason: this.#sessionTransports.dataHoldReason,
       counters: this.#counters,
@@ -958,15 +924,14 @@ export class Mesh {
         this.#topology.scheduleDigestSync(nowMs);
         break;
       case 'peer-removed':
-      case 'direct-link-changed':
         this.records.scheduleRecheck();
         this.#forgetPeerIfGone(event.peer);
         break;
       case 'peer-states-changed':
         this.#handlePeerStatesChanged();
         break;
-      case 'avoided-links-changed':
-        this.#relayedPeers.handleAvoidedChanged();
+      case 'links-changed':
+        this.#relayedPeers.handleLinksChanged();
         break;
       case 'address-observed':
         this.#relayedPeers.handleAddressObserved(nowMs);
@@ -979,6 +944,9 @@ export class Mesh {
         break;
       case 'branches-wanted':
         this.#transports.setBranches(event.source, this.routes.broadcastBranches(event.source));
+        break;
+      case 'stream-datagram':
+        this.#relayedPeers.streams?.handleDatagram(event.datagram, event.from, nowMs);
         break;
       case 'active':
         this.#relayedPeers.holePuncher?.noteTraffic(event.peer, nowMs);
@@ -1007,11 +975,11 @@ export class Mesh {
   }
 
   #forgetPeerIfGone(peer: PeerName): void {
-    if (this.topology.peers.has(peer) || this.#relayedPeers.holePuncher?.isEstablished(peer))
-      return;
+    if (this.topology.peers.has(peer)) return;
     this.#transports.forgetPeer(peer);
     this.#neighbours.handlePeerGone(peer, this.#nowMs);
     this.#relayedPeers.keyExchange?.forget(peer);
+    this.#relayedPeers.holePuncher?.handlePeerGone(peer, this.#nowMs);
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
@@ -1031,9 +999,6 @@ export class Mesh {
 
   /** Stops dialling the hosts that have left or were removed. */
   #handlePeerStatesChanged(): void {
-    this.#relayedPeers.holePuncher?.retainPeers((peer) =>
-      ['here', 'missing'].includes(this.peerState(peer)),
-    );
     this.#neighbours.dialer.scheduleTargetRefresh(this.#nowMs);
   }
 
@@ -1041,7 +1006,7 @@ export class Mesh {
     this.#actions.push({ type: 'members-changed' });
     this.topology.refreshNicknames();
     this.rename(this.topology.self.nickname, this.#nowMs);
-    this.#relayedPeers.handleMembersChanged();
+    this.#relayedPeers.handleMembersChanged(this.#nowMs);
     this.#sessionTransports.reviewForcedTcp(this.#nowMs);
     this.records.scheduleRecheck();
     this.#compareAfterRelease();
@@ -1087,15 +1052,16 @@ export class Mesh {
 
   /** Adds an admitted peer to the topology, the gossip layer and the overlay transports. */
   #handleAdmitted(session: AdmittedSession, cipher: DataCipher, nowMs: number): void {
-    const { connId, remoteAddr, outbound, introduction } = session;
+    const { connId, remoteAddr, outbound, introduction, isPunched } = session;
     const { name, nickname, uid, shortId } = introduction;
     const digests = introduction.supportsDigestSync && this.#options.maxVersion >= 3;
-    const link = { name, nickname, uid, shortId, remoteTcpAddr: remoteAddr, outbound };
+    const address = isPunched ? PUNCHED_LINK_ADDRESS : { remoteTcpAddr: remoteAddr, outbound };
+    const link = { name, nickname, uid, shortId, ...address };
     const needsFullState = this.#topology.addLink({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
     this.#gossip.syncNewConnection(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
-    this.#relayedPeers.holePuncher?.forget(name);
+    this.#relayedPeers.holePuncher?.handleConnected(name);
     this.#sessionTransports.open(session, cipher, nowMs);
   }
 
@@ -1119,15 +1085,14 @@ export class Mesh {
       if (!superseded) this.#topology.removeLink(session.introduction.name, nowMs);
       this.#linkAvoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
+      if (session.isPunched) this.#relayedPeers.handleLinksChanged();
     }
     this.#neighbours.handleEnded(session, reason, nowMs);
   }
 
   #handleTransportAction(action: TransportSelectorAction, nowMs: number): void {
     if (!('connId' in action)) this.#dispatch(action, nowMs);
-    else if (this.#relayedPeers.holePuncher?.handleTransportAction(action, nowMs) !== true) {
-      this.#sessionTransports.handleTransportAction(action, nowMs);
-    }
+    else this.#sessionTransports.handleTransportAction(action, nowMs);
   }
 
   /**

@@ -7,7 +7,7 @@ import type { Random } from '../lib/core/random.js';
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
 import type { HostEndpoints } from './pair/host-endpoints.js';
-import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
+import { type CloseReason, UNUSED } from './peer/close-reasons.js';
 import type { ResolvedTarget } from './peer/configured-peers.js';
 import { Dialer } from './peer/dialer.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
@@ -15,11 +15,6 @@ import type { PeerDepartureKind, PeerPresenceTracker } from './records/peer-pres
 import type { SessionManager } from './session-manager.js';
 import type { LinkSelector } from './topology/link-selector.js';
 import type { PeerTable } from './topology/peer-table.js';
-
-const UNUSED = createLocalCloseReason(
-  'unused',
-  'the connection was closed because no workload uses it and the peer is reachable through other peers',
-);
 
 /** The values of the first byte of a forget message (docs/protocol.md 4.7). */
 const REMEMBER = 0;
@@ -36,7 +31,7 @@ export interface NeighbourManagerDeps {
   readonly endpoints: HostEndpoints;
   readonly peerStates: PeerPresenceTracker;
   readonly nowMs: () => number;
-  readonly canGossipWith: (peer: PeerName) => boolean;
+  readonly canReach: (peer: PeerName) => boolean;
   /** Increments the counter for an event. */
   readonly countEvent: (event: string) => void;
   readonly onTargetsChanged: (action: Extract<MeshAction, { type: 'targets-changed' }>) => void;
@@ -68,13 +63,16 @@ export class NeighbourManager {
       {
         random,
         meshState: () => ({
-          connections: sessions.table.admitted(),
-          sessions: sessions.table.all(),
+          // A hole-punched session does not stop the dialling, because TCP would replace it.
+          connections: sessions.table.overTcp(),
+          sessions: [...sessions.table.all()].filter(({ isPunched }) => !isPunched),
           endpoints: deps.endpoints,
           isForgotten: (peer) => this.isForgotten(peer),
           peers,
           localPeer,
-          connectedPeers: sessions.table.admittedPeers(),
+          connectedPeers: new Set(
+            sessions.table.overTcp().map(({ introduction }) => introduction.name),
+          ),
           connectionCount: sessions.table.admittedCount,
           linkSelection: linkSelector.selectLinks(peers, nowMs()),
           isMember: (peer) => options.members?.keyOf(peer) != null,
@@ -171,11 +169,11 @@ export class NeighbourManager {
    * it has few links or no route to this router.
    */
   needsLink(name: PeerName, uid: bigint): boolean {
-    const { topology, canGossipWith, linkSelector } = this.#deps;
+    const { topology, canReach, linkSelector } = this.#deps;
     const entry = topology.peers.get(name);
     // Accept a peer that is unknown, unreachable or has restarted. A different UID indicates a
     // restart, which means that the peer's connections in the topology are out of date.
-    if (entry === undefined || entry.uid !== uid || !canGossipWith(name)) return true;
+    if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
     const others = entry.connections.size - (entry.connections.has(this.#localPeer) ? 1 : 0);
     return linkSelector.needsLink(name, others, topology.peers);
   }
@@ -183,7 +181,8 @@ export class NeighbourManager {
   handleAdmitted(session: AdmittedSession, nowMs: number): void {
     const { outbound, remoteAddr, target = remoteAddr, introduction } = session;
     this.#deps.linkSelector.noteLinkAdded(this.#deps.topology.peers, nowMs);
-    if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
+    if (session.isPunched) this.dialer.handlePunched(introduction, remoteAddr);
+    else if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
     else this.dialer.refreshTargets(nowMs);
     // After a crash, only the saved list tells which peer was at which address.
     this.#saveAtMs ??= nowMs + SAVE_DELAY_MS;
@@ -198,7 +197,8 @@ export class NeighbourManager {
     const peer = remoteName === this.#localPeer ? null : remoteName;
     const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
     if (isLast && this.isForgotten(peer)) this.dialer.forgetNeighbour(peer);
-    if (outbound) this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
+    if (outbound && !session.isPunched)
+      this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refreshTargets(nowMs);
     // A later connection makes the two hosts ordinary neighbours again.
     if (isLast) {

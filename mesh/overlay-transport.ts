@@ -4,7 +4,7 @@
  * data path may run on another thread. Methods never throw or block, and results arrive as
  * `TransportEvent`s.
  */
-import type { Endpoint, Ip } from '../lib/core/ip.js';
+import type { Endpoint } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 
 /** The overlay transport to use with a peer whose handshake lists no transports. */
@@ -45,10 +45,6 @@ export interface TransportConnectionParams {
   readonly remotePort: number | null;
   /** The peer's alternative IPv4 and IPv6 endpoints, which are all probed until one responds. */
   readonly alternativeEndpoints?: readonly Endpoint[];
-  /**
-   * Whether this is a UDP-only link that was opened by NAT hole punching and has no TCP connection.
-   */
-  readonly isDirect?: boolean;
   /** Whether both ends can carry datagrams over the TCP connection. Defaults to false. */
   readonly hasTcpFallback?: boolean;
   /** The cipher that both ends agreed on. */
@@ -239,9 +235,11 @@ export type TransportEvent =
   | { readonly type: 'pair-wanted'; readonly peer: PeerName }
   /**
    * Datagrams take a new path, because either end has a new address. The TCP connection may be
-   * stale. `ip` is the neighbour's current address.
+   * stale. `endpoint` is the neighbour's current one.
    */
-  | { readonly type: 'moved'; readonly connId: number; readonly ip: Ip }
+  | { readonly type: 'moved'; readonly connId: number; readonly endpoint: Endpoint }
+  /** A datagram that starts with one of the aliases from `setStreamAliases`. It is untrusted. */
+  | { readonly type: 'stream-datagram'; readonly from: Endpoint; readonly datagram: Uint8Array }
   /** The neighbour has reported the source address that it sees on this host's datagrams. */
   | { readonly type: 'seen'; readonly connId: number; readonly endpoint: Endpoint }
   /**
@@ -347,6 +345,10 @@ export interface OverlayTransport {
    * mapping is valid until the forwarding tables change.
    */
   setBranches?(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void;
+  /** Replaces the six-byte prefixes of the datagrams that belong to hole-punched streams. */
+  setStreamAliases?(aliases: readonly number[]): void;
+  /** Sends a stream's datagram from the data port, without changing it. */
+  sendStreamDatagram?(to: Endpoint, datagram: Uint8Array): void;
   /** Forgets the MAC addresses of a peer that has been removed from the topology. */
   forgetPeer(peer: PeerName): void;
   /**

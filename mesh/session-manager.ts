@@ -32,7 +32,7 @@ import {
 import { CONTROL_TAG } from './control-message.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
-import type { DataCipher } from './overlay-transport.js';
+import { type DataCipher, DEFAULT_TRANSPORT_NAME } from './overlay-transport.js';
 import { AcceptRateLimiter } from './peer/accept-rate-limiter.js';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
 import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from './peer/connection.js';
@@ -204,6 +204,18 @@ export class SessionManager {
   handleDialed(socket: NewTcpConnection, direct: boolean, nowMs: number): void {
     if (this.#isStopping) this.#closeRejectedSocket(socket.connId, 'shutting-down');
     else this.#open(socket, true, direct, nowMs);
+  }
+
+  /** Starts a session on a hole-punched stream, which only a member can open. */
+  handlePunched(connId: number, remoteAddr: string, isInitiator: boolean, nowMs: number): void {
+    const stream = { connId, remoteAddr, localAddr: '', isPunched: true };
+    if (this.#isStopping) this.#closeRejectedSocket(connId, 'shutting-down');
+    else this.#open(stream, isInitiator, true, nowMs);
+  }
+
+  setWriteBlocked(connId: number, isBlocked: boolean): void {
+    const session = this.table.get(connId);
+    if (session !== undefined) session.isWriteBlocked = isBlocked;
   }
 
   /** Handles received bytes. The chunk is copied, and unknown connection IDs are ignored. */
@@ -432,7 +444,7 @@ export class SessionManager {
     const { name, minVersion, maxVersion, members } = this.#options;
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
     const { uid, namePriorityMs } = this.#deps.nameConflicts.ownClaim(nowMs);
-    const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
+    const trustsRemote = !socket.isPunched && isTrustedAddress(trustedSubnets, socket.remoteAddr);
     const connection = new Connection(
       {
         ...socket,
@@ -443,7 +455,8 @@ export class SessionManager {
         minVersion,
         maxVersion,
         trustsRemote,
-        transportNames: meshView.transportNames,
+        // The NATs are open only for the main UDP port.
+        transportNames: socket.isPunched ? [DEFAULT_TRANSPORT_NAME] : meshView.transportNames,
         ciphers,
         extraFeatures: {
           ...extraFeatures,

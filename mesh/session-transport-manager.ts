@@ -12,7 +12,12 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import { CONTROL_TAG } from './control-message.js';
 import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.js';
 import type { MeshOptions } from './mesh-types.js';
-import { type DataCipher, LAST_RESORT_COST_MS, type LinkCost } from './overlay-transport.js';
+import {
+  type DataCipher,
+  DEFAULT_TRANSPORT_NAME,
+  LAST_RESORT_COST_MS,
+  type LinkCost,
+} from './overlay-transport.js';
 import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
 import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
@@ -54,6 +59,7 @@ export interface SessionTransportManagerDeps {
    * datagrams.
    */
   readonly onAddressObserved: () => void;
+  readonly moveStream: (connId: number, remote: Endpoint) => void;
 }
 
 export class SessionTransportManager {
@@ -96,7 +102,7 @@ export class SessionTransportManager {
         outbound,
         localIp: local?.ip ?? '',
         remoteIp: remote?.ip ?? '',
-        remotePort: outbound ? (remote?.port ?? null) : null,
+        remotePort: outbound || session.isPunched ? (remote?.port ?? null) : null,
         cipher,
         partialChecksums:
           introduction.ciphers !== null &&
@@ -106,7 +112,7 @@ export class SessionTransportManager {
         alternativeEndpoints: isPinned ? [] : this.#listOtherEndpoints(session),
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
-      introduction.transportNames,
+      session.isPunched ? [DEFAULT_TRANSPORT_NAME] : introduction.transportNames,
     );
     transports.confirm(connId);
     this.#forceTcpIfListed(session, nowMs);
@@ -121,11 +127,13 @@ export class SessionTransportManager {
 
   /** Renews this host's IPv4 NAT mapping, which links over IPv6 allow to expire. */
   refreshNatMapping(): void {
-    const observers = [...this.#deps.sessions.table.admitted()].filter(
-      ({ observedEndpoints, introduction }) =>
-        observedEndpoints[6] !== undefined &&
-        this.#deps.endpoints.of(introduction.name).some(isPublicIpv4),
-    );
+    const observers = this.#deps.sessions.table
+      .overTcp()
+      .filter(
+        ({ observedEndpoints, introduction }) =>
+          observedEndpoints[6] !== undefined &&
+          this.#deps.endpoints.of(introduction.name).some(isPublicIpv4),
+      );
     for (const { introduction } of observers.slice(0, MAX_OBSERVERS))
       this.updateEndpoints(introduction.name);
   }
@@ -178,7 +186,8 @@ export class SessionTransportManager {
         this.#deps.onAddressObserved();
         break;
       case 'moved':
-        sessions.handleMoved(session, action.ip, nowMs);
+        if (session.isPunched) this.#deps.moveStream(action.connId, action.endpoint);
+        else sessions.handleMoved(session, action.endpoint.ip, nowMs);
         break;
       case 'cost':
         if (session.tcpForcedBy === undefined)

@@ -69,7 +69,7 @@ export type TransportSelectorAction =
  */
 export type TransportPeerEvent = Extract<
   TransportEvent,
-  { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
+  { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' | 'stream-datagram' }
 >;
 
 /** The overlay transport that a connection is using, for status output. */
@@ -352,6 +352,14 @@ export class TransportSelector {
 
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {
     for (const overlay of this.#transports) overlay.setBranches?.(source, branches);
+  }
+
+  setStreamAliases(aliases: readonly number[]): void {
+    for (const overlay of this.#transports) overlay.setStreamAliases?.(aliases);
+  }
+
+  sendStreamDatagram(to: Endpoint, datagram: Uint8Array): void {
+    for (const overlay of this.#transports) overlay.sendStreamDatagram?.(to, datagram);
   }
 
   forgetPeer(peer: PeerName): void {

@@ -9,7 +9,7 @@ import {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
-import { assessHostHealth, listOutOfSyncHosts } from '../../lib/health/host-health.js';
+import { assessHostHealth, listAbsentHosts } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
 import { flag, optional, singleValue } from '../argument-types.js';
@@ -297,7 +297,7 @@ function enforcementGaps(report: RouterStatusReport): string[] {
     ...listed('Not enforced on', report.rules?.unenforced ?? []),
     ...listed(
       'These hosts are unreachable and will keep the previous rules until they reconnect',
-      listOutOfSyncHosts(report).map(({ nickname }) => nickname),
+      listAbsentHosts(report).map(({ nickname }) => nickname),
     ),
   ];
 }

@@ -31,7 +31,6 @@ import {
   describeAbsentHost,
   describeAbsentHosts,
   listAbsentHosts,
-  listOutOfSyncHosts,
 } from '../../lib/health/host-health.js';
 import { appendHostProblem } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
@@ -315,12 +314,6 @@ async function explainPolicies(
   report: RouterStatusReport,
   { router }: CommandContext,
 ): Promise<PolicyExplanationReply> {
-  // The destination's host enforces the rules, with its own copy of them and of the source's name.
-  const stale = listOutOfSyncHosts(report).find(
-    ({ name }) => name === source.peer || name === destination.peer,
-  );
-  if (stale !== undefined && report.podNetwork == null)
-    return notChecked(`${stale.nickname} has only a direct path, and uses its last known rules`);
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
   const hasRules = report.rules !== undefined;

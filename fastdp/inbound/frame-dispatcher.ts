@@ -258,8 +258,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       return this.#refuseUnsealed(source, link, nowMs);
     }
     const deps = this.#deps;
-    // A hole-punched link is in no broadcast tree. A flooded frame on it is a requested copy.
-    if (deliverInboundFrame(deps, frame, source, link, nowMs, link.connId < 0)) {
+    // A shortcut is in no broadcast tree. A flooded frame on it is a requested copy.
+    if (deliverInboundFrame(deps, frame, source, link, nowMs, routes.isShortcut(link))) {
       this.#flowCache.store(buffer, offset, datagram, deps.macs.changeCount);
     }
     return DropReason.none;
@@ -374,7 +374,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   #handleProbe(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     this.#linkMayHaveActions = true;
     const { lifecycle, rttProber } = link;
-    const { from, nowMs } = this.#datagram;
+    const { nowMs } = this.#datagram;
     const taken = rttProber.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
     if (taken === 'taken') return DropReason.none;
     if (taken === 'flood') return DropReason.testFlood;
@@ -382,19 +382,17 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       link.allowsPartialChecksums &&
       readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTATION_PROBE_MARKER
     ) {
-      return lifecycle.handleFragmentationTest(from, nowMs)
-        ? DropReason.none
-        : DropReason.testFlood;
+      return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
     }
     if (frameBytes !== FRAGMENTATION_TEST_FRAME_BYTES) {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
-      return lifecycle.handleMtuProbe(mtu, from, nowMs) ? DropReason.none : DropReason.testFlood;
+      return lifecycle.handleMtuProbe(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
     }
     // A valid fragmentation probe contains only zeros. Ignore a corrupted probe: do not acknowledge
     // it, and do not fail the connection.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }
-    return lifecycle.handleFragmentationTest(from, nowMs) ? DropReason.none : DropReason.testFlood;
+    return lifecycle.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
   }
 }

@@ -15,6 +15,7 @@ import {
   readU32,
 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';
+import type { StreamDatagrams } from '../stream-datagrams.js';
 import { findSenderLink } from './find-sender-link.js';
 import type { InboundFrameDispatcher } from './frame-dispatcher.js';
 import { openDatagram } from './open-datagram.js';
@@ -27,6 +28,7 @@ export interface InboundPipelineDeps {
   readonly secretbox: Secretbox;
   readonly counters: DataPlaneCounters;
   readonly reassembler: PieceReassembler;
+  readonly streams: StreamDatagrams;
   /** Whether the TAP device takes GSO frames. Otherwise, pieces would save no work. */
   readonly wantsPieces: boolean;
 }
@@ -48,7 +50,8 @@ export class InboundPipeline {
     if (link !== null && link !== undefined) return this.#openAndDispatch(link, datagram, 0);
     const cutter = link === null ? undefined : routes.aliasLink(datagram.buffer, datagram.offset);
     if (cutter === undefined) {
-      counters.countDrop(link === null ? DropReason.datagramTooShort : DropReason.unknownSender);
+      if (link === null) counters.countDrop(DropReason.datagramTooShort);
+      else if (!this.#deps.streams.receive(datagram)) counters.countDrop(DropReason.unknownSender);
       return null;
     }
     const pieceCount = reassembler.add(cutter.connId, datagram);

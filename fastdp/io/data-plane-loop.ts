@@ -502,6 +502,12 @@ export class DataPlaneLoop {
       case 'branches':
         dataPlane.setBranches(command.source, command.branches);
         return;
+      case 'stream-aliases':
+        dataPlane.streams.setAliases(command.aliases);
+        return;
+      case 'stream-datagram':
+        dataPlane.streams.send(command.to, command.datagram);
+        return;
       case 'forget-peer':
         dataPlane.forgetPeer(command.peer);
         return;

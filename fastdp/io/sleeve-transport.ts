@@ -259,6 +259,14 @@ export class SleeveTransport implements OverlayTransport {
     this.#send({ type: 'branches', source, branches });
   }
 
+  setStreamAliases(aliases: readonly number[]): void {
+    this.#send({ type: 'stream-aliases', aliases });
+  }
+
+  sendStreamDatagram(to: Endpoint, datagram: Uint8Array): void {
+    this.#send({ type: 'stream-datagram', to, datagram });
+  }
+
   forgetPeer(peer: PeerName): void {
     this.#send({ type: 'forget-peer', peer });
   }

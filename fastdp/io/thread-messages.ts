@@ -84,6 +84,8 @@ export type DataPlaneCommand =
       readonly source: PeerName;
       readonly branches: ReadonlyMap<PeerName, PeerName>;
     }
+  | { readonly type: 'stream-aliases'; readonly aliases: readonly number[] }
+  | { readonly type: 'stream-datagram'; readonly to: Endpoint; readonly datagram: Uint8Array }
   | { readonly type: 'forget-peer'; readonly peer: PeerName }
   /** Enables the kernel fast path. `addressesFd` is its eBPF map of MAC addresses. */
   | { readonly type: 'use-kernel'; readonly addressesFd: number }

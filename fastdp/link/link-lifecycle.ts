@@ -27,7 +27,6 @@ import { PathMtuDiscovery } from './path-mtu-discovery.js';
 import {
   LinkControlMessageType,
   type ReachabilityAction,
-  ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
 } from './reachability-monitor.js';
@@ -55,8 +54,6 @@ const PROBE_ACK_REFILL_MS = 10;
 const FRAGMENTED_BYTES = 100;
 /** The overlay MTU over TCP, where only the maximum size of a datagram limits a frame. */
 const TCP_MTU = 65_000;
-/** The value that stands for a fragmentation probe where an acknowledgement has an MTU. */
-const FRAGMENTATION_ACK = 0;
 
 export type LinkLifecycleState = 'prepared' | 'probing' | 'established' | 'failed';
 
@@ -233,7 +230,7 @@ export class LinkLifecycle {
   }
 
   /**
-   * Handles a heartbeat, path probe, reply or acknowledgement. Returns false if it has the wrong
+   * Handles a heartbeat, path probe or reply. Returns false if it has the wrong
    * connection UID or comes from a disallowed address.
    */
   handleReachabilityFrame(
@@ -248,8 +245,7 @@ export class LinkLifecycle {
     if (!this.#mayUse(from)) return false;
     if (!this.#isLive()) return true;
     if (this.#failAtMs !== null) this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
-    if (frameBytes === ReachabilityFrame.probeAck) this.#handleProbeAck(token, nowMs);
-    else this.#reachability.handleFrame(frameBytes, from, nowMs, token);
+    this.#reachability.handleFrame(frameBytes, from, nowMs, token);
     this.#collectActions(nowMs);
     return true;
   }
@@ -268,17 +264,18 @@ export class LinkLifecycle {
   }
 
   /** Acknowledges a fragmentation probe. Returns false if the peer has exceeded the rate limit. */
-  handleFragmentationTest(from: SocketAddress, nowMs: number): boolean {
-    return this.#acknowledgeProbe(FRAGMENTATION_ACK, from, nowMs);
+  handleFragmentationTest(nowMs: number): boolean {
+    return this.#acknowledgeProbe(LinkControlMessageType.fragmentationReceived, [], nowMs);
   }
 
   /**
    * Acknowledges an MTU probe. Returns false if the peer has exceeded the rate limit.
    * @param mtu Length of the probe without its Ethernet header, from 1 to 65,521.
    */
-  handleMtuProbe(mtu: number, from: SocketAddress, nowMs: number): boolean {
+  handleMtuProbe(mtu: number, nowMs: number): boolean {
     // Never acknowledge an MTU of 0, which would crash path MTU discovery in Weave Net 2.
-    return mtu === 0 || this.#acknowledgeProbe(mtu, from, nowMs);
+    if (mtu === 0) return true;
+    return this.#acknowledgeProbe(LinkControlMessageType.mtuVerified, [mtu >>> 8, mtu], nowMs);
   }
 
   /**
@@ -288,7 +285,7 @@ export class LinkLifecycle {
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
     if (!this.#isLive()) return;
     if (subTag === LinkControlMessageType.fragmentationReceived) {
-      this.#handleProbeAck(FRAGMENTATION_ACK, nowMs);
+      if (this.#fragmentationTestAtMs !== null) this.#isKernelFragmentationTrusted = true;
     } else if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       const mtu = ((data[0] as number) << 8) | (data[1] as number);
       if (mtu !== 0) this.#pmtu.handleProbeAck(mtu, nowMs);
@@ -399,8 +396,7 @@ export class LinkLifecycle {
     if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
     this.#tcpFallback?.handleUdpUp();
-    const awaitsMtu = this.#options.lacksTcpConnection === true && this.#reportedMtu === 0;
-    if (!awaitsMtu && !this.#isTcpInUse) this.#actions.push({ type: 'established' });
+    if (!this.#isTcpInUse) this.#actions.push({ type: 'established' });
     if (!this.#options.isV3Peer) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
     // The path may have changed during an outage, so verify its MTU.
@@ -416,9 +412,7 @@ export class LinkLifecycle {
   }
 
   #startDeadline(nowMs: number): void {
-    // The mesh decides how long a link without a TCP connection is worth probing.
-    const { isOptional, lacksTcpConnection } = this.#options;
-    if (!isOptional && !lacksTcpConnection && !this.#isTcpInUse)
+    if (!this.#options.isOptional && !this.#isTcpInUse)
       this.#failAtMs ??= nowMs + HEARTBEAT_TIMEOUT_MS;
   }
 
@@ -496,34 +490,12 @@ export class LinkLifecycle {
     );
   }
 
-  /**
-   * Acknowledges a probe, unless the peer has exceeded the rate limit. A link without a TCP
-   * connection answers over UDP, because its control messages need a relay, which may be down.
-   */
-  #acknowledgeProbe(mtu: number, from: SocketAddress, nowMs: number): boolean {
+  /** Acknowledges a probe, unless the peer has exceeded the rate limit. */
+  #acknowledgeProbe(subTag: number, data: readonly number[], nowMs: number): boolean {
     if (!this.#isLive()) return true;
     if (this.#probeAckLimit?.tryTake(nowMs) !== true) return false;
-    if (this.#options.lacksTcpConnection === true) {
-      const frameBytes = ReachabilityFrame.probeAck;
-      const way = { remote: from, source: null };
-      this.#actions.push({ type: 'send-contact', frameBytes, way, token: mtu });
-    } else if (mtu === FRAGMENTATION_ACK)
-      this.#sendControl(LinkControlMessageType.fragmentationReceived, new Uint8Array(0));
-    else
-      this.#sendControl(
-        LinkControlMessageType.mtuVerified,
-        new Uint8Array([mtu >>> 8, mtu & 0xff]),
-      );
+    this.#actions.push({ type: 'control', subTag, data: Uint8Array.from(data) });
     return true;
-  }
-
-  #handleProbeAck(mtu: number, nowMs: number): void {
-    if (mtu !== FRAGMENTATION_ACK) this.#pmtu.handleProbeAck(mtu, nowMs);
-    else if (this.#fragmentationTestAtMs !== null) this.#isKernelFragmentationTrusted = true;
-  }
-
-  #sendControl(subTag: number, data: Uint8Array): void {
-    this.#actions.push({ type: 'control', subTag, data });
   }
 
   /**
@@ -555,9 +527,6 @@ export class LinkLifecycle {
     this.#retestFragmentation(mtu, nowMs);
     if (mtu === 0 || reachability === UDP_DISABLED) return;
     this.#reportedMtu = mtu;
-    // If the link has no TCP connection of its own, report it as established now that its MTU is
-    // known. Until now, frames to this peer have used a relayed route.
-    if (this.#options.lacksTcpConnection === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',
       attributes: buildStatusAttributes(cipher, mtu),

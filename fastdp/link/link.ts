@@ -129,7 +129,6 @@ export class Link {
       source: peering.localIp === '' ? null : addressOf(peering.localIp, 0),
       isV3Peer,
       isRemoteIpPinned: peering.isPinned === true,
-      lacksTcpConnection: peering.isDirect === true,
       isOptional: lane > 0,
       hasTcpFallback: peering.hasTcpFallback === true && this.allowsPartialChecksums && lane === 0,
       otherAddresses: deps.otherAddresses ?? [],

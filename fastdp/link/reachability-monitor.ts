@@ -2,7 +2,7 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
-import { type Endpoint, formatEndpoint, type Ip } from '../../lib/core/ip.js';
+import { type Endpoint, formatEndpoint } from '../../lib/core/ip.js';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
 import type { PeerTrafficCounters } from '../counters.js';
 
@@ -21,15 +21,10 @@ export const ReachabilityFrame = {
    */
   question: 26,
   answer: 27,
-  /**
-   * Acknowledges a probe on a link that has no TCP connection. The token is the MTU of an MTU
-   * probe, or 0 for a fragmentation probe.
-   */
-  probeAck: 28,
 } as const;
 
 export const isReachabilityFrame = (frameBytes: number): boolean =>
-  frameBytes >= ReachabilityFrame.heartbeat && frameBytes <= ReachabilityFrame.probeAck;
+  frameBytes >= ReachabilityFrame.heartbeat && frameBytes <= ReachabilityFrame.answer;
 
 export type ReachabilityFrame = (typeof ReachabilityFrame)[keyof typeof ReachabilityFrame];
 
@@ -41,8 +36,8 @@ export type ReachabilityAction =
       /** The token of a probe or reply. */
       readonly token?: number | undefined;
     }
-  /** Reports that either end has a new address. `ip` is the neighbour's current one. */
-  | { readonly type: 'moved'; readonly ip: Ip }
+  /** Reports that either end has a new address. `endpoint` is the neighbour's current one. */
+  | { readonly type: 'moved'; readonly endpoint: Endpoint }
   /** Sends an MTU probe, which a legacy peer acknowledges over the control connection. */
   | { readonly type: 'test-way' }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
@@ -62,11 +57,6 @@ export interface ReachabilityOptions {
   readonly source: SocketAddress | null;
   /** Additional candidate addresses for the peer, in either address family. */
   readonly otherAddresses?: readonly SocketAddress[];
-  /**
-   * Whether the link exists without a TCP connection to the peer. Such a link probes all of the
-   * peer's addresses from the start.
-   */
-  readonly lacksTcpConnection?: boolean;
   /**
    * Whether the peer connection can work without this link. If an optional link gets no replies, it
    * keeps probing at a lower rate instead of timing out.

@@ -72,8 +72,6 @@ export class SilenceDetector {
   readonly #options: ReachabilityOptions;
   readonly #deps: SilenceDetectorDeps;
   #state: SilenceState = { name: 'stopped' };
-  /** The RTT to assume until one has been measured. */
-  #initialRoundTripMs = MAX_TIMEOUT_MS;
   /** Whether the first probe of a silence has been neither answered nor reported over TCP. */
   #isFirstProbePending = false;
   /** The link's traffic counters, as they were when each was last compared. */
@@ -99,17 +97,11 @@ export class SilenceDetector {
     this.#deps = deps;
   }
 
-  /** Starts monitoring a path that has come up, `setupMs` after the link was started. */
-  start(setupMs: number, nowMs: number): void {
-    // Opening a link takes at least one round trip, so that duration is an upper bound on the RTT.
-    // Only a hole-punched link uses this estimate, because it always has a relay to fall back to,
-    // and its failure does not change the topology.
-    const isPunched = this.#options.lacksTcpConnection === true;
-    if (isPunched) this.#initialRoundTripMs = setupMs;
-    // The first check finds the datagrams of the setup, and waits half an interval more. A punched
-    // path cannot recover if its NAT mappings expire in that time.
-    const waitMs = isPunched ? this.#keepaliveMs / 2 : this.#keepaliveMs;
-    this.#state = { name: 'responding', probeAtMs: nowMs + waitMs };
+  /** Starts monitoring a path that has come up. */
+  start(nowMs: number): void {
+    // The first check finds the datagrams of the setup, and waits half an interval more. NAT
+    // mappings must not expire in that time.
+    this.#state = { name: 'responding', probeAtMs: nowMs + this.#keepaliveMs / 2 };
   }
 
   handleProbeReply(): void {
@@ -182,7 +174,7 @@ export class SilenceDetector {
   }
 
   get #replyTimeoutMs(): number {
-    const roundTripMs = this.#options.roundTripMs?.() ?? this.#initialRoundTripMs;
+    const roundTripMs = this.#options.roundTripMs?.() ?? MAX_TIMEOUT_MS;
     return Math.min(Math.max(SILENT_MS, 2 * roundTripMs), MAX_TIMEOUT_MS);
   }
 

@@ -102,7 +102,6 @@ export class UdpPathSelector implements ReachabilityMonitor {
   #hasEverWorked = false;
   #validation: PathValidation | null = null;
   #nextMoveReportAtMs = 0;
-  #startedMs = 0;
   /** Number of consecutive rounds that must get a reply before a path is selected. */
   #successesNeeded = 1;
   /**
@@ -161,7 +160,6 @@ export class UdpPathSelector implements ReachabilityMonitor {
 
   start(nowMs: number): void {
     this.#nextUpgradeAtMs = nowMs + UPGRADE_INTERVAL_MS;
-    this.#startedMs = nowMs;
     this.#probeCandidates(nowMs);
   }
 
@@ -269,7 +267,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#usePath(from, nowMs);
     if (frameBytes !== ReachabilityFrame.moved || nowMs < this.#nextMoveReportAtMs) return;
     this.#nextMoveReportAtMs = nowMs + MOVE_REPORT_INTERVAL_MS;
-    this.#actions.push({ type: 'moved', ip: from.ip });
+    this.#actions.push({ type: 'moved', endpoint: { ip: from.ip, port: from.port } });
   }
 
   #validate(address: SocketAddress, isAnnounced: boolean, probedAtMs: number): void {
@@ -309,8 +307,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     if (search.name !== 'searching') return;
     if (!search.hasRoundReply) search.consecutiveSuccesses = 0;
     search.hasRoundReply = false;
-    const isPrimaryOnly =
-      this.#options.lacksTcpConnection !== true && search.rounds < PRIMARY_ONLY_ROUNDS;
+    const isPrimaryOnly = search.rounds < PRIMARY_ONLY_ROUNDS;
     const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
     if (!isPrimaryOnly) for (const candidate of this.#candidates) remotes.add(candidate);
     for (const remote of remotes) this.#probe(remote);
@@ -355,7 +352,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     this.#keepPathUntilMs = nowMs + KEEP_MS;
     if (hasMoved) {
       this.sendMoveNotices();
-      this.#actions.push({ type: 'moved', ip: from.ip });
+      this.#actions.push({ type: 'moved', endpoint: { ip: from.ip, port: from.port } });
     } else this.#send(ReachabilityFrame.heartbeat, from);
   }
 
@@ -365,7 +362,7 @@ export class UdpPathSelector implements ReachabilityMonitor {
     if (this.isReachable) return;
     this.#hasEverWorked = true;
     this.#state = { name: 'working', sinceMs: nowMs };
-    this.#silenceDetector.start(nowMs - this.#startedMs, nowMs);
+    this.#silenceDetector.start(nowMs);
   }
 
   #probe(remote: SocketAddress): void {

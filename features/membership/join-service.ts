@@ -276,7 +276,7 @@ export class JoinService {
     // A revocation that arrived from a peer must be saved too before this request succeeds.
     this.#context.membershipStore.handleMembershipChanged();
     const issuer = used?.issuer ?? members.name;
-    const isInformed = issuer === members.name || mesh.canGossipWith(issuer);
+    const isInformed = issuer === members.name || mesh.canReach(issuer);
     return {
       id,
       changed: !isRevoked,

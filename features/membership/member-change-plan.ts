@@ -276,7 +276,7 @@ export const listUnreachable = (
   mesh: MemberContext['mesh'],
 ): ListedHost[] =>
   [...hosts].flatMap(([name, host]) =>
-    mesh.canGossipWith(name) && !mesh.isExpectedAbsent(name) ? [] : host,
+    mesh.canReach(name) && !mesh.isExpectedAbsent(name) ? [] : host,
   );
 
 function describeEntry(entry: MemberOrPolicy, directory: MemberDirectory): ListedEntry {

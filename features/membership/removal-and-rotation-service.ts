@@ -266,9 +266,7 @@ export class RemovalAndRotationService {
       const confirmed = new Set(
         mesh.membershipConfirmations().filter((name) => remaining.has(name)),
       );
-      const isComplete = neighbours.every(
-        (name) => confirmed.has(name) || !mesh.canGossipWith(name),
-      );
+      const isComplete = neighbours.every((name) => confirmed.has(name) || !mesh.canReach(name));
       if (isComplete || env.clock.nowMs() >= untilMs) return confirmed.size;
     }
   }

@@ -95,8 +95,6 @@ export interface AllowRuleCompilerInput {
   readonly vms: readonly AllowRuleIdentity[];
   /** The addresses on any host that are protected under a former name. */
   readonly formerTargets: readonly Ip[];
-  /** The addresses that have lost a source's name, which another host may not have learnt. */
-  readonly formerSources: readonly Ip[];
   readonly routes: readonly RoutedNetwork[];
   readonly isOverlayAddress: (address: Ip) => boolean;
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
@@ -223,13 +221,6 @@ export function compileAllowTables(
     // These sets include the targets on other hosts, regardless of which host published the name.
     ...addressSets('all-targets', [...state.formerTargets, ...namedTargets.flatMap(published)]),
   };
-  if (state.formerSources.length > 0) {
-    Object.assign(
-      hostSets,
-      addressSets('former-sources', state.formerSources),
-      ...namedTargets.map((to) => addressSets(`all-${shortHash(to)}-`, published(to))),
-    );
-  }
   const portSets = {
     ...sets,
     ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, evaluator, state)]),
@@ -281,7 +272,7 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
       .map((rule) => renderRule(rule, 'ingress', 'accept'));
     return [`allow-${shortHash(to)}`, { rules }];
   });
-  const targetJumps = jumpsByAddress(evaluator, 'to');
+  const targetJumps = jumpsByAddress(evaluator);
   const closedLans = routes.filter(({ isServedLocally }) => isServedLocally && evaluator.deniesAll);
   const filtered = [
     ...toTargets(evaluator),
@@ -298,11 +289,11 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
   };
 }
 
-/** Returns a jump to each target's `allow-…` chain, using the address sets with this prefix. */
-function jumpsByAddress(evaluator: RuleEvaluator, prefix: 'to' | 'all'): string[] {
+/** Returns a jump to each target's `allow-…` chain. */
+function jumpsByAddress(evaluator: RuleEvaluator): string[] {
   const matchesOf = (to: string): string[] =>
     isNamedEndpoint(to)
-      ? perFamily((ip, family) => `${ip} daddr @${prefix}-${shortHash(to)}-${family}`)
+      ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
       : evaluator.networksOf(to).map(matchNetwork);
   return evaluator.targets.flatMap((to) =>
     matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
@@ -390,7 +381,6 @@ function hostTable(
   const targets = hostIdentity === null ? [] : evaluator.targetsOf(hostIdentity);
   const isClosed = hostIdentity === null || targets.length > 0 || evaluator.deniesAll;
   const ownedAddresses = state.hostAddresses;
-  const hasFormerSources = state.formerSources.length > 0;
   const isSource = evaluator.rules.some(
     (rule) =>
       rule.from !== ANY_SOURCE_KEYWORD &&
@@ -434,18 +424,6 @@ function hostTable(
           'goto host',
         ],
       },
-      // The target's host may still allow a former source, so apply the rules on its behalf.
-      ...(hasFormerSources && {
-        'former-source': {
-          rules: [
-            'ct direction reply accept',
-            'jump always-allow',
-            ...dnsRules,
-            ...jumpsByAddress(evaluator, 'all'),
-            ...toTargets(evaluator, 'all-targets').map((match) => `${match} goto log-drop`),
-          ],
-        },
-      }),
       'mark-verified': {
         rules: [
           // When conntrack picks up a TCP connection mid-stream, it can mistake the server for the
@@ -487,9 +465,6 @@ function hostTable(
         `${notTo} ${'between-lans' in betweenLans ? 'goto between-lans' : 'accept'}`,
         `${notFrom} jump routed-in`,
         ...tagReplies,
-        ...(hasFormerSources
-          ? perFamily((ip, f) => `${ip} saddr @former-sources${f} goto former-source`)
-          : []),
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,

@@ -5,7 +5,6 @@
  *   rules, names, ports ──> compile-nft-tables.ts ──> kernel ──> log of dropped packets
  */
 
-import { LRUCache } from 'lru-cache';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
@@ -19,7 +18,7 @@ import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-t
 import { isWorkloadBridgePort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { errorText } from '../../lib/core/errors.js';
-import { cidrContains, type Ip } from '../../lib/core/ip.js';
+import { cidrContains } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { listBridgePortNames } from '../../workloads/registry/registry-runner.js';
@@ -55,7 +54,6 @@ const DEBOUNCE_MS = 10;
  * appears to have changed.
  */
 const MAX_IDLE_CHECKS = 10;
-const MAX_SEEN_SOURCES = 8192;
 /**
  * The batching threshold. Rule updates are deferred if more than this many new DNS names have
  * arrived in the current or the previous interval.
@@ -82,10 +80,6 @@ export class AllowRuleEnforcer {
   #lastSnapshot = '';
   #idleChecks = 0;
   readonly #nameChanges = new NameChangeBatcher();
-  /** The addresses that the rules' source names have had, including the current ones. */
-  readonly #seenSources = new LRUCache<string, { name: string; address: Ip }>({
-    max: MAX_SEEN_SOURCES,
-  });
   #hasLabels = true;
 
   constructor(
@@ -207,7 +201,6 @@ export class AllowRuleEnforcer {
       this.#network && getHostIdentity(this.#network),
       this.fault?.text,
       this.#network?.lans.plan.routedNetworks,
-      this.#network?.mesh.hasPeerWithoutGossip(true),
     ]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
     if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
@@ -289,18 +282,6 @@ export class AllowRuleEnforcer {
     return ip.links(netns.host);
   }
 
-  /** Records the sources' addresses, and returns those that a peer may wrongly still allow. */
-  #trackSources(evaluator: RuleEvaluator): Ip[] {
-    for (const name of evaluator.namedSources) {
-      for (const address of evaluator.trustedAddresses(name))
-        this.#seenSources.set(`${name} ${address}`, { name, address });
-    }
-    if (!this.#network?.mesh.hasPeerWithoutGossip(true)) return [];
-    return [...this.#seenSources.values()]
-      .filter(({ name, address }) => !evaluator.has(name, address))
-      .map(({ address }) => address);
-  }
-
   #compile(): readonly NftTableSpec[] {
     const { config, host, env } = this.#context;
     const network = this.#network;
@@ -330,7 +311,6 @@ export class AllowRuleEnforcer {
       },
       hostAddresses,
       lanBridgeIndexes: listLanBridges(allLinks, this.#context.config),
-      formerSources: this.#trackSources(evaluator),
       hasBridgeConntrack: this.#netfilter.problem === null,
       routes: network?.lans.plan.routedNetworks ?? [],
       hasConntrackLabels: this.#hasLabels,

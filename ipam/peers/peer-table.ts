@@ -165,10 +165,6 @@ export class IpamPeerTable {
     return peer === this.#options.localPeer || this.#mesh.isReachable(peer);
   }
 
-  hasOnlyDirectLink(peer: PeerName): boolean {
-    return this.#mesh.hasOnlyDirectLink?.(peer) === true;
-  }
-
   targetCount(): number {
     return this.#mesh.targetCount();
   }

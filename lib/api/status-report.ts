@@ -403,8 +403,6 @@ export interface RouterStatusReport {
    * is a phrase such as `30% packet loss`.
    */
   readonly avoidedLinks?: readonly { readonly peer: string; readonly reason: string }[];
-  /** The measurements of the links that were opened through NAT. */
-  readonly punchedLinks?: readonly (LinkMeasurements & { readonly peer: string })[];
   /** The hosts with which the delivery check has failed. */
   readonly deliveryFailures?: readonly ({ readonly peer: string } & DeliveryFailure)[];
   /** The network's members, or null if the network has no password. */

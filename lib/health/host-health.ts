@@ -35,7 +35,6 @@ import {
 import {
   CONNECTING,
   CONNECTION_FAILED,
-  DIRECT_LINK_ONLY,
   HOST_UNREACHABLE,
   NOT_DELIVERED,
   OVER_TCP,
@@ -82,9 +81,6 @@ const MIN_PROBES = 10;
  * ms. Source: ITU-T G.114.
  */
 const SLOW_MS = 300;
-
-const DIRECT_LINK_ONLY_TEXT =
-  'only a direct path through NAT is left, so both hosts use their last known names and rules; changes and new paths need a public host';
 
 /** Creating a collator loads Unicode data, so it waits until the first comparison. */
 let collator: Intl.Collator | undefined;
@@ -144,14 +140,6 @@ export function assessHostHealth(report: RouterStatusReport): HostHealth[] {
     }
     const direct = connection && assessConnection(connection, subject, local);
     if (direct !== null && connection?.state === 'established') return { ...host, ...direct };
-    // The route to this peer is direct although there is no TCP connection. This means that the
-    // link was set up by NAT traversal.
-    if (routes.get(name) === name) {
-      // A peer that has left the topology is listed without any connections.
-      const hasGossip = peers.some((peer) => peer.name === name && peer.connections[0]);
-      const problem = hasGossip ? null : DIRECT_LINK_ONLY.create(subject, DIRECT_LINK_ONLY_TEXT);
-      return { ...host, state: 'connected', problem };
-    }
     // Traffic is relayed. A missing direct connection is normal behind NAT, so it is not a fault.
     if (routes.has(name)) return Object.assign(host, ok('relayed'));
     return { ...host, ...assessUnreachable(subject, direct, absentSeconds, local) };
@@ -479,13 +467,6 @@ export function listAbsentHosts(report: RouterStatusReport): AbsentHost[] {
       : [];
   });
 }
-
-/** Lists the hosts that cannot receive this host's changes to names and rules. */
-export const listOutOfSyncHosts = (report: RouterStatusReport): HostHealth[] =>
-  assessHostHealth(report).filter(
-    ({ name, state, problem }) =>
-      name !== null && (ABSENT_STATES.includes(state) || problem?.code === DIRECT_LINK_ONLY.code),
-  );
 
 export const describeAbsentHost = ({ nickname, state }: AbsentHost): string =>
   `${nickname}, which is ${state}`;

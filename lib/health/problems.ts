@@ -65,13 +65,6 @@ export const POOR_LINK = defineWarning('poor-link', {
   advice: "measure the link with 'weave ping HOST --sweep'",
 });
 
-export const DIRECT_LINK_ONLY = defineWarning('direct-link-only', {
-  meaning:
-    'Only a direct path through NAT leads to a host. It carries traffic, but no changes to names, rules or addresses.',
-  advice:
-    'bring back a public host that both hosts can connect to, or check their connections to it',
-});
-
 export const NOT_A_MEMBER = defineFault('not-a-member', {
   meaning: 'The network rejects this host, for example because it was removed or has expired.',
   advice:

@@ -171,7 +171,7 @@ export class HostEndpoints {
   updateOwnList(): void {
     const { name, port, listLocalIps, isOverlayAddress = () => false } = this.#options;
     const { sessions, peers, records, onChange } = this.#deps;
-    const admitted = [...sessions.admitted()];
+    const admitted = sessions.overTcp();
     const ips = [...new Set(admitted.flatMap(({ localAddr }) => parseEndpointIp(localAddr) ?? []))];
     if (this.#local?.key !== ips.join())
       this.#local = { key: ips.join(), ips: listLocalIps?.(ips) ?? ips };
@@ -219,7 +219,7 @@ export class HostEndpoints {
    */
   takeProbeAddresses(nowMs: number): string[] {
     if (!this.#needsProbe || nowMs < this.#nextProbeAtMs) return [];
-    const addresses = [...this.#deps.sessions.admitted()].flatMap(({ introduction, remoteAddr }) =>
+    const addresses = this.#deps.sessions.overTcp().flatMap(({ introduction, remoteAddr }) =>
       this.usable(introduction.name)
         .filter((endpoint) => isPublicIpv4(endpoint) && endpoint.ip !== parseEndpointIp(remoteAddr))
         .map(formatEndpoint),

@@ -100,10 +100,6 @@ interface KeyRequest {
 /** The result of a completed end-to-end key exchange with a peer. */
 export interface PairKeyExchangeResult {
   readonly peer: PeerName;
-  /** The secret from which the keys for a hole-punched link to the peer are derived. */
-  readonly linkKey: Uint8Array;
-  readonly epoch: number;
-  readonly cipher: PairKey['cipher'];
   /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
   /** The local and remote NAT traversal candidates that were exchanged. */
@@ -316,13 +312,8 @@ export class PairKeyExchange implements PartialGossipChannel {
     // the peer receives it.
     onKey(peer, { cipher, key: noise.export(KeyDerivationLabel.data), epoch, isReady: false });
     this.sender.unicast(peer, response);
-    const linkKey = noise.export(KeyDerivationLabel.directLink);
     noise.dispose();
-    const agreed = { peer, linkKey, epoch, cipher };
-    this.#deps.onKeyAgreed(
-      { ...agreed, roundTripMs: null, localCandidates, remoteCandidates },
-      nowMs,
-    );
+    this.#deps.onKeyAgreed({ peer, roundTripMs: null, localCandidates, remoteCandidates }, nowMs);
   }
 
   #handleResponse(response: Uint8Array, peer: PeerName, nowMs: number): void {
@@ -350,14 +341,10 @@ export class PairKeyExchange implements PartialGossipChannel {
       epoch,
       isReady: true,
     });
-    const linkKey = request.noise.export(KeyDerivationLabel.directLink);
     request.noise.dispose();
     const localCandidates = request.candidates;
     const roundTripMs = nowMs - request.lastSentAtMs;
-    this.#deps.onKeyAgreed(
-      { peer, linkKey, epoch, cipher, roundTripMs, localCandidates, remoteCandidates },
-      nowMs,
-    );
+    this.#deps.onKeyAgreed({ peer, roundTripMs, localCandidates, remoteCandidates }, nowMs);
   }
 
   #createNoiseHandshake(isInitiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {

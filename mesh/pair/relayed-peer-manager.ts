@@ -1,41 +1,48 @@
 /**
  * Manages peers whose traffic is relayed because they have no session with this router. The two
- * hosts negotiate an end-to-end key (pair-key-exchange.ts) and try to establish a direct link
- * (hole-punch-manager.ts). Keys and direct links both affect forwarding, so this class amends
- * the forwarding tables before they reach the data plane.
+ * hosts negotiate an end-to-end key (pair-key-exchange.ts) and try to open a session through their
+ * NATs (hole-punch-manager.ts). Both affect forwarding, so this class amends the forwarding tables
+ * before they reach the data plane.
  */
 
-import { isIpv6 } from '../../lib/core/ip.js';
+import { type Endpoint, formatEndpoint, isIpv6 } from '../../lib/core/ip.js';
 import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Random } from '../../lib/core/random.js';
 import type { ForcedTcpList } from '../forced-tcp.js';
-import type { MeshOptions } from '../mesh-types.js';
+import type { MeshAction, MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
-import type { SessionTable } from '../peer/session-table.js';
+import { createLocalCloseReason, UNUSED } from '../peer/close-reasons.js';
+import type { AdmittedSession } from '../peer/session-table.js';
+import type { SessionManager } from '../session-manager.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
-import type { PeerEntry } from '../topology/peer-entry.js';
 import type { TransportSelector } from '../transport-selector.js';
 import { HolePunchManager } from './hole-punch-manager.js';
 import type { HostEndpoints } from './host-endpoints.js';
 import { listLocalNatCandidates, type NatCandidate } from './nat-candidates.js';
 import { PairKeyExchange } from './pair-key-exchange.js';
+import { type StreamEvent, StreamPort } from './stream-port.js';
+
+const PATH_UNWANTED = createLocalCloseReason(
+  'unused',
+  'the direct path through NAT loses frames, or TCP is forced for this peer',
+);
 
 export interface RelayedPeerManagerDeps {
   readonly random: Random;
   readonly transports: TransportSelector;
-  readonly sessions: SessionTable;
+  readonly sessions: SessionManager;
   readonly endpoints: HostEndpoints;
   readonly refreshNatMapping: () => void;
   readonly linkAvoidance: LinkAvoidance;
   readonly forcedTcp: ForcedTcpList;
-  readonly topologyPeers: ReadonlyMap<PeerName, PeerEntry>;
-  readonly canGossipWith: (peer: PeerName) => boolean;
+  readonly canReach: (peer: PeerName) => boolean;
+  readonly formerEndpoints: () => ReadonlyMap<PeerName, readonly Endpoint[]>;
   readonly nowMs: () => number;
   /** Increments the counter for an event. */
   readonly countEvent: (event: string) => void;
-  /** Called when the direct link to a peer may have stopped or started working, or has closed. */
-  readonly onDirectLinkChanged: (peer: PeerName) => void;
+  /** Receives the bytes of a hole-punched session. */
+  readonly onBytes: (connId: number, bytes: Uint8Array, nowMs: number) => void;
 }
 
 export class RelayedPeerManager {
@@ -46,13 +53,12 @@ export class RelayedPeerManager {
   readonly keyExchange: PairKeyExchange | null;
   /** The hole punching state, or null if there is no password or discovery is disabled. */
   readonly holePuncher: HolePunchManager | null;
+  readonly streams: StreamPort | null;
   readonly #options: MeshOptions;
   readonly #deps: RelayedPeerManagerDeps;
-  /** The forwarding tables from the topology, before direct links are added. */
+  /** The forwarding tables from the topology, before shortcuts are added. */
   #forwardingTables: ForwardingTables | null = null;
-  #nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
-  /** The topology entry of each peer with a direct link, kept if the peer leaves the topology. */
-  readonly #linkedPeers = new Map<PeerName, PeerEntry>();
+  #shortcuts: ReadonlySet<PeerName> = new Set();
   /** The time until which a peer gets no direct link. Each call of `suspendPath` prunes the map. */
   readonly #suspendedUntilMs = new Map<PeerName, number>();
 
@@ -60,8 +66,8 @@ export class RelayedPeerManager {
     this.#options = options;
     this.#deps = deps;
     this.keyExchange = this.#createKeyExchange();
-    this.holePuncher =
-      this.keyExchange === null || !options.discovery ? null : this.#createHolePuncher();
+    this.streams = options.discovery ? this.#createStreamPort() : null;
+    this.holePuncher = this.streams && this.#createHolePuncher(this.streams);
   }
 
   /**
@@ -81,44 +87,61 @@ export class RelayedPeerManager {
     this.#forwardingTables = tables;
     this.#setForwarding();
     this.keyExchange?.handleRoutes(before.unicast, tables.unicast, nowMs);
-    for (const peer of this.#linkedPeers.keys()) {
-      if (tables.unicast.has(peer)) this.holePuncher?.handleRouteRestored(peer, nowMs);
+    for (const { connId, introduction } of this.#punchedSessions()) {
       // Either the relay or the peer has failed. An idle link would take a minute to tell which.
-      else if (before.unicast.has(peer)) this.holePuncher?.probe(peer);
+      if (before.unicast.has(introduction.name) && !tables.unicast.has(introduction.name))
+        this.#deps.sessions.probe(connId, nowMs);
     }
   }
 
-  /** Updates forwarding after the set of avoided links has changed. */
-  handleAvoidedChanged(): void {
+  /** Updates forwarding after a link has been avoided, or a hole-punched one has changed state. */
+  handleLinksChanged(): void {
     this.#setForwarding();
   }
 
-  /** Closes a peer's direct link for a while, or renews its key if it has no such link. */
+  /** Performs a socket action on a stream. Returns false if the action is for the mesh's caller. */
+  performOnStream(action: MeshAction, nowMs: number): boolean {
+    const { streams } = this;
+    if (streams === null || !('connId' in action) || action.connId >= 0) return false;
+    const { connId } = action;
+    if (action.type === 'close') streams.close(connId, action.graceful, nowMs);
+    else if (action.type === 'probe') streams.probe(connId, nowMs);
+    else if (action.type === 'write' && !streams.write(connId, action.bytes, nowMs))
+      this.#deps.sessions.setWriteBlocked(connId, true);
+    return true;
+  }
+
+  /** Tests the hole-punched sessions after a change to the host's addresses or routes. */
+  handleNetworkChange(nowMs: number): void {
+    for (const { connId } of this.#punchedSessions()) this.#deps.sessions.probe(connId, nowMs);
+  }
+
+  /** Closes a peer's hole-punched session for a while, or renews its key if it has none. */
   suspendPath(peer: PeerName, durationMs: number, nowMs: number): void {
     for (const [other, untilMs] of this.#suspendedUntilMs) {
       if (nowMs >= untilMs) this.#suspendedUntilMs.delete(other);
     }
-    if (this.holePuncher?.isOpen(peer)) {
+    const session = this.#deps.sessions.table.byPeer(peer);
+    if (session?.isPunched) {
       this.#suspendedUntilMs.set(peer, nowMs + durationMs);
-      this.holePuncher.forget(peer);
+      this.#deps.sessions.close(session, PATH_UNWANTED, nowMs);
     } else this.keyExchange?.requestKey(peer, nowMs);
   }
 
-  /** Updates forwarding and direct links after host keys have been added or revoked. */
-  handleMembersChanged(): void {
+  /** Updates forwarding and hole-punched sessions after host keys or names have changed. */
+  handleMembersChanged(nowMs: number): void {
     // The peer name may stay in the topology, for example if another host has replaced the peer.
-    for (const peer of this.keyExchange?.forgetRevoked() ?? []) {
-      this.holePuncher?.forget(peer);
+    for (const peer of this.keyExchange?.forgetRevoked() ?? [])
       this.#deps.transports.forgetPeer(peer);
-    }
     this.#setForwarding();
-    this.holePuncher?.retainPeers((peer) => this.#options.members?.keyOf(peer) != null);
-    this.holePuncher?.retainPeers((peer) => this.#mayPunchHoleTo(peer));
+    for (const session of this.#punchedSessions()) {
+      if (!this.#mayPunchHoleTo(session.introduction.name))
+        this.#deps.sessions.close(session, PATH_UNWANTED, nowMs);
+    }
   }
 
-  /** Discards all direct links and end-to-end keys, because a clone would reuse their nonces. */
+  /** Discards all end-to-end keys, because a clone would reuse their nonces. */
   handleCloned(): void {
-    this.holePuncher?.retainPeers(() => false);
     for (const peer of this.keyExchange?.forgetAll() ?? []) this.#deps.transports.forgetPeer(peer);
   }
 
@@ -130,14 +153,9 @@ export class RelayedPeerManager {
     this.holePuncher?.handleAddressObserved(nowMs);
   }
 
-  /** The topology's routes for frames, and a direct route to each linked peer that has none. */
-  get nextHops(): ReadonlyMap<PeerName, PeerName> {
-    return this.#nextHops;
-  }
-
-  /** Returns the last topology entry of a peer if the direct link to it is open. */
-  findLinkedPeer(peer: PeerName): PeerEntry | undefined {
-    return this.holePuncher?.isOpen(peer) ? this.#linkedPeers.get(peer) : undefined;
+  /** The peers that get this host's frames over a hole-punched link, instead of their route. */
+  get shortcuts(): ReadonlySet<PeerName> {
+    return this.#shortcuts;
   }
 
   #createKeyExchange(): PairKeyExchange | null {
@@ -151,7 +169,7 @@ export class RelayedPeerManager {
       localCandidates: (peer) => (this.#mayPunchHoleTo(peer) ? this.#localCandidates() : []),
       onKeyAgreed: (paired, nowMs) => {
         if (!this.#mayPunchHoleTo(paired.peer)) return;
-        if (!this.holePuncher?.isOpen(paired.peer)) this.#deps.refreshNatMapping();
+        if (this.#wantsStream(paired.peer)) this.#deps.refreshNatMapping();
         this.holePuncher?.handlePairKey(paired, nowMs);
       },
       onPathMtu: (peer, mtu) => transports.setPairMtu(peer, mtu),
@@ -165,35 +183,65 @@ export class RelayedPeerManager {
     return this.holePuncher !== null && !isSuspended && !this.#deps.forcedTcp.includes(peer);
   }
 
-  #createHolePuncher(): HolePunchManager {
-    const { transports, sessions, countEvent, linkAvoidance, canGossipWith, nowMs } = this.#deps;
-    return new HolePunchManager(this.#options.name, {
-      transports,
-      requestPairKey: (peer, nowMs) => this.keyExchange?.requestKey(peer, nowMs),
-      localCandidates: () => this.#localCandidates(),
-      hasSession: (peer) => sessions.byPeer(peer) !== undefined,
-      canGossipWith,
-      endpoints: this.#deps.endpoints,
-      onLinkCostChanged: (peer, cost) => linkAvoidance.setDirectCost(peer, cost, nowMs()),
-      onOpenLinksChanged: () => {
-        linkAvoidance.reviewLinks(nowMs());
-        this.#setForwarding();
-        this.#updateLinkedPeers();
-      },
+  #wantsStream(peer: PeerName): boolean {
+    return this.#mayPunchHoleTo(peer) && this.#deps.sessions.table.byPeer(peer) === undefined;
+  }
+
+  #createStreamPort(): StreamPort | null {
+    const { name, members } = this.#options;
+    if (members === null) return null;
+    const { random, transports, countEvent } = this.#deps;
+    return new StreamPort(name, {
+      keys: members,
+      random,
+      send: (to, datagram) => transports.sendStreamDatagram(to, datagram),
+      setAliases: (aliases) => transports.setStreamAliases(aliases),
+      accepts: (peer) => this.#wantsStream(peer),
+      onEvent: (event, nowMs) => this.#handleStreamEvent(event, nowMs),
       countEvent,
     });
   }
 
+  #createHolePuncher(streams: StreamPort): HolePunchManager {
+    const { sessions, linkAvoidance } = this.#deps;
+    return new HolePunchManager({
+      ...this.#deps,
+      streams,
+      requestPairKey: (peer, nowMs) => this.keyExchange?.requestKey(peer, nowMs),
+      localCandidates: () => this.#localCandidates(),
+      wantsStream: (peer) => this.#wantsStream(peer),
+      onUnused: (peer, nowMs) => {
+        const session = sessions.table.byPeer(peer);
+        if (session && linkAvoidance.isInReserve(peer)) sessions.close(session, UNUSED, nowMs);
+      },
+    });
+  }
+
+  #handleStreamEvent(event: StreamEvent, nowMs: number): void {
+    const { sessions, onBytes } = this.#deps;
+    const { connId } = event;
+    if (event.type === 'opened')
+      sessions.handlePunched(connId, formatEndpoint(event.remote), event.isInitiator, nowMs);
+    else if (event.type === 'data') onBytes(connId, event.bytes, nowMs);
+    else if (event.type === 'writable') sessions.setWriteBlocked(connId, false);
+    else sessions.handleSocketClosed(connId, event.error, nowMs);
+    this.holePuncher?.handleStreamEvent(event, nowMs);
+  }
+
+  #punchedSessions(): AdmittedSession[] {
+    return [...this.#deps.sessions.table.admitted()].filter(({ isPunched }) => isPunched);
+  }
+
   /** Returns this host's NAT traversal candidates. */
   #localCandidates(): readonly NatCandidate[] {
-    const mappings = [...this.#deps.sessions.admitted()].flatMap(({ observedEndpoints }) =>
-      Object.values(observedEndpoints),
-    );
+    const mappings = this.#deps.sessions.table
+      .overTcp()
+      .flatMap(({ observedEndpoints }) => Object.values(observedEndpoints));
     return listLocalNatCandidates(mappings, this.#deps.endpoints.own);
   }
 
   /**
-   * Sends the forwarding tables to the data plane, adding direct links and the peers that need
+   * Sends the forwarding tables to the data plane, adding shortcuts and the peers that need
    * end-to-end encryption.
    */
   #setForwarding(): void {
@@ -202,10 +250,11 @@ export class RelayedPeerManager {
     const lost = this.#neighboursWithoutRoute(unicast);
     const isRelayed = (peer: PeerName): boolean => (unicast.get(peer) ?? peer) !== peer;
     const avoided = new Set([...this.#deps.linkAvoidance.avoidedLinks.keys()].filter(isRelayed));
-    const punched = [...(this.holePuncher?.peersWithOpenLink ?? [])].filter(
-      (peer) => !avoided.has(peer),
-    );
+    const punched = this.#punchedSessions()
+      .flatMap(({ established, introduction }) => (established ? introduction.name : []))
+      .filter((peer) => isRelayed(peer) && !avoided.has(peer));
     const direct = new Set([...punched, ...lost]);
+    this.#shortcuts = new Set(punched);
     const peers = new Set([...this.#forwardingTables.peers, ...direct]);
     const sealingPolicy = this.#sealingPolicy(peers);
     const seals = (peer: PeerName): boolean => sealingPolicy?.legacyPeers.has(peer) === false;
@@ -214,10 +263,7 @@ export class RelayedPeerManager {
     );
     const { name } = this.#options;
     // No broadcast tree leads to a peer without a route, so its link must carry ARP requests too.
-    const unrouted = punched.filter((peer) => !unicast.has(peer));
-    const own = [...(broadcast.get(name) ?? []), ...lost, ...unrouted];
-    const added = unrouted.map((peer) => [peer, peer] as const);
-    this.#nextHops = added.length === 0 ? unicast : new Map([...unicast, ...added]);
+    const own = [...(broadcast.get(name) ?? []), ...lost];
     this.#deps.transports.setForwarding({
       ...this.#forwardingTables,
       peers,
@@ -225,8 +271,7 @@ export class RelayedPeerManager {
       sealed,
       sealingPolicy,
       avoided,
-      unicast: this.#nextHops,
-      ...(lost.length + added.length > 0 && { broadcast: new Map([...broadcast, [name, own]]) }),
+      ...(lost.length > 0 && { broadcast: new Map([...broadcast, [name, own]]) }),
     });
   }
 
@@ -250,21 +295,10 @@ export class RelayedPeerManager {
    * still sent to them directly, because an unreliable path is better than none.
    */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
-    return [...this.#deps.sessions.admitted()]
+    return [...this.#deps.sessions.table.admitted()]
       .filter(({ introduction, establishedAtMs }) => {
         return establishedAtMs !== null && !unicast.has(introduction.name);
       })
       .map(({ introduction }) => introduction.name);
-  }
-
-  #updateLinkedPeers(): void {
-    for (const peer of this.holePuncher?.peersWithOpenLink ?? []) {
-      const entry = this.#deps.topologyPeers.get(peer);
-      if (entry !== undefined) this.#linkedPeers.set(peer, entry);
-    }
-    for (const peer of this.#linkedPeers.keys()) {
-      if (!this.holePuncher?.isEstablished(peer)) this.#linkedPeers.delete(peer);
-      this.#deps.onDirectLinkChanged(peer);
-    }
   }
 }

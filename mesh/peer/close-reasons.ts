@@ -35,6 +35,11 @@ export function createLocalCloseReason(code: string, text: string): CloseReason 
   return { code, text, byUs: true };
 }
 
+export const UNUSED = createLocalCloseReason(
+  'unused',
+  'the connection was closed because no workload uses it and the peer is reachable through other peers',
+);
+
 export function closeReasonFromError(error: unknown): CloseReason {
   return createLocalCloseReason(errorCode(error), errorText(error));
 }

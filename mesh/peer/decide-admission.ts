@@ -48,6 +48,7 @@ export interface AdmissionRequest {
    * from gossip.
    */
   readonly mayBeUnknown: boolean;
+  readonly isPunched?: boolean;
 }
 
 /** The mesh state that the admission decision depends on. */
@@ -65,6 +66,7 @@ export interface AdmissionMeshState {
     readonly connectionUid: bigint;
     /** Whether the peer has lost this connection or has restarted since it was opened. */
     readonly isLost: boolean;
+    readonly isPunched?: boolean;
   } | null;
   /** Number of admitted connections, inbound and outbound. */
   readonly connectionCount: number;
@@ -119,12 +121,8 @@ export function decideAdmission(
   }
 
   const { existingConnection } = view;
-  if (
-    existingConnection?.isLost === false &&
-    request.connectionUid >= existingConnection.connectionUid
-  ) {
-    // Of two connections to the same peer, both ends keep the one with the lower UID. If the UIDs
-    // are equal, the ends cannot agree on which to keep, so both connections are closed.
+  if (existingConnection?.isLost === false && !isPreferred(request, existingConnection)) {
+    // If the UIDs are equal, the ends cannot agree on which to keep, so both connections are closed.
     const closes =
       request.connectionUid === existingConnection.connectionUid ? existingConnection.connId : null;
     return { type: 'refuse', reason: closeReasonForDuplicateConnection(request), closes };
@@ -148,6 +146,15 @@ export function decideAdmission(
         : closeReasonForDuplicateConnection(request);
   return { type: 'admit', replacedConnectionReason, cipher };
 }
+
+type Rival = Pick<AdmissionRequest, 'connectionUid' | 'isPunched'>;
+
+/**
+ * Compares two connections to the same peer. Both ends keep the one with the lower UID, but prefer
+ * TCP to a hole-punched stream, because only TCP allows lanes, VXLAN and the TCP fallback.
+ */
+const isPreferred = (a: Rival, b: Rival): boolean =>
+  !a.isPunched === !b.isPunched ? a.connectionUid < b.connectionUid : !a.isPunched;
 
 const LOST = createLocalCloseReason(
   'replaced-by-peer',

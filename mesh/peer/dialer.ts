@@ -471,6 +471,22 @@ export class Dialer {
     this.refreshTargets(nowMs);
   }
 
+  /** Remembers the UDP endpoint of a hole-punched session. */
+  handlePunched({ name, nickname }: { name: PeerName; nickname: string }, address: string): void {
+    const usable = this.#meshState().endpoints?.usable(name).map(formatEndpoint) ?? [];
+    const known = usable.length > 0 ? usable : this.#knownNeighbours.addressesOf(name);
+    const others = known.filter((other) => other !== address);
+    this.#knownNeighbours.recordConnected(name, address, others, nickname, true);
+  }
+
+  /** Returns the endpoints of the peers whose last session was hole-punched, best first. */
+  punchedEndpoints(): Map<PeerName, Endpoint[]> {
+    const punched = this.#knownNeighbours.list().filter(({ isPunched }) => isPunched);
+    const endpointsOf = (name: PeerName): Endpoint[] =>
+      this.#knownNeighbours.addressesOf(name).flatMap((address) => parseEndpoint(address) ?? []);
+    return new Map(punched.map(({ name }) => [name, endpointsOf(name)]));
+  }
+
   /**
    * Handles an outbound session that either end has closed or refused.
    * @param peer The remote peer, or null if it did not identify itself.
@@ -886,9 +902,9 @@ export class Dialer {
     }
     for (const peer of listMissingPeers(view).filter(mayDial))
       addSpeculativeTarget(peer, firstWaitMs(peer, view));
-    for (const { name, address } of isFull ? [] : this.#knownNeighbours.listAbsent()) {
+    for (const { name, address, isPunched } of isFull ? [] : this.#knownNeighbours.listAbsent()) {
       const key = this.#configuredPeers.targetOf(address);
-      if (!connected.has(key)) wanted.set(key, 0);
+      if (!connected.has(key) && !isPunched) wanted.set(key, 0);
       addSpeculativeTarget(name, 0);
     }
     return wanted;

@@ -21,6 +21,8 @@ export interface KnownPeer {
   readonly address: string;
   /** The neighbour's other usable endpoints, whose record expires while it is absent. */
   readonly endpoints?: readonly string[];
+  /** Whether the last session was hole-punched. `address` is then the neighbour's UDP endpoint. */
+  readonly isPunched?: boolean;
   /**
    * Whether the neighbour is still connected after `weave forget`. The host's firewall and routing
    * rules must cover such a neighbour, but it must not be saved.
@@ -42,6 +44,7 @@ interface KnownNeighbour {
   readonly address: string;
   readonly endpoints: readonly string[];
   readonly nickname: string;
+  readonly isPunched: boolean;
   /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
   /**
@@ -66,11 +69,12 @@ export class KnownNeighbours {
 
   /** Restores the list of neighbours that was saved before the router restarted. */
   restore(peers: readonly KnownPeer[]): void {
-    for (const { name, address, endpoints = [] } of peers.slice(-MAX_NEIGHBOURS))
+    for (const { name, address, endpoints = [], isPunched = false } of peers.slice(-MAX_NEIGHBOURS))
       this.#byName.set(name, {
         address,
         endpoints,
         nickname: '',
+        isPunched,
         isAbsent: true,
         absentSinceMs: null,
       });
@@ -91,10 +95,11 @@ export class KnownNeighbours {
   }
 
   list(): KnownPeer[] {
-    return [...this.#byName].map(([name, { address, endpoints }]) => ({
+    return [...this.#byName].map(([name, { address, endpoints, isPunched }]) => ({
       name,
       address,
       ...(endpoints.length > 0 && { endpoints }),
+      ...(isPunched && { isPunched }),
     }));
   }
 
@@ -114,12 +119,14 @@ export class KnownNeighbours {
     address: string,
     endpoints: readonly string[],
     nickname: string,
+    isPunched = false,
   ): void {
     this.#byName.delete(name);
     this.#byName.set(name, {
       address,
       endpoints,
       nickname,
+      isPunched,
       isAbsent: false,
       absentSinceMs: null,
     });

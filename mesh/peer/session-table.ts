@@ -107,8 +107,9 @@ export class SessionTable {
     );
   }
 
-  admittedPeers(): ReadonlySet<PeerName> {
-    return new Set(this.#byPeer.keys());
+  /** Returns the admitted sessions that are not hole-punched. */
+  overTcp(): AdmittedSession[] {
+    return [...this.admitted()].filter(({ isPunched }) => !isPunched);
   }
 
   /** The number of admitted sessions, which counts towards the connection limit. */

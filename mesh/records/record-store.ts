@@ -122,11 +122,6 @@ export interface RecordStoreDeps {
   readonly roles?: { hasAdminCertificate(host: PeerName): boolean } | null;
   /** Whether the host is reachable. */
   readonly isPresent: (host: PeerName) => boolean;
-  /**
-   * Whether only a direct link, which may be silent, leads to the host. Its queued records are then
-   * kept, because the link cannot deliver them again when it recovers.
-   */
-  readonly isOnlyLinked?: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
    * Returns the wall-clock time in milliseconds. A record's version is at least this time, so that
@@ -164,8 +159,6 @@ interface UnverifiedRecord {
   readonly record: SignedRecord;
   readonly sender: PeerName;
   readonly queuedAtMs: number;
-  /** Whether it has waited for WAITING_MS, and is too old for a host that returns by gossip. */
-  isOverdue?: boolean;
 }
 
 /** The progress of one scan of the queue of unverified records. The scan runs in batches. */
@@ -630,7 +623,6 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #enqueue(waiting: UnverifiedRecord): void {
     const { record } = waiting;
     const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
-    if (this.#unverifiedRecords.get(id)?.isOverdue) this.#dequeue(id);
     if (this.#unverifiedRecords.has(id)) return;
     this.#unverifiedRecords.set(id, waiting);
     this.#unverifiedBytes += sizeOfRecord(record);
@@ -671,11 +663,9 @@ export class RecordStore implements GossipChannel, RecordPubSub {
         // Skip any records that have been removed from the store since this scan accepted them.
         return toUpdate([...accepted].filter((slot) => this.#find(slot.record) === slot));
       }
-      const [id, queued] = next.value;
-      const { record, sender, queuedAtMs } = queued;
+      const [id, { record, sender, queuedAtMs }] = next.value;
       const isWaiting = this.#keyOf(record.origin) === undefined || !this.#isRetainable(record);
-      queued.isOverdue ||= isWaiting && nowMs - queuedAtMs > WAITING_MS;
-      if (queued.isOverdue && !this.#deps.isOnlyLinked?.(record.origin)) this.#dequeue(id);
+      if (isWaiting && nowMs - queuedAtMs > WAITING_MS) this.#dequeue(id);
       else if (!isWaiting && !this.#isRateLimited(sender, nowMs)) {
         this.#dequeue(id);
         for (const slot of this.#merge([record], sender, nowMs)) accepted.add(slot);

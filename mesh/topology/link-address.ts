@@ -38,6 +38,14 @@ const LINK_ADDRESS = /^(?:[\d.]{7,15}|\[[\da-f:.]{2,45}(?:%[\w.-]{1,15})?\])(?:[
 export const toSafeLinkAddress = (text: string): string => (LINK_ADDRESS.test(text) ? text : '');
 
 /**
+ * A hole-punched link is listed as inbound and without an address, so that no router dials it or
+ * learns from it. Source: docs/protocol.md 7.1.
+ */
+export const PUNCHED_LINK_ADDRESS: LinkAddress = { remoteTcpAddr: '', outbound: false };
+
+export const isPunchedLink = (link: LinkAddress | undefined): boolean => link?.remoteTcpAddr === '';
+
+/**
  * Encodes a connection's address for the topology.
  * @param remoteAddr The dialled address, or the source address of an inbound connection.
  */
@@ -142,7 +150,7 @@ export function findPeerAddress(name: PeerName, peers: Iterable<PeerEntry>): str
   let address = '';
   for (const { connections } of peers) {
     const link = connections.get(name);
-    if (link === undefined) continue;
+    if (link === undefined || isPunchedLink(link)) continue;
     const shown = formatLinkAddress(link);
     if (shown.outbound) return shown.address;
     address = shown.address;

@@ -10,13 +10,22 @@
  * name. Once all hosts know the same costs, the minimum spanning tree therefore stays in use, and
  * the network stays connected. Until then, two hosts may each avoid a link that the other relies
  * on. Each host restores its link when it receives the other's topology update.
+ *
+ * A hole-punched link is advertised in the same way for as long as other kinds of link lead to its
+ * peer. It is then in reserve: it carries its two ends' own frames, but those of no other host.
  */
 
 import type { RateLimitedLog } from '../../lib/core/log.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
+import {
+  GOOD_LINK_COST_MS,
+  LAST_RESORT_COST_MS,
+  type LinkCost,
+  type LinkCostSource,
+} from '../overlay-transport.js';
 import type { RecordPubSub } from '../records/signed-record.js';
+import { isPunchedLink } from './link-address.js';
 import { describeLinkCost, LinkCostTable } from './link-costs.js';
 import type { Routes } from './routes.js';
 import type { Topology } from './topology.js';
@@ -46,12 +55,7 @@ export interface LinkAvoidanceDeps {
   readonly records: RecordPubSub;
   readonly log: RateLimitedLog;
   readonly nowMs: () => number;
-  /**
-   * Returns the peers that this host reaches through NAT hole punching. Such links are not
-   * advertised in the topology.
-   */
-  readonly holePunchedPeers: () => Iterable<PeerName>;
-  /** Called when the router starts or stops routing around a link. */
+  /** Called when a link is avoided or used again, and when a hole-punched link goes up or down. */
   readonly onChange: () => void;
 }
 
@@ -61,10 +65,9 @@ export class LinkAvoidance {
   readonly #costs: LinkCostTable;
   /** The neighbours that have a working data link. There is at most one entry per connection. */
   readonly #neighboursWithWorkingLink = new Set<PeerName>();
-  /** The cost of each open link that was set up by NAT hole punching, keyed by peer. */
-  readonly #directCosts = new Map<PeerName, LinkCost>();
   readonly #publishLimit = new TokenBucket(PUBLISH_RATE, 0);
   #avoidedLinks: ReadonlyMap<PeerName, string> = new Map();
+  #linksInReserve: ReadonlySet<PeerName> = new Set();
   #reviewedRoutes: Routes | null = null;
   #reviewAtMs: number | null = null;
   #searchStepsLeft = 0;
@@ -73,7 +76,8 @@ export class LinkAvoidance {
     this.#localPeer = self;
     this.#deps = deps;
     this.#costs = new LinkCostTable(self, deps.records, () => this.#reviewSoon(deps.nowMs()));
-    deps.topology.routes.linkCostMs = (a, b) => this.#costs.costBetween(a, b).ms;
+    deps.topology.routes.linkCostMs = (a, b) =>
+      this.#costs.costBetween(a, b).ms + (this.#isPunched(a, b) ? LAST_RESORT_COST_MS : 0);
   }
 
   /**
@@ -84,6 +88,11 @@ export class LinkAvoidance {
     return this.#avoidedLinks;
   }
 
+  /** Returns whether the link to a neighbour is hole-punched and works, but has an alternative. */
+  isInReserve(peer: PeerName): boolean {
+    return this.#linksInReserve.has(peer);
+  }
+
   /** Records whether frames pass to and from a neighbour, and updates the topology. */
   setLinkWorking(peer: PeerName, works: boolean, nowMs: number): void {
     if (works) this.#neighboursWithWorkingLink.add(peer);
@@ -92,25 +101,14 @@ export class LinkAvoidance {
     // bad is not advertised even briefly.
     if (works) this.reviewLinks(nowMs);
     else if (this.#avoidedLinks.has(peer)) this.#reviewSoon(nowMs);
-    this.#deps.topology.setLinkEstablished(peer, works && !this.#avoidedLinks.has(peer), nowMs);
+    this.#advertise(peer, nowMs);
+    if (this.#isPunched(this.#localPeer, peer)) this.#deps.onChange();
   }
 
   /** Sets and publishes the cost of a link, or clears it if `cost` is null. */
   setCost(peer: PeerName, source: LinkCostSource, cost: LinkCost | null, nowMs: number): void {
     this.#costs.set(peer, source, cost);
     this.#reviewSoon(nowMs);
-  }
-
-  /**
-   * Sets the cost of a link that was set up by NAT hole punching, or clears it if `cost` is null.
-   * The cost is published only if it is high enough to indicate a fault, which the peer may not
-   * have detected. A lower cost only reflects the RTT, which the peer measures itself.
-   */
-  setDirectCost(peer: PeerName, cost: LinkCost | null, nowMs: number): void {
-    if (cost === null) this.#directCosts.delete(peer);
-    else this.#directCosts.set(peer, cost);
-    const isFaulty = cost !== null && cost.ms >= FAULTY_COST_MS;
-    this.setCost(peer, 'probes', isFaulty ? cost : null, nowMs);
   }
 
   /** Forgets a closed link. The data plane reports its cost again if the link is reopened. */
@@ -144,14 +142,15 @@ export class LinkAvoidance {
     const { topology, log, onChange } = this.#deps;
     this.#reviewedRoutes = topology.routes.routes;
     const before = this.#avoidedLinks;
-    if (this.#costs.isEmpty && this.#directCosts.size === 0 && before.size === 0) return;
-    const now = this.#selectAvoided();
+    const wasInReserve = this.#linksInReserve;
+    this.#linksInReserve = this.#selectReserve();
+    const now = this.#costs.isEmpty && before.size === 0 ? before : this.#selectAvoided();
     this.#avoidedLinks = now;
+    for (const peer of [...wasInReserve, ...this.#linksInReserve]) this.#advertise(peer, nowMs);
     const changed = [...before.keys(), ...now.keys()].filter((p) => before.has(p) !== now.has(p));
     for (const peer of changed) {
       const reason = now.get(peer);
-      if (this.#neighboursWithWorkingLink.has(peer))
-        topology.setLinkEstablished(peer, reason === undefined, nowMs);
+      this.#advertise(peer, nowMs);
       const text = reason === undefined ? 'no longer avoiding link' : 'avoiding degraded link';
       log.info(text, text, { peer: formatPeerName(peer), ...(reason && { reason }) }, nowMs);
     }
@@ -162,12 +161,34 @@ export class LinkAvoidance {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, nowMs + DEBOUNCE_MS);
   }
 
+  #advertise(peer: PeerName, nowMs: number): void {
+    const isUsed = !this.#avoidedLinks.has(peer) && !this.#linksInReserve.has(peer);
+    const works = this.#neighboursWithWorkingLink.has(peer);
+    this.#deps.topology.setLinkEstablished(peer, works && isUsed, nowMs);
+  }
+
+  /** Returns the working hole-punched links to peers that other kinds of link lead to. */
+  #selectReserve(): Set<PeerName> {
+    const self = this.#localPeer;
+    const punched = [...this.#neighboursWithWorkingLink].filter((p) => this.#isPunched(self, p));
+    const { peers } = this.#deps.topology.table;
+    const reached = new Set([self]);
+    for (const from of reached) {
+      if (punched.every((peer) => reached.has(peer))) break;
+      for (const [to, link] of peers.get(from)?.connections ?? [])
+        if (!reached.has(to) && !isPunchedLink(link) && this.#isInUse(from, to)) reached.add(to);
+    }
+    return new Set(punched.filter((peer) => reached.has(peer)));
+  }
+
+  #isPunched(from: PeerName, to: PeerName): boolean {
+    return isPunchedLink(this.#deps.topology.table.peers.get(from)?.connections.get(to));
+  }
+
   #selectAvoided(): Map<PeerName, string> {
-    const links = [...this.#neighboursWithWorkingLink, ...this.#deps.holePunchedPeers()]
+    const links = [...this.#neighboursWithWorkingLink]
       .map((peer) => {
-        const shared = this.#costs.costBetween(this.#localPeer, peer);
-        const direct = this.#directCosts.get(peer) ?? shared;
-        const cost = direct.ms > shared.ms ? direct : shared;
+        const cost = this.#costs.costBetween(this.#localPeer, peer);
         const { ms } = cost;
         const limitMs = ms / (this.#avoidedLinks.has(peer) ? RETURN_RATIO : LEAVE_RATIO);
         return { peer, ms, reason: describeLinkCost(cost), limitMs };
@@ -187,7 +208,7 @@ export class LinkAvoidance {
     for (const { peer, ms, reason, limitMs } of links) {
       const hasBetterPath =
         (paths.get(peer) ?? Infinity) < limitMs &&
-        (this.#neighboursWithWorkingLink.has(peer) || this.#minRelayedCostMs(peer) < limitMs);
+        (!this.isInReserve(peer) || this.#minRelayedCostMs(peer) < limitMs);
       if (hasBetterPath || this.#attractsTransit(peer, kept, ms, limitMs)) {
         avoided.set(peer, reason);
       } else if (this.#isInUse(this.#localPeer, peer)) kept.push(peer);
@@ -218,7 +239,7 @@ export class LinkAvoidance {
    * if all of this host's links are bad.
    */
   #attractsTransit(peer: PeerName, kept: PeerName[], costMs: number, limitMs: number): boolean {
-    if (!this.#neighboursWithWorkingLink.has(peer)) return false;
+    if (this.isInReserve(peer)) return false;
     const connections = this.#deps.topology.table.peers.get(peer)?.connections;
     const relayed = kept
       .filter((other) => !this.#isInUse(peer, other))

@@ -62,8 +62,7 @@ export function startDeliveryCheck(
         ? PROBES.oneFlow
         : PROBES.allFlows,
     // Weave Net 2 publishes no records.
-    canCheck: (peer) =>
-      mesh.nextHops.has(peer) && mesh.canGossipWith(peer) && mesh.records.publishesRecords(peer),
+    canCheck: (peer) => mesh.nextHops.has(peer) && mesh.records.publishesRecords(peer),
     openBridge: () => opening.attempt(openBridge) ?? null,
     listen: (ids, watchesPort) =>
       open && opening.attempt(() => open?.sockets.listen(ids, watchesPort)),

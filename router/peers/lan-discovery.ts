@@ -19,7 +19,7 @@ export async function startLanDiscovery(
   const hmacKey = deriveLanAnnouncementKey(membershipStore.members?.psk ?? null);
   const discovery = new MulticastDiscovery(
     { name: localPeer, port: config.port, hmacKey },
-    { random, isKnown: (peer) => mesh.canGossipWith(peer) },
+    { random, isKnown: (peer) => mesh.canReach(peer) },
     clock.nowMs(),
   );
   const sockets = new LanDiscoverySockets({

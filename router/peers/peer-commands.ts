@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
 import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
+import { errorText } from '../../lib/core/errors.js';
 import { parseEndpointIp } from '../../lib/core/ip.js';
 import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
@@ -127,11 +127,6 @@ export class PeerCommands {
     const member = members.length === 1 ? members[0] : undefined;
     const known = owner ?? member ?? store.state.removedPeers.findLast(isNamed);
     const peer = given ?? known?.peer ?? null;
-    // The allocator sees only the peers that gossip reaches, and would take this one for dead.
-    if (peer !== null && mesh.canReach(peer) && !mesh.canGossipWith(peer)) {
-      const text = `${nameOrNickname} is still running, and is reachable over a direct link; nothing was changed`;
-      throw new RequestError('ipam-take-over-refused', text, 409);
-    }
     const addresses = (await ipam?.client.takeOver(nameOrNickname, options)) ?? 0;
     const wasTarget = peer !== null && runner.removePeer(peer);
     const isAbsent = known !== undefined && !mesh.canReach(known.peer);

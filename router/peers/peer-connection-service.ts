@@ -296,12 +296,20 @@ export class PeerConnectionService {
       neighbours:
         config.peers.length === 0 || shouldReuseStoredPeers(input)
           ? neighbours.map(
-              ({ name, address, endpoints = [], hasLeft = false, hasMoved = false }) => ({
+              ({
+                name,
+                address,
+                endpoints = [],
+                hasLeft = false,
+                hasMoved = false,
+                isPunched = false,
+              }) => ({
                 name: parsePeerName(name),
                 address,
                 endpoints,
                 hasLeft,
                 hasMoved,
+                isPunched,
               }),
             )
           : [],
@@ -393,7 +401,10 @@ export class PeerConnectionService {
           .map(({ address }) => parseEndpointIp(address))
           .filter((ip) => ip !== null);
         host.setNeighbours(ips);
-        const dialled = [...texts, ...neighbours.map(({ address }) => address)];
+        const dialled = [
+          ...texts,
+          ...neighbours.flatMap((peer) => (peer.isPunched ? [] : peer.address)),
+        ];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         // The mesh learns a target only once dialling has started and its hostname has resolved.
         const pending = this.#isConnecting ? [] : this.initialTargets;
@@ -402,12 +413,13 @@ export class PeerConnectionService {
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
-            .map(({ name, address, endpoints, hasLeft, hasMoved }) => ({
+            .map(({ name, address, endpoints, hasLeft, hasMoved, isPunched }) => ({
               name: formatPeerName(name),
               address,
               ...(endpoints && { endpoints: [...endpoints] }),
               ...(hasLeft && { hasLeft }),
               ...(hasMoved && { hasMoved }),
+              ...(isPunched && { isPunched }),
             })),
         });
       },

@@ -90,9 +90,6 @@ export function buildReport(input: ReportInput): RouterStatusReport {
       reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer), input.port),
     })),
     avoidedLinks: mesh.avoidedLinks.map(withFormattedPeer),
-    punchedLinks: (dataPlane?.links ?? [])
-      .filter((link) => !mesh.connections.some((connection) => usesLink(connection, link)))
-      .map((link) => ({ peer: formatPeerName(link.peer), ...measurementsOf(link) })),
     counters: toSortedDictionary({ ...mesh.counters, ...merged(input, 'counters') }),
     apiRejections: toSortedDictionary(input.apiRejections),
     dataPlane: dataPlane && buildDataPlane(dataPlane),
@@ -216,7 +213,8 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
         peer === null ? '' : `${formatPeerName(peer.name)}(${escapeUnprintable(peer.nickname)})`;
       const encryptionColumn = password ? `${label.padEnd(11)} ` : '';
       const fault = errorText === '' ? '' : ` (${errorText})`;
-      return `${encryptionColumn}${(connection.overlay ?? 'none').padEnd(6)} ${who}${fault}`;
+      const path = connection.isPunched ? ' direct through NAT' : '';
+      return `${encryptionColumn}${(connection.overlay ?? 'none').padEnd(6)} ${who}${path}${fault}`;
     }
     case 'connecting':
       return '';

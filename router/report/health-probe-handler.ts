@@ -113,9 +113,6 @@ export class HealthProbeHandler {
         establishedCount === 1 ? '1 connection' : `${establishedCount} connections`;
       return { ok: true, text: `ok: receiving heartbeats over ${connections}` };
     }
-    // A direct link through NAT has heartbeats of its own, and is not listed as a connection.
-    if (this.#context.mesh.hasPeerWithoutGossip())
-      return { ok: true, text: 'ok: only direct paths through NAT are left' };
     const others = peers.filter((peer) => peer.name !== name).length;
     const pendingCount = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
     if (awaitsPeers && others + pendingCount > 0) {

@@ -235,20 +235,10 @@ function renderConnections(report: RouterStatusReport): string {
   return lines([...rows, ...relayedRows(report)]);
 }
 
-/**
- * Returns the rows of `weave status connections` for peers that are reachable but have no TCP
- * connection to this host. Their traffic is relayed by another peer or uses NAT traversal.
- */
+/** Returns the rows of `weave status connections` for peers whose traffic is relayed. */
 function relayedRows(report: RouterStatusReport): string[] {
-  // Weave Net 2 reports neither problems nor the peer of a connection.
-  const connected =
-    report.problems &&
-    new Set(
-      report.connections.filter(({ state }) => state === 'established').map(({ peer }) => peer),
-    );
   const relayed = report.unicastRoutes.filter(
-    ({ dest, via }) =>
-      dest !== report.localPeer && (dest !== via || connected?.has(dest) === false),
+    ({ dest, via }) => dest !== report.localPeer && dest !== via,
   );
   if (relayed.length === 0) return [];
   const nicknames = new Map(report.peers.map(({ name, nickname }) => [name, nickname]));
@@ -257,14 +247,12 @@ function relayedRows(report: RouterStatusReport): string[] {
   for (const { peer, reason } of report.avoidedLinks ?? []) {
     reasons.set(peer, `: the direct link is avoided because of ${reason}`);
   }
-  const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ dest, via }) => {
-    const measured = roundTripText(report.punchedLinks?.find(({ peer }) => peer === dest));
-    const how =
-      dest === via
-        ? `direct through NAT${measured}`
-        : `relayed by ${who(via)}${reasons.get(dest) ?? ''}`;
-    return `   ${who(dest).padEnd(37)} ${how}`;
-  });
+  const rows = relayed
+    .slice(0, MAX_RELAYED_ROWS)
+    .map(
+      ({ dest, via }) =>
+        `   ${who(dest).padEnd(37)} relayed by ${who(via)}${reasons.get(dest) ?? ''}`,
+    );
   const rest = relayed.length - rows.length;
   return rest === 0 ? rows : [...rows, `   and ${rest} more relayed peers`];
 }

@@ -25,6 +25,7 @@ export const peersStateSchema = z.object({
         endpoints: z.array(z.string()).optional(),
         hasLeft: z.literal(true).optional(),
         hasMoved: z.literal(true).optional(),
+        isPunched: z.literal(true).optional(),
       }),
     )
     .default([]),

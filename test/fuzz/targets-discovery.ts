@@ -11,6 +11,7 @@ import {
 } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
+import { exchange, openStream } from '../support/stream-pair.js';
 import type { FuzzTarget } from './target.js';
 
 const KEY = deriveLanAnnouncementKey(null);
@@ -79,7 +80,25 @@ function fuzzPeerList(input: Uint8Array): void {
   throw new Error('the state machine never became idle');
 }
 
+const STREAM_DATAGRAMS = openStream().datagrams;
+
+/** Sends the input to both ends of an open stream: as it is, and then with a member's valid MAC. */
+function fuzzStream(input: Uint8Array): void {
+  const { a, b } = openStream();
+  a.port.write(a.connId, new Uint8Array(20_000), 0);
+  for (const [from, to] of [
+    [a, b],
+    [b, a],
+  ] as const) {
+    to.port.handleDatagram(input, from.address, 0);
+    to.port.handleDatagram(from.sign(input.subarray(6, -16)), from.address, 0);
+  }
+  exchange(a, b);
+  for (const { port } of [a, b]) port.handleTimeout(60_000);
+}
+
 export const targets: readonly FuzzTarget[] = [
   { name: 'lan-announcement', seeds: [announcement(2), announcement(3)], run: fuzzAnnouncement },
+  { name: 'punched-stream', seeds: STREAM_DATAGRAMS, run: fuzzStream },
   { name: 'cluster-record', seeds: [Buffer.from(record[PEERS] ?? '')], run: fuzzPeerList },
 ];

@@ -119,28 +119,3 @@ test('a refused subnet is not reported again in the next outage', () => {
   rig.pass(20_000);
   assert.doesNotMatch(problemsOf(rig, 3), /10.47.7.0/);
 });
-
-test('the advice for an owner with only a direct link is to restore the relay', () => {
-  const rig = start();
-  rig.linked.add(2 as PeerName);
-  setDown(rig, [...ADMINS, 4 as PeerName]);
-  rig.allocate(3, 'new', '10.47.7.0/24');
-  rig.pass(20_000);
-  const problems = problemsOf(rig, 3).split('\n');
-  assert.equal(problems.length, 2);
-  for (const problem of problems) assert.match(problem, /direct link to host2 .* both ends/);
-  setDown(rig, [2 as PeerName]);
-  rig.pass(11 * 60_000);
-  assert.doesNotMatch(problemsOf(rig, 3), /rmpeer/);
-});
-
-test('owners that all have a direct link are no fault while this host has free addresses', () => {
-  const rig = new IpamRig(ADMINS);
-  rig.gossip();
-  rig.linked.add(2 as PeerName);
-  setDown(rig, [2 as PeerName]);
-  rig.pass(20_000);
-  rig.allocate(1, 'new');
-  assert.equal(rig.addressesOf(1).length, 1);
-  assert.equal(problemsOf(rig, 1), '');
-});

@@ -46,7 +46,6 @@ function start(t: TestContext) {
       catchUp: { isPending: false },
       hasAnnouncedDeparture: () => false,
       canReach: (name) => mesh.canReach(name),
-      canGossipWith: (name) => mesh.canGossipWith(name),
     },
   });
   const service = new JoinService(context, {});

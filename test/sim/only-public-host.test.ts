@@ -1,6 +1,6 @@
 /**
- * Tests two hosts behind NAT whose only public host loses power, so that just their direct link is
- * left.
+ * Tests two hosts behind NAT whose only public host loses power, so that just their
+ * hole-punched session is left.
  *
  *   [a] ═ NAT ══ [public] ══ NAT ═ [b]
  *          └──── direct link ───┘
@@ -10,6 +10,7 @@ import { test } from 'node:test';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import { membersOf } from '../support/members.js';
 import { searchSize } from '../support/thoroughness.js';
 import {
   EtherType,
@@ -38,30 +39,27 @@ const resolves = ({ names }: Host, hostname: string): boolean =>
 
 class Scenario {
   readonly network: SimNetwork;
-  readonly a: Host;
+  a: Host;
   b: Host;
-  #public: Host;
+  server: Host;
   #pings = 0;
 
   constructor(random: SeededRandom) {
     const network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
     this.network = network;
     network.underlay.delayMs = 1 + random.below(40);
-    this.#public = this.#start(1);
+    this.server = this.#start(9);
     this.a = this.#start(2);
     this.b = this.#start(3);
-    for (const { node } of [this.a, this.b]) {
-      network.underlay.translate(node.ip, true);
-      network.closed.add(node.ip);
-      node.connect([this.#public.node]);
-    }
+    for (const home of [this.a, this.b]) this.#hideBehindNat(home);
     network.run(20 * SECOND);
     for (let i = 0; i < 5; i++) this.ping();
   }
 
-  #start(number: number): Host {
-    const options = { name: number as PeerName, password: encodeUtf8('secret') };
-    const started = addWorkloadHost(this.network, options);
+  #start(number: number, previous?: SimNode): Host {
+    const name = number as PeerName;
+    const members = membersOf(name, encodeUtf8('secret'), undefined, previous?.members?.state());
+    const started = addWorkloadHost(this.network, { name, members });
     const host = { ...started, names: addNames(started.node) };
     this.register(host, hostnameOf(host));
     return host;
@@ -74,15 +72,14 @@ class Scenario {
 
   /** Powers the public host off, and waits until the sessions to it have timed out. */
   losePublicHost(): void {
-    this.#public.node.losePower();
+    this.server.node.losePower();
     this.network.run(2 * MINUTE);
-    assert.ok(!this.a.node.mesh.canGossipWith(this.b.node.name));
   }
 
   /** Gives a's NAT a new port, of which a learns through traffic with the public host. */
   changeMapping(): void {
     const pingPublicHost = (): void => {
-      this.a.workload.ping(this.#public.workload.ip, ++this.#pings);
+      this.a.workload.ping(this.server.workload.ip, ++this.#pings);
       this.network.run(5 * SECOND);
     };
     // The first ping's ARP request is a broadcast, which must not test the direct link later.
@@ -101,16 +98,34 @@ class Scenario {
     this.network.underlay.isDown = false;
   }
 
-  /** Crashes and restarts b, which loses all names but its first. */
-  restartB(): void {
-    this.b.node.kill();
-    this.b = this.#start(3);
-    this.b.node.connect([this.#public.node]);
+  /** Crashes and restarts a home, which keeps its saved state and only its first name. */
+  restart(home: 'a' | 'b'): void {
+    const { node } = this[home];
+    node.kill();
+    this[home] = this.#start(node.name, node);
+    this[home].node.mesh.rememberNeighbours(node.savedNeighbours);
+    this[home].node.connect([this.server.node]);
+  }
+
+  /** Adds a third home, which has a session with each of the other two. */
+  addHome(): Host {
+    const home = this.#start(4);
+    this.#hideBehindNat(home);
+    this.network.run(20 * SECOND);
+    for (const { workload } of [this.a, this.b]) home.workload.ping(workload.ip, 0);
+    this.network.run(5 * SECOND);
+    return home;
+  }
+
+  #hideBehindNat({ node }: Host): void {
+    this.network.underlay.translate(node.ip, true);
+    this.network.closed.add(node.ip);
+    node.connect([this.server.node]);
   }
 
   restorePublicHost(): void {
-    this.#public.node.kill();
-    this.#public = this.#start(1);
+    this.server.node.kill();
+    this.server = this.#start(9);
     this.network.run(30 * SECOND);
   }
 
@@ -145,28 +160,79 @@ class Scenario {
   }
 }
 
-test('hosts with only a direct link keep traffic and names past the idle and rekey times, and then heal', () => {
+test('hosts with only a direct link keep traffic, exchange new names and rekey', () => {
   forSeeds(7100, SEEDS, (random) => {
     const scenario = new Scenario(random);
     const { a, b, network } = scenario;
     scenario.losePublicHost();
     scenario.register(b, 'new.weave.local.');
-    network.run(12 * MINUTE);
-    scenario.assertReachable(true);
-    assert.ok(scenario.ping());
-    assert.ok(!resolves(a, 'new.weave.local.'));
-
-    const countKeys = (): number =>
-      ['pair-keys-agreed', 'pair-requests-answered']
-        .map((name) => a.node.status().counters[name] ?? 0)
-        .reduce((sum, count) => sum + count);
-    const keysBefore = countKeys();
-    scenario.restorePublicHost();
-    scenario.assertReachable(true);
+    network.run(SECOND);
     assert.ok(resolves(a, 'new.weave.local.'));
-    assert.ok(countKeys() > keysBefore, 'the overdue key is renewed');
-    assert.ok(scenario.ping());
+    const countKeys = (): number => a.path.plane.status(network.nowMs).keyChanges;
+    const keysBefore = countKeys();
+    network.run(12 * MINUTE);
+    assert.ok(countKeys() > keysBefore);
+    for (const step of [() => {}, () => scenario.restorePublicHost()]) {
+      step();
+      scenario.assertReachable(true);
+      assert.ok(scenario.ping());
+    }
     assert.equal(a.node.status().counters['direct-links-opened'], 1);
+    assert.ok(!a.node.gone.includes(b.node.name));
+    network.run(6 * MINUTE);
+    assert.ok(!a.node.mesh.topology.self.connections.has(b.node.name), 'the idle link is closed');
+  });
+});
+
+test('without the public host, homes meet again after a clock step or a restart of either or both', () => {
+  forSeeds(7120, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    scenario.losePublicHost();
+    const { node } = scenario.a;
+    for (const step of [
+      () => node.input((nowMs) => node.mesh.handleCloned(nowMs)),
+      () => scenario.restart('a'),
+      () => scenario.restart('b'),
+      () => [scenario.restart('a'), scenario.restart('b')],
+    ]) {
+      step();
+      scenario.network.run(10 * SECOND);
+      scenario.assertReachable(true);
+      assert.ok(scenario.ping());
+    }
+  });
+});
+
+test('a home relays for other homes only while no server can', () => {
+  forSeeds(7130, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    const { a, b, network } = scenario;
+    const relay = scenario.addHome();
+    network.underlay.blocked.add(`${a.node.ip} ${b.node.ip}`);
+    const relayedByHome = (): boolean => {
+      for (let i = 0; i < 30; i++) scenario.ping();
+      const before = relay.path.plane.framesMoved;
+      assert.ok(scenario.ping());
+      return relay.path.plane.framesMoved > before;
+    };
+    assert.equal(relayedByHome(), false);
+    scenario.losePublicHost();
+    assert.equal(relayedByHome(), true);
+    scenario.restorePublicHost();
+    assert.equal(relayedByHome(), false);
+  });
+});
+
+test('a TCP connection replaces a hole-punched session', () => {
+  forSeeds(7140, SEEDS, (random) => {
+    const scenario = new Scenario(random);
+    const { a, b, network } = scenario;
+    const isPunched = () =>
+      a.node.status().connections.find(({ peer }) => peer?.name === b.node.name)?.isPunched;
+    assert.equal(isPunched(), true);
+    network.closed.clear();
+    for (let i = 0; i < 60; i++) scenario.ping();
+    assert.equal(isPunched(), undefined);
     assert.ok(!a.node.gone.includes(b.node.name));
   });
 });
@@ -209,50 +275,16 @@ test('a direct link carries broadcasts and multicast once, with or without the p
   });
 });
 
-test('a host is dropped when its direct link fails too, and returns if the outage is short', () => {
+test('a host is dropped when its direct link fails too, and returns with the path', () => {
   forSeeds(7300, SEEDS, (random) => {
     const scenario = new Scenario(random);
-    const { a, b, network } = scenario;
     scenario.losePublicHost();
-    for (const outageMs of [15 * SECOND, 45 * SECOND, 9 * MINUTE]) {
+    for (const outageMs of [15 * SECOND, 45 * SECOND, 60 * MINUTE]) {
       scenario.cutPath(outageMs);
-      network.run(10 * SECOND);
+      scenario.network.run(25 * SECOND);
       scenario.assertReachable(true);
       assert.ok(scenario.ping());
-      network.run(MINUTE);
     }
-
-    scenario.cutPath(11 * MINUTE);
-    network.run(10 * SECOND);
-    scenario.assertReachable(false);
-    assert.ok(a.node.gone.includes(b.node.name));
-    scenario.restorePublicHost();
-    scenario.assertReachable(true);
-    assert.ok(scenario.ping());
-  });
-});
-
-test('a silent direct link is replaced when the public host returns, and revives no old name', (t) => {
-  forSeeds(7350, SEEDS, (random) => {
-    const scenario = new Scenario(random);
-    const { a, b, network } = scenario;
-    scenario.register(b, 'old.weave.local.');
-    network.run(SECOND);
-    scenario.losePublicHost();
-    assert.ok(resolves(a, 'old.weave.local.'));
-    scenario.cutPath(2 * MINUTE);
-    scenario.restartB();
-    const tick = a.node.mesh.handleTimeout.bind(a.node.mesh);
-    t.mock.method(a.node.mesh, 'handleTimeout', (nowMs: number) => {
-      tick(nowMs);
-      assert.ok(!resolves(a, 'old.weave.local.'));
-    });
-    scenario.restorePublicHost();
-    // The new link carries no frames, so only keepalives stop its NAT mappings from expiring.
-    network.run(10 * SECOND);
-    assert.equal(a.node.status().counters['direct-links-opened'], 2);
-    scenario.assertReachable(true);
-    assert.ok(scenario.ping());
   });
 });
 

@@ -67,6 +67,7 @@ import * as changes from '../../mesh/topology/compact-topology-codec.js';
 import { RouterInfoExchange } from '../../router/peers/router-info-exchange.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
+import { exchange, openStream } from '../support/stream-pair.js';
 import { encodeCompactTopology } from '../support/topology.js';
 import { asJson, loadVectors, projectRoot } from '../support/vectors.js';
 
@@ -356,7 +357,7 @@ function pair({ initiator, responder }: Input): object {
         random: scriptedRandom(own.random),
         localCandidates: () => [{ ...endpoint, isObserved: true }],
         onKey: (_peer, { key }) => agreed.push(key),
-        onKeyAgreed: ({ linkKey }) => agreed.push(linkKey),
+        onKeyAgreed: () => {},
         onPathMtu: () => {},
         countEvent: () => {},
       },
@@ -367,8 +368,18 @@ function pair({ initiator, responder }: Input): object {
   a.pairing.requestKey(b.name, 0);
   b.pairing.onGossipUnicast(sent[0], a.name, 0);
   a.pairing.onGossipUnicast(sent[1], b.name, 0);
-  assert.deepEqual(agreed.slice(0, 2), agreed.slice(2));
-  return { request: sent[0], response: sent[1], pair_key: agreed[0], link_key: agreed[1] };
+  assert.deepEqual(agreed[0], agreed[1]);
+  return { request: sent[0], response: sent[1], pair_key: agreed[0] };
+}
+
+/** Opens a stream between the hosts 00:00:00:00:00:01 and 02, and sends data and an end on it. */
+function stream({ data }: Input): object {
+  const { a, b, datagrams } = openStream();
+  const [hello] = datagrams as [Uint8Array];
+  assert.ok(Buffer.from(hello).equals(a.sign(hello.subarray(6, -16))));
+  a.port.write(a.connId, fromHex(data), 0);
+  a.port.close(a.connId, true, 0);
+  return { datagrams: [...datagrams, ...exchange(a, b)] };
 }
 
 function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: Input): object {
@@ -515,6 +526,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '9.2 datagram': datagram,
   '9.9 pieces': pieces,
   '10.1 pair': pair,
+  '10.3 stream': stream,
   '10.2 sealed frame': sealedFrame,
   '11.2 name': ({ kind, name, uid, priority, about, nickname, address }) => {
     const claim = { kind, name: parsePeerName(name), uid: BigInt(uid), about: BigInt(about) };

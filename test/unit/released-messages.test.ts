@@ -116,30 +116,26 @@ function replay(messages: GossipMessage[], start: (mesh: Mesh, note: Note) => vo
   return effects;
 }
 
-/** Prepares a direct link to the next peer name, from a link key in which every byte is 7. */
+/** Prepares a hole punching attempt to the next peer name. */
 function startDirectLink(mesh: Mesh, note: Note): void {
   const candidates = [{ ip: parseIp('192.0.2.1'), port: 6783, isObserved: true }];
   const manager = new HolePunchManager(
-    LOCAL_PEER,
     fake({
-      transports: {
-        prepare: ({ sessionKey, connectionUid }: { sessionKey: unknown; connectionUid: bigint }) =>
-          void note('prepare')(sessionKey, connectionUid),
-        confirm: note('punch'),
-        handleControl: note('control'),
-        stop: note('stop'),
+      streams: {
+        connIdOf: () => undefined,
+        addPeer: () => true,
+        sendHello: note('hello'),
+        handleDatagram: note('reset'),
       },
       localCandidates: () => candidates,
-      hasSession: () => false,
+      wantsStream: () => true,
       endpoints: { usable: () => candidates },
-      onLinkCostChanged: () => {},
       countEvent: () => {},
     }),
   );
   manager.sender = mesh.registerChannel(manager);
-  const key = { peer: (LOCAL_PEER + 1) as PeerName, epoch: 9, linkKey: new Uint8Array(32).fill(7) };
   const path = { localCandidates: candidates, remoteCandidates: candidates, roundTripMs: null };
-  manager.handlePairKey(fake({ ...key, ...path }), 0);
+  manager.handlePairKey({ peer: (LOCAL_PEER + 1) as PeerName, ...path }, 0);
 }
 
 /** Starts an issuer that answers a forwarded join with its first byte, and closes the stream. */

@@ -99,9 +99,7 @@ export class AddressService {
       peers: () => mesh.topology.peers.values(),
       displayName: (peer, announced) => mesh.displayName(peer, announced),
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
-      // A peer that only a direct link reaches can neither confirm nor donate a range.
-      isReachable: (peer) => mesh.canGossipWith(peer),
-      hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
+      isReachable: (peer) => mesh.canReach(peer),
       targetCount: () => Math.max(context.peers.targetCount(), this.#mayHaveLostRing ? 1 : 0),
       isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
       isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

@@ -22,14 +22,12 @@ const ISOLATED =
  * booted must start no pods, or returns null if it may start them.
  */
 export function monitorIsolation(context: RunContext): () => string | null {
-  const { api, client, cluster, env, membership, mesh, runner } = context;
+  const { api, client, cluster, env, membership, runner } = context;
   const { nodeName } = context.kubernetes;
 
   /** Returns the other nodes if this one has no link, and none otherwise. */
   const listUnreachedNodes = () => {
-    const hasLink =
-      mesh.hasPeerWithoutGossip() ||
-      runner.status().connections.some(({ state }) => state === 'established');
+    const hasLink = runner.status().connections.some(({ state }) => state === 'established');
     const states = new Map(hasLink ? null : membership.nodes.states);
     states.delete(nodeName);
     return [...states.values()];

@@ -78,7 +78,7 @@ export class KubernetesNode {
     const aborter = new AbortController();
     const founding = new NetworkFounding(this.#context.identity, {
       allocator: router.ipam?.client ?? null,
-      canReach: (peer) => router.mesh.canGossipWith(parsePeerName(peer)),
+      canReach: (peer) => router.mesh.canReach(parsePeerName(peer)),
       isAlone: () => router.mesh.topology.peers.size === 1,
       exit: services.exit,
     });

@@ -59,8 +59,6 @@ export const KeyDerivationLabel = {
   joinNetworkTag: 'weave-net 3 join network tag',
   /** Label for the keys that encrypt datagrams and end-to-end relayed frames. */
   data: 'weave-net 3 data',
-  /** Label for the key that protects NAT traversal messages (see mesh/pair/). */
-  directLink: 'weave-net 3 direct link',
 } as const;
 type KeyDerivationLabel = (typeof KeyDerivationLabel)[keyof typeof KeyDerivationLabel];
 

@@ -110,6 +110,14 @@ export class DataPath implements OverlayTransport {
     this.driver.input(() => this.plane.setBranches(source, branches));
   }
 
+  setStreamAliases(aliases: readonly number[]): void {
+    this.driver.input(() => this.plane.streams.setAliases(aliases));
+  }
+
+  sendStreamDatagram(to: Endpoint, datagram: Uint8Array): void {
+    this.driver.input(() => this.plane.streams.send(to, datagram));
+  }
+
   forgetPeer(peer: PeerName): void {
     this.driver.input(() => this.plane.forgetPeer(peer));
   }

@@ -60,8 +60,6 @@ export class IpamRig {
   readonly down = new Set<PeerName>();
   /** The peers in `down` that shut down cleanly. */
   readonly stopped = new Set<PeerName>();
-  /** The peers in `down` to which a direct link still leads. */
-  readonly linked = new Set<PeerName>();
   /** Peers whose name is also in use by another host. */
   readonly cloned = new Set<PeerName>();
   /** Fake peers that appear in the topology but do not exist. */
@@ -118,7 +116,6 @@ export class IpamRig {
         this.invented.has(peer)
           ? this.#options.reachesInventedPeers === true
           : this.peers.has(peer) && !this.down.has(peer),
-      hasOnlyDirectLink: (peer: PeerName) => this.linked.has(peer),
       targetCount: () => 0,
       isCloned: () => this.cloned.has(localPeer),
       isAbsenceExpected: (peer: PeerName) => this.stopped.has(peer),

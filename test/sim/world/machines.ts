@@ -139,8 +139,7 @@ function meshViewOf({ mesh, members, clock }: SimNode): IpamMeshView {
   return {
     peers: () => mesh.topology.peers.values(),
     uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
-    isReachable: (peer) => mesh.canGossipWith(peer),
-    hasOnlyDirectLink: (peer) => mesh.canReach(peer) && !mesh.canGossipWith(peer),
+    isReachable: (peer) => mesh.canReach(peer),
     targetCount: () => mesh.targetCount(),
     isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
     isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),

@@ -325,22 +325,22 @@ test('a fragmentation probe never fits the path, even if the MTU search takes se
 
 test('a link acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
   const lifecycle = make(6783, 'nacl');
-  assert.ok(lifecycle.handleMtuProbe(1414, at(6783), 0));
+  assert.ok(lifecycle.handleMtuProbe(1414, 0));
   assert.deepEqual(types(lifecycle), [], 'not before confirmation');
   lifecycle.confirm(0);
   actions(lifecycle);
-  assert.ok(lifecycle.handleMtuProbe(1414, at(6783), 0));
+  assert.ok(lifecycle.handleMtuProbe(1414, 0));
   assert.deepEqual(actions(lifecycle), [
     { type: 'control', subTag: 3, data: new Uint8Array([0x05, 0x86]) },
   ]);
-  assert.ok(lifecycle.handleMtuProbe(0, at(6783), 0));
+  assert.ok(lifecycle.handleMtuProbe(0, 0));
   assert.deepEqual(types(lifecycle), [], '0 is never sent');
-  assert.ok(lifecycle.handleFragmentationTest(at(6783), 0));
+  assert.ok(lifecycle.handleFragmentationTest(0));
   assert.deepEqual(actions(lifecycle), [{ type: 'control', subTag: 2, data: new Uint8Array(0) }]);
   let answered = 0;
-  for (let i = 0; i < 100; i++) if (lifecycle.handleMtuProbe(1000, at(6783), 0)) answered += 1;
+  for (let i = 0; i < 100; i++) if (lifecycle.handleMtuProbe(1000, 0)) answered += 1;
   assert.equal(answered, 62);
-  assert.ok(lifecycle.handleMtuProbe(1000, at(6783), 100));
+  assert.ok(lifecycle.handleMtuProbe(1000, 100));
 });
 
 test('a link tolerates control messages with any tag and length', () => {
@@ -409,17 +409,4 @@ test('a link resumes probing when a legacy peer goes silent and recovers on the 
   assert.ok(!types(lifecycle).includes('control'));
   hear(lifecycle, at(6783), 50_000);
   assert.equal(lifecycle.state, 'established');
-});
-
-test('a link without a TCP connection acknowledges probes to their source address, over UDP', () => {
-  const link = makeV3Link({ lacksTcpConnection: true, source: null });
-  link.confirm(0);
-  actions(link);
-  link.handleMtuProbe(1414, at(7000), 0);
-  link.handleFragmentationTest(at(7000), 0);
-  const way = { remote: at(7000), source: null };
-  assert.deepEqual(
-    actions(link),
-    [1414, 0].map((token) => ({ type: 'send-contact', frameBytes: 28, way, token })),
-  );
 });

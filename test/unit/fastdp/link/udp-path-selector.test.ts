@@ -10,19 +10,6 @@ import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
 import { parseIp } from '../../../../lib/core/ip.js';
 import { SocketAddress } from '../../../../lib/core/socket-address.js';
 
-test('a silent hole-punched link without an RTT sample fails after twice its setup time', () => {
-  const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
-  const traffic = new PeerTrafficCounters();
-  const selector = new UdpPathSelector({ remote, source: null, traffic, lacksTcpConnection: true });
-  selector.start(10_000);
-  selector.handleFrame(ReachabilityFrame.heartbeat, remote, 10_500, 0);
-  selector.probeNow(11_000);
-  selector.handleTimeout(11_900);
-  assert.equal(selector.isReachable, true);
-  selector.handleTimeout(12_000);
-  assert.equal(selector.isReachable, false);
-});
-
 test('a request for probes does not postpone the search for a path', () => {
   const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });
   const traffic = new PeerTrafficCounters();

@@ -84,7 +84,6 @@ function serve(t: TestContext, name = ISSUER) {
           },
           hasAnnouncedDeparture: (name) => departed.has(name),
           canReach: (name) => reachable.has(name),
-          canGossipWith: (name) => reachable.has(name),
         },
         ipam: {
           client: { status: () => ({ owners: [...legacyOwners].map((peer) => ({ peer })) }) },

@@ -187,7 +187,6 @@ export class MemberRig {
         membershipConfirmations: () =>
           [...this.online.keys()].filter((name) => !this.silent.has(name)),
         canReach: (name) => this.online.has(name),
-        canGossipWith: (name) => this.online.has(name),
         isExpectedAbsent: (name) => this.stopping.has(name),
         hasLeftPermanently: (name) => this.departed.has(name),
       },

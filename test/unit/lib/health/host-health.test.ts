@@ -163,19 +163,12 @@ test('a Kubernetes node that shares its address is a problem until it has connec
   }
 });
 
-test('a host with only a direct link is a warning, and one without says that it needs a public host', () => {
+test('a host that was reached through an absent relay may need a public host', () => {
   const report = reportOf([
-    { nickname: 'linked' },
     { nickname: 'public', absent: 60, state: 'failed', code: 'tcp-etimedout' },
     { nickname: 'unlinked', absent: 60 },
   ]);
-  const linked = report.Router.Peers?.[0] ?? assert.fail();
-  const UnicastRoutes = [{ Dest: linked.Name, Via: linked.Name }];
-  // The JSON report has null in place of an empty list.
-  const Peers = [{ ...linked, Connections: null }];
-  const hosts = assessHostHealth(
-    fromServedReport({ ...report, Router: { ...report.Router, Peers, UnicastRoutes } }),
-  );
+  const hosts = assessHostHealth(fromServedReport(report));
   assert.deepEqual(
     hosts.map(({ state, problem }) => [
       state,
@@ -183,7 +176,6 @@ test('a host with only a direct link is a warning, and one without says that it 
       /public host/.test(`${problem?.message}`),
     ]),
     [
-      ['connected', 'direct-link-only', true],
       ['unreachable', 'host-unreachable', false],
       ['unreachable', 'host-unreachable', true],
     ],

@@ -254,7 +254,6 @@ const rules: Consumer = {
         ports: [{ ...port, kind: 'workload' }],
         hostAddresses: [],
         lanBridgeIndexes: [],
-        formerSources: [],
         formerTargets: tracker.listFormerNames().map(({ address }) => address),
       }).map(({ chains, sets }) => ({
         chains,

@@ -121,11 +121,6 @@ test('RTT and packet loss appear in weave report, weave status and the metrics',
   assert.equal(silent.connections[0]?.roundTrip?.roundTripMs, null);
   const legacy = buildReport(sampleReportInput(measured({ answersByDatagram: false })));
   assert.match(page?.(legacy) ?? '', / probe-loss=2%\n$/);
-  assert.deepEqual(report.punchedLinks, []);
-  const punched = buildReport(
-    sampleReportInput({ ...measured({}), mesh: mesh({ connections: [] }) }),
-  );
-  assert.match(page?.(punched) ?? '', / direct through NAT rtt=0.314ms loss=2%\n$/);
   const text = await renderSampleMetrics(measured({}));
   for (const series of [
     'weave_peer_round_trip_seconds{peer="82:00:00:00:00:02"} 0.000314',

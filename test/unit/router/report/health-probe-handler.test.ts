@@ -19,8 +19,6 @@ interface Scenario {
   started?: boolean;
   peers?: readonly PeerName[];
   states?: readonly ReportedConnectionState[];
-  /** Whether a direct link through NAT has outlived its relay. */
-  hasOnlyDirectLink?: boolean;
   loopAgeMs?: number;
   /** The last error code reported for every connection. */
   error?: string;
@@ -44,7 +42,6 @@ function readiness(scenario: Scenario): {
   const context = testContext({
     isReady: () => scenario.started ?? true,
     runner: { status: () => ({ name: SELF, peers, connections }) },
-    mesh: { hasPeerWithoutGossip: () => scenario.hasOnlyDirectLink ?? false },
     ipam: { client: { localConflicts: () => ({ conflict: scenario.addressFault ?? null }) } },
   });
   const sources = fake<HealthSources>({
@@ -83,12 +80,6 @@ test('a check that does not await peers ignores their silence, but not their ref
   assert.equal(await check({ peers: [SELF, OTHER], states: ['pending', 'connecting'] }), true);
   assert.equal(await check({ states: ['connecting', 'failed'], error: 'wrong-password' }), false);
   assert.equal(await check({ states: ['connecting'], comesThrough: false }), false);
-});
-
-test('a router is ready while only a direct link through NAT carries its traffic', async () => {
-  const peers = [SELF, OTHER];
-  for (const state of ['failed', 'connecting'] as const)
-    assert.equal(await isReady({ peers, states: [state], hasOnlyDirectLink: true }), true, state);
 });
 
 test('the router is not ready while network policies cannot be enforced', async () => {

@@ -14,7 +14,7 @@ test('workload traffic stays blocked until conflicting addresses have been repla
     dataHoldReason: () => null,
     onPending: () => {},
     topology: { peers: new Map() },
-    canGossipWith: () => false,
+    canReach: () => false,
     mayHaveNameConflict: () => false,
     isExpectedAbsent: () => false,
   });

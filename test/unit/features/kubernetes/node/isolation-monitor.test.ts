@@ -37,7 +37,7 @@ function startMonitor(others: readonly NodeSpec[]) {
   nodes.replaceAll([]);
   put('self', CONNECTED);
   for (const [index, spec] of others.entries()) put(`other-${index}`, spec);
-  const world = { state: 'failed', hasDirectLink: false, failures: [] as object[] };
+  const world = { state: 'failed', failures: [] as object[] };
   const writes: string[] = [];
   const requestJson = async ({ path, body }: { path: string; body?: { value: unknown } }) => {
     const { status, type, involvedObject } = JSON.parse(JSON.stringify(body?.value));
@@ -59,7 +59,6 @@ function startMonitor(others: readonly NodeSpec[]) {
       env: { scheduler: { every } },
       kubernetes: { nodeName: 'self' },
       membership: { nodes, ownNode: () => nodes.stateOf('self') },
-      mesh: { hasPeerWithoutGossip: () => world.hasDirectLink },
       runner: { status: () => ({ connections: [{ state: world.state }] }) },
     } as object),
   );
@@ -78,8 +77,6 @@ test('pods wait while other Ready nodes reach each other, until this node has a 
     assert.match(holdReason() ?? '', /reaches no other node; .*port 6783/, state);
   }
   world.state = 'established';
-  assert.equal(holdReason(), null);
-  Object.assign(world, { state: 'failed', hasDirectLink: true });
   assert.equal(holdReason(), null);
 });
 

@@ -182,7 +182,7 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
   );
   assert.notDeepEqual(
     initiatorSide.export(KeyDerivationLabel.data),
-    initiatorSide.export(KeyDerivationLabel.directLink),
+    initiatorSide.export(KeyDerivationLabel.join),
   );
   assert.throws(() => initiatorSide.read(answer), { code: 'handshake-complete' });
 });
