@@ -42,6 +42,8 @@ function start(all: readonly Partial<SimNodeOptions>[], { isBehindNat = false } 
       h1.workload.ping(h2.workload.ip, ++pings);
       network.run(100);
     }
+    // The last reply may still be on its way through four simulated TCP hops.
+    network.run(500);
     return h1.workload.answered.size - before;
   };
   /** Starts counting the UDP datagrams between two hosts. */

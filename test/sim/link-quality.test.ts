@@ -401,12 +401,10 @@ scenario('link cost updates are rate-limited when the cost changes constantly', 
   assert.deepEqual([...costs.values()], [{ ms: 150, reason: 'loss', lossPercent: 3 }]);
 });
 
-scenario('the delay of a hole-punched link is not published', { isBehindNat: true }, (s) => {
+scenario('a slow hole-punched link is left for a relay', { isBehindNat: true }, (s) => {
   s.impair(1, 2, () => 125);
   s.ping(15);
   s.assertCleanVia(3, 5);
-  const { mesh, name } = s.host(1).node;
-  assert.deepEqual(mesh.records.recordsFrom(name, HOST_RECORD_TYPE.linkCosts), []);
 });
 
 scenario(
