@@ -272,7 +272,7 @@ export class HolePunchManager implements PartialGossipChannel {
     streams.handleTimeout(nowMs);
     if (nowMs >= (this.#search?.nextRoundAtMs ?? Infinity)) this.#searchAbsentPeers(nowMs);
     for (const [peer, pair] of [...this.#stateByPeer]) {
-      if (nowMs - pair.lastTrafficAtMs >= UNUSED_MS) {
+      if (nowMs >= pair.lastTrafficAtMs + UNUSED_MS) {
         if (streams.connIdOf(peer) === undefined) {
           this.#forget(peer, nowMs);
           continue;

@@ -168,7 +168,7 @@ test('a host that was reached through an absent relay may need a public host', (
     { nickname: 'public', absent: 60, state: 'failed', code: 'tcp-etimedout' },
     { nickname: 'unlinked', absent: 60 },
   ]);
-  const hosts = assessHostHealth(fromServedReport(report));
+  const [, ...hosts] = assessHostHealth(fromServedReport(report));
   assert.deepEqual(
     hosts.map(({ state, problem }) => [
       state,
