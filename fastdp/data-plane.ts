@@ -41,6 +41,7 @@ import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
 import { PieceReassembler } from './inbound/piece-reassembler.js';
 import { InboundPipeline } from './inbound/pipeline.js';
 import { ReceivedDatagram } from './inbound/received-datagram.js';
+import { StreamDatagrams } from './inbound/stream-datagrams.js';
 import {
   getDestinationPeerIdFromVni,
   getSourcePeerIdFromVni,
@@ -70,7 +71,6 @@ import { buildMembershipQuery } from './packet/igmp-mld.js';
 import { isRunOfPieces } from './packet/pieces.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
-import { StreamDatagrams } from './stream-datagrams.js';
 
 export interface DataPlaneOptions extends MacTableOptions {
   /**

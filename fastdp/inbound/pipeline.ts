@@ -15,12 +15,12 @@ import {
   readU32,
 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';
-import type { StreamDatagrams } from '../stream-datagrams.js';
 import { findSenderLink } from './find-sender-link.js';
 import type { InboundFrameDispatcher } from './frame-dispatcher.js';
 import { openDatagram } from './open-datagram.js';
 import type { PieceReassembler } from './piece-reassembler.js';
 import type { ReceivedDatagram } from './received-datagram.js';
+import type { StreamDatagrams } from './stream-datagrams.js';
 
 export interface InboundPipelineDeps {
   readonly routes: ForwardingTable;

@@ -53,8 +53,8 @@ const UNUSED_MS = 5 * 60_000;
  */
 const SEARCH = { share: 1 / 30, minIntervalMs: 1_000, maxIntervalMs: 20_000, maxEndpoints: 4 };
 /**
- * Delay before the first search after a start. A relay normally answers sooner, and an uncoordinated
- * hello can make the peer's NAT change its port.
+ * Delay before the first search after a start. A relay normally answers sooner, and an
+ * uncoordinated hello can make the peer's NAT change its port.
  */
 const FIRST_SEARCH_MS = 2_000;
 /** Interval between repeated key requests. */

@@ -122,7 +122,7 @@ export function decideAdmission(
 
   const { existingConnection } = view;
   if (existingConnection?.isLost === false && !isPreferred(request, existingConnection)) {
-    // If the UIDs are equal, the ends cannot agree on which to keep, so both connections are closed.
+    // With equal UIDs, the ends cannot agree on which to keep, so both connections are closed.
     const closes =
       request.connectionUid === existingConnection.connectionUid ? existingConnection.connId : null;
     return { type: 'refuse', reason: closeReasonForDuplicateConnection(request), closes };

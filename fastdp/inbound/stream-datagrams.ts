@@ -2,14 +2,14 @@
  * Carries the datagrams of hole-punched streams (mesh/pair/stream-port.ts) between the UDP port and
  * the main thread. They share the port with frames, so that one NAT mapping serves both.
  */
-import type { Endpoint } from '../lib/core/ip.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
-import { SocketAddress } from '../lib/core/socket-address.js';
-import type { TransportEvent } from '../mesh/overlay-transport.js';
-import type { DatagramPort } from './datagram-and-tap-ports.js';
-import { NO_CONNECTION_ID } from './inbound/deliver-frame.js';
-import type { ReceivedDatagram } from './inbound/received-datagram.js';
-import { readU48 } from './packet/datagram-layout.js';
+import type { Endpoint } from '../../lib/core/ip.js';
+import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { SocketAddress } from '../../lib/core/socket-address.js';
+import type { TransportEvent } from '../../mesh/overlay-transport.js';
+import type { DatagramPort } from '../datagram-and-tap-ports.js';
+import { readU48 } from '../packet/datagram-layout.js';
+import { NO_CONNECTION_ID } from './deliver-frame.js';
+import type { ReceivedDatagram } from './received-datagram.js';
 
 /** Per-peer rate limit, because the main thread cannot slow down the data plane. */
 const RECEIVE_RATE = { capacity: 256, refillMs: 1 };
