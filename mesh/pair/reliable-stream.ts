@@ -8,7 +8,7 @@
 /** The data in one segment. With its header, a segment fits the minimum IPv6 MTU. */
 export const MAX_SEGMENT_DATA_BYTES = 1_152;
 /** Maximum number of segments in flight, and of segments that the receiver keeps out of order. */
-export const MAX_WINDOW = 64;
+const MAX_WINDOW = 64;
 const INITIAL_WINDOW = 10;
 const DUPLICATE_ACK_THRESHOLD = 3;
 const INITIAL_RTO_MS = 500;
