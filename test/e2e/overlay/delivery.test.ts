@@ -19,7 +19,12 @@ const DETECTION_MS = 30_000;
 async function startHosts(lab: Lab, options: RouterOptions, overlay: string, mtu = 1500) {
   const hosts = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
   const [h1, h2] = hosts;
-  for (const { netns } of hosts) lab.ip(netns, [`link set eth0 mtu ${mtu}`]);
+  for (const { netns } of hosts) {
+    lab.ip(netns, [`link set eth0 mtu ${mtu}`]);
+    // Conntrack must see the session's handshake. Otherwise a firewall that is added later takes
+    // its segments for new connections, and drops them until its own host happens to send one.
+    lab.nft(netns, 'table inet tracking { chain c { ct state new; }; }');
+  }
   await startMesh(hosts, options);
   const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await h1.waitOverlay(h2, overlay);
