@@ -233,12 +233,15 @@ export class GrantService implements Committable {
 
   #toGroup(subject: string, cidrs: readonly Cidr[]): GuardedGroup {
     const { grants, hostNames } = this.#authority.members;
+    const workers = grants.listWorkers(subject);
+    // A host needs no grant for its own name.
+    const named = hostNames.peerNamed(subject);
+    if (named !== null && grants.byWorker.has(named) && !workers.includes(named))
+      workers.push(named);
     return {
       subject,
       cidrs: cidrs.flatMap((cidr) => this.#context.hostDeps.ipv6Mapping.withDerived([cidr])),
-      workers: [...grants.byWorker.keys()].filter(
-        (host) => grants.has(host, subject) || hostNames.nameOf(host) === subject,
-      ),
+      workers,
     };
   }
 

@@ -46,6 +46,9 @@ export class Grants {
   readonly byWorker = new Map<PeerName, readonly string[]>();
   /** The subjects of each holder that stands for a member. Other holders' grants have no effect. */
   readonly byHolder = new Map<string, readonly string[]>();
+  /** The workers of each granted subject. Subjects that end in `*` are kept apart. */
+  readonly #workersBySubject = new Map<string, PeerName[]>();
+  readonly #workersByPattern = new Map<string, PeerName[]>();
 
   constructor(store: Pick<TrustStore, 'policies' | 'certificates' | 'acceptedKeyOf'>) {
     const signed = new Map<string, string[]>();
@@ -65,7 +68,19 @@ export class Grants {
       if (key.isAdmin || (key.wasAdmin && !store.policies.has(formatFullGrantKey(key))))
         this.admins.add(name);
       else this.byWorker.set(name, [...new Set(subjects)].sort());
+      for (const subject of this.byWorker.get(name) ?? []) {
+        const index = subject.endsWith('*') ? this.#workersByPattern : this.#workersBySubject;
+        getOrInsert(index, subject, () => []).push(name);
+      }
     }
+  }
+
+  /** Lists the workers that may run a subject, without visiting the others. */
+  listWorkers(subject: string): PeerName[] {
+    const byPattern = [...this.#workersByPattern].flatMap(([pattern, workers]) =>
+      coversSubject([pattern], subject) ? workers : [],
+    );
+    return [...new Set([...(this.#workersBySubject.get(subject) ?? []), ...byPattern])];
   }
 
   /** Returns a member's subjects, or null if the host has no certificate. */

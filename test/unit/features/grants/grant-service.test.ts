@@ -100,6 +100,16 @@ test("a rule's name, and the name behind its CNAME, count only with a grant", as
   assert.deepEqual(usersOf('10.32.0.4'), [SERVER, OTHER]);
 });
 
+test("an address is open to a worker with a matching pattern, and to its name's host", async () => {
+  const { publish, addRule, service, usersOf } = setUp();
+  await publish(SERVER, 'server', '10.32.0.3', { containerId: EXTERNAL_ADDRESS_ID });
+  addRule('server');
+  service.change('other', ['web*'], true);
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
+  service.change('other', ['ser*'], true);
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER, OTHER]);
+});
+
 test("a worker gains nothing by giving its name to another's address", async () => {
   const { publish, addRule, usersOf } = setUp();
   await publish(SERVER, 'web', '10.32.0.3');
