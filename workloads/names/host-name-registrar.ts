@@ -90,15 +90,11 @@ export class HostDnsNameRegistrar {
     const { revision } = names.table;
     if (this.#cachedHostList?.revision === revision) return this.#cachedHostList.hosts;
     const hosts = new Map<PeerName, HostDnsNameEntry>();
-    for (const {
-      hostname,
-      containerId,
-      type,
-      data,
-      origin,
-      tombstone,
-    } of names.table.allVisible()) {
+    for (const entry of names.table.all()) {
+      const { hostname, containerId, type, data, origin, tombstone } = entry;
       if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || type !== 'A' || tombstone !== 0) continue;
+      // The guard is asked last, because that is too slow for every name of a large network.
+      if (names.table.guard?.allows(entry) === false) continue;
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);

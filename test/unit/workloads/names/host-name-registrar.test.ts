@@ -152,3 +152,12 @@ test('a host registers its certified name without waiting for absent hosts', () 
   host.check();
   assert.equal(host.name(), 'db1.weave.local.');
 });
+
+test("a host that publishes another host's certified name is not listed", () => {
+  const owners = { nameOf: () => 'db1', ownerOf: () => 1 as PeerName };
+  const mesh = new Mesh();
+  const owner = mesh.host(1, 'db1', null, new HostNameGuard(DOMAIN, () => owners));
+  for (const host of [owner, mesh.host(2, 'db1')]) host.check();
+  mesh.sync();
+  assert.deepEqual(owner.list(), ['db1.weave.local. 10.32.0.1']);
+});
