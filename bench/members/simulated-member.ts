@@ -22,13 +22,15 @@ export const ALLOCATION_CIDR = '10.32.0.0/12';
 export const ALLOCATION_RANGE = { start: 0x0a20_0000 as Ipv4, end: 0x0a30_0000 } as const;
 export const ADDRESSES_PER_MEMBER = 100;
 export const NAMES_PER_MEMBER = 5;
+/** The number of members, from the first on, whose `app` and `db` workloads have a rule. */
+export const DATABASE_RULES = 49;
 /**
  * The access rules of the simulated network. The first rule lets every workload named `web` reach
  * the host of the router under test.
  */
 export const RULES = [
   'web [host1]:22/TCP',
-  ...Array.from({ length: 49 }, (_, index) => `app-${index} [db-${index}]:5432/TCP`),
+  ...Array.from({ length: DATABASE_RULES }, (_, index) => `app-${index} [db-${index}]:5432/TCP`),
 ];
 /** The index of the member that the benchmark removes. It has a `web` workload. */
 export const REMOVED_MEMBER = 10;

@@ -11,6 +11,7 @@ import type { NetworkPassword } from '../../lib/core/crypto/network-password.js'
 import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import { systemRandom } from '../../lib/sys/random.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
+import { hostHolder, tokenHolder } from '../../mesh/members/grants.js';
 import type { JoinGrant } from '../../mesh/members/membership-types.js';
 import { NetworkMembership } from '../../mesh/members/network-membership.js';
 import { encodeTrustRecordList } from '../../mesh/members/trust-record.js';
@@ -24,6 +25,7 @@ import { encodeCompactTopology } from '../../test/support/topology.js';
 import { SimulatedAllocators } from './simulated-allocators.js';
 import {
   createMember,
+  DATABASE_RULES,
   MEMBER_PORT,
   REMOVED_MEMBER,
   RULES,
@@ -40,6 +42,8 @@ const ANNOUNCE_MS = 1_000;
 const HOP_MS = 400;
 const HOPS = 4;
 const EPHEMERAL_PORT = 40_000;
+/** The ID of the join token with which every worker has joined. */
+const TOKEN_ID = '0123456789abcdef';
 
 export interface SimulatedNetworkOptions {
   readonly size: number;
@@ -106,6 +110,7 @@ export class SimulatedNetwork {
     });
     for (let index = 0; index < size; index++) this.#allocators.add(this.#admit(index));
     for (const text of RULES) this.#trust.setPolicies([{ type: 'rule', text, isActive: true }]);
+    this.#grantRuleNames();
     const rings = new HashRings(this.#members.keys());
     for (const member of this.#members.values()) {
       this.#setLinks(member.name, rings.neighboursOf(member.name));
@@ -193,10 +198,23 @@ export class SimulatedNetwork {
   #admit(index: number): SimulatedMember {
     const member = createMember(index);
     const { name, hostKey } = member;
-    const role = { isAdmin: name === this.#admin.name, tokenId: null, label: member.nickname };
+    const isAdmin = name === this.#admin.name;
+    const role = { isAdmin, tokenId: isAdmin ? null : TOKEN_ID, label: member.nickname };
     this.#members.set(name, member);
     this.#grants.set(name, this.#trust.admit({ name, publicKey: hostKey.publicKey }, role));
     return member;
+  }
+
+  /** Grants `web` to the join token, and each other name in the rules to the worker that runs it. */
+  #grantRuleNames(): void {
+    const grant = (text: string): void =>
+      this.#trust.setPolicies([{ type: 'grant', text, isActive: true }]);
+    grant(`web ${tokenHolder(TOKEN_ID)}`);
+    for (let index = 1; index < DATABASE_RULES; index++) {
+      const { name, hostKey } = createMember(index);
+      const holder = hostHolder({ name, publicKey: hostKey.publicKey });
+      for (const kind of ['app', 'db']) grant(`${kind}-${index} ${holder}`);
+    }
   }
 
   #publishRecords(member: SimulatedMember): SignedRecord[] {
