@@ -7,7 +7,7 @@ import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
 import {
   canConnect,
   type Host,
-  hasLostRelay,
+  hasUncertainReach,
   hostById,
   isMember,
   isRunning,
@@ -128,7 +128,7 @@ function checkTrace(sandbox: Sandbox, model: Model, seen: Observation, random: R
   const from = random.pick(sources);
   const to = random.pick(endpoints);
   // The trace needs the other host's records, and an address that only one machine has.
-  if (hasLostRelay(model, from.host) || mayHaveExpired(model, to.host)) return [];
+  if (hasUncertainReach(model, from.host) || mayHaveExpired(model, to.host)) return [];
   const expected = expectTraffic(model, from, to, 'tcp', seen.forwarders);
   if (expected === null || expected.result === 'unspecified') return [];
   const args = `trace ${addressOf(from, seen)} ${addressOf(to, seen)} 80`;

@@ -3,9 +3,7 @@ import { LANS, subnetOf } from './environment.js';
 import { expectInternet } from './expected-traffic.js';
 import type { Limit } from './limits.js';
 import {
-  connectedTo,
   type Host,
-  hasLostRelay,
   hostById,
   type Model,
   mayHaveExpired,
@@ -64,9 +62,6 @@ function listProblems(model: Model, host: Host, command: HealthCommand): Expecte
       .filter(({ kind }) => kind === 'permanent')
       .filter((other) => !reachable.includes(other) && other.router !== 'stopped')
       .map(({ id }) => problem(`${id} is unreachable`, ...UNREACHABLE_CODES, ...expiry)),
-    ...connectedTo(model, host)
-      .filter((other) => !reachableFrom(model, host).includes(other))
-      .map(({ id }) => problem(`${id} has only a direct link`, 'direct-link-only', ...expiry)),
     // While a host is absent, only doctor must mention a target that it cannot find.
     ...(command === 'doctor' || reachesAllMembers(model, host) ? host.ruleSet.rules : [])
       // A target that has stopped still needs its rule.
@@ -109,7 +104,6 @@ function listAbsenceTolerances(model: Model, host: Host): Tolerance[] {
       isAbsent(host.exit) || expectInternet(model, host).result !== 'open',
       exitCodes,
     ],
-    ['natNeedsRelay', hasLostRelay(model, host), ['direct-link-only']],
     [
       'mayBeCutOff',
       absent.some(({ kind }) => kind !== 'permanent'),

@@ -2,13 +2,10 @@
 import { LANS, type Lan, subnetOf } from './environment.js';
 import type { Limit } from './limits.js';
 import {
-  connectedTo,
   type Host,
-  hasLostRelay,
   hostById,
   isMember,
   isRunning,
-  isUnannounced,
   type Model,
   publicAddress,
   reachableFrom,
@@ -90,14 +87,12 @@ export function listEndpoints(model: Model): Endpoint[] {
   ];
 }
 
-const withoutDirectLinks = (model: Model): Model => ({ ...model, directLinks: [] });
-
 /** Returns whether frames get from one host's bridge to another's. */
 function expectLink(model: Model, a: Host, b: Host): Expectation {
   if (a === b) return OPEN;
   if (!isMember(a) || !isMember(b)) return blocked('one of the hosts is not a member');
   if (!a.isPowered || !b.isPowered) return broken('a host is powered off');
-  if (connectedTo(model, a).includes(b)) return OPEN;
+  if (reachableFrom(model, a).includes(b)) return OPEN;
   if (reachableFrom(model, a, true).includes(b)) return unspecified('natNeedsRelay');
   const isRouterDown = model.hosts.some((host) => isMember(host) && !isRunning(host));
   if (model.environment.usesKernelPath && isRouterDown) return unspecified('kernelForwards');
@@ -128,7 +123,7 @@ function expectRules(
   }
   const isRegistered =
     from.kind === 'printer' ||
-    (isRunning(enforcer) && connectedTo(model, enforcer).includes(from.host));
+    (isRunning(enforcer) && reachableFrom(model, enforcer).includes(from.host));
   return isRegistered ? OPEN : unspecified('sourceNameLapses');
 }
 
@@ -251,9 +246,6 @@ export function expectTraffic(
   forwarders: Forwarders,
 ): Expectation | null {
   if (from.id === to.id || from.kind === 'internet' || to.kind === 'outsider') return null;
-  if (model.directLinks.length > 0 && (isUnannounced(model, from) || isUnannounced(model, to))) {
-    return expectTraffic(withoutDirectLinks(model), from, to, protocol, forwarders);
-  }
   if (isCutOff(model, from) || isCutOff(model, to)) return broken('a bridge port is down');
   const removed = model.hosts.filter(({ role, isPowered }) => role === 'removed' && isPowered);
   const involvesMember = [from, to].some((end) => 'host' in end && isMember(end.host));
@@ -321,16 +313,14 @@ function listOverlayEdges(model: Model, endpoint: Endpoint, other: Endpoint): Ov
 
 /**
  * Returns the parts of the overlay that a connection would cross, and that should be up. The rest
- * of its path consists of the lab's own links, which the router cannot break. Direct links
- * don't count, because they need not carry the broadcast that tests a hop.
+ * of its path consists of the lab's own links, which the router cannot break.
  */
 export function listWorkingHops(model: Model, from: Endpoint, to: Endpoint) {
-  const relayed = withoutDirectLinks(model);
   return listOverlayEdges(model, from, to)
     .flatMap((entry) => listOverlayEdges(model, to, from).map((exit) => [entry, exit] as const))
     .filter(([entry, exit]) => entry.id !== exit.id)
     .filter((hop) => hop.every((end) => isMember(end.host) && !isCutOff(model, end)))
-    .filter(([entry, exit]) => expectLink(relayed, entry.host, exit.host).result === 'open');
+    .filter(([entry, exit]) => expectLink(model, entry.host, exit.host).result === 'open');
 }
 
 /** Returns the limit that leaves the answer for a name unspecified, if there is one. */
@@ -344,14 +334,12 @@ export function findNameLimit(model: Model, name: string): Limit | null {
   return isReserved ? 'protectedVmName' : null;
 }
 
-/**
- * Returns the endpoints that a name must resolve to for clients of a host's DNS server, and
- * whether it may also resolve to addresses that it has had during this outage (`lastKnownNames`).
- */
+/** Returns the endpoints that a name must and may resolve to for clients of a host's DNS server. */
 export function expectName(model: Model, host: Host, name: string) {
   const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
-  const required = owners.filter((owner) =>
-    (isUnannounced(model, owner) ? reachableFrom : connectedTo)(model, host).includes(owner.host),
-  );
-  return { required, mayBeStale: hasLostRelay(model, host) };
+  const ownersOn = (hosts: readonly Host[]) => owners.filter((owner) => hosts.includes(owner.host));
+  return {
+    required: ownersOn(reachableFrom(model, host)),
+    permitted: ownersOn(reachableFrom(model, host, true)),
+  };
 }

@@ -7,7 +7,6 @@ export const LIMITS = {
     'docs/guides/difficult-networks.md',
     'their traffic is first relayed through a third host',
   ],
-  lastKnownNames: ['docs/guides/difficult-networks.md', "use each other's last known names"],
   kernelForwards: ['docs/guides/performance.md', 'The kernel forwards frames over VXLAN'],
   routerStopped: ['docs/guides/hosts.md', 'Workloads keep their interfaces'],
   hostAbsent: ['docs/reference/problems.md', 'A host or its router does not respond.'],

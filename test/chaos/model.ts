@@ -99,10 +99,8 @@ export interface Model {
   tokens: Token[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
-  /** Pairs of hosts in different homes that must have a direct link, and keep it in an outage. */
-  directLinks: (readonly [string, string])[];
-  /** The records of the workloads that have not changed since hosts behind NAT lost their relay. */
-  lastKnownRecords: string[];
+  /** Pairs of hosts in different homes that have had a hole-punched session, and can reopen it. */
+  punchedPairs: (readonly [string, string])[];
   /** The names that a workload or a member has had at any time. */
   readonly seenNames: Set<string>;
   /** Counts the names and MAC addresses generated so far, so that each is new. */
@@ -147,7 +145,6 @@ export function createModel(environment: Environment): Model {
     }),
   );
   const empty = { workloads: [], routes: [], cuts: [], serial: 0, abandonedLeases: 0 };
-  const outage = { directLinks: [], lastKnownRecords: [] };
   const mayHaveLostProbes = hosts.some(({ hasClosedPorts }) => hasClosedPorts);
   return {
     environment,
@@ -155,8 +152,8 @@ export function createModel(environment: Environment): Model {
     mayHaveLostProbes,
     tokens: [],
     seenNames: new Set(),
+    punchedPairs: [],
     ...empty,
-    ...outage,
   };
 }
 
@@ -174,8 +171,10 @@ export const publicAddress = (host: Host): string =>
 export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
   model.workloads.filter(({ host }) => host === id);
 
-const isCut = (model: Model, a: Host, b: Host): boolean =>
-  model.cuts.some((pair) => pair.includes(a.id) && pair.includes(b.id));
+const hasPair = (pairs: Model['cuts'], a: Host, b: Host): boolean =>
+  pairs.some((pair) => pair.includes(a.id) && pair.includes(b.id));
+
+const isCut = (model: Model, a: Host, b: Host): boolean => hasPair(model.cuts, a, b);
 
 /** Returns whether the underlay lets one host open a connection to another. */
 export const canDial = (model: Model, from: Host, to: Host): boolean =>
@@ -192,65 +191,40 @@ const canPunch = (model: Model, a: Host, b: Host): boolean =>
   !isCut(model, a, b) &&
   ([a, b].every((host) => host.hasGlobalIpv6) || [a, b].every((host) => host.siteKind !== 'cgnat'));
 
+/** Returns whether two running members must be able to open a session without a relay. */
+export const canLink = (model: Model, a: Host, b: Host): boolean =>
+  canConnect(model, a, b) || (hasPair(model.punchedPairs, a, b) && canPunch(model, a, b));
+
 const listPairs = (hosts: readonly Host[]): (readonly [Host, Host])[] =>
   hosts.flatMap((a, index) => hosts.slice(index + 1).map((b) => [a, b] as const));
 
 /**
  * Returns the running members that a host can reach directly or through relays, including itself.
- * @param acrossNats Whether to count links between two homes, which exist only if a
- *   third host helped to set them up.
+ * @param acrossNats Whether to count all links between two homes, although each exists only if
+ *   a third host once helped to set it up.
  */
 export function reachableFrom(model: Model, start: Host, acrossNats = false): Host[] {
   if (!isMember(start) || !isRunning(start)) return [start];
   const found = new Set([start]);
   for (const a of found) {
     for (const b of runningMembers(model)) {
-      if (canConnect(model, a, b) || (acrossNats && canPunch(model, a, b))) found.add(b);
+      if (canLink(model, a, b) || (acrossNats && canPunch(model, a, b))) found.add(b);
     }
   }
   return [...found];
 }
 
-/** Returns the hosts that a host reaches, including those to which it has only a direct link. */
-export function connectedTo(model: Model, host: Host): Host[] {
-  const linked = model.directLinks.filter((pair) => pair.includes(host.id)).flat();
-  return [...new Set([...reachableFrom(model, host), ...linked.map((id) => hostById(model, id))])];
-}
-
-/** Returns whether a host has lost its relay to a host to which it may still have a direct link. */
-export const hasLostRelay = (model: Model, host: Host): boolean =>
+/** Returns whether a host's reach depends on a hole-punched session that may never have opened. */
+export const hasUncertainReach = (model: Model, host: Host): boolean =>
   reachableFrom(model, host).length < reachableFrom(model, host, true).length;
 
-const recordOf = ({ id, host, names }: Workload): string => `${id} ${host} ${names}`;
-
-/** Returns whether a machine is a workload that hosts with only a direct link may not know. */
-export const isUnannounced = (model: Model, { id }: { readonly id: string }): boolean =>
-  model.workloads.some(
-    (workload) => workload.id === id && !model.lastKnownRecords.includes(recordOf(workload)),
-  );
-
-/** Returns the admins that may have expired a host, because they cannot reach it. */
-function listExpiringAdmins(model: Model, host: Host): Host[] {
-  if (host.kind !== 'short-lived' || !isMember(host)) return [];
-  return runningMembers(model).filter(
-    (admin) => admin.role === 'admin' && !connectedTo(model, admin).includes(host),
-  );
-}
-
+/** Returns whether an admin may have expired a host, because it cannot reach it. */
 export const mayHaveExpired = (model: Model, host: Host): boolean =>
-  listExpiringAdmins(model, host).length > 0;
-
-/** A direct link ends with a router or the path, or when one end hears of the other's expiry. */
-function dropDirectLinks(model: Model): void {
-  const keep = (isKept: (a: Host, b: Host) => boolean): void => {
-    model.directLinks = model.directLinks.filter(([first, second]) => {
-      const [a, b] = [hostById(model, first), hostById(model, second)];
-      return isKept(a, b) && isKept(b, a);
-    });
-  };
-  keep((a, b) => isMember(a) && isRunning(a) && !isCut(model, a, b));
-  keep((a, b) => !listExpiringAdmins(model, a).some((by) => reachableFrom(model, by).includes(b)));
-}
+  host.kind === 'short-lived' &&
+  isMember(host) &&
+  runningMembers(model).some(
+    (admin) => admin.role === 'admin' && !reachableFrom(model, admin).includes(host),
+  );
 
 /** Returns whether every member is running and can reach every other. */
 export function isWhole(model: Model): boolean {
@@ -261,22 +235,17 @@ export function isWhole(model: Model): boolean {
 export const hasOutage = (model: Model): boolean => !isWhole(model) || model.cuts.length > 0;
 
 /** While the network is whole, a public host can introduce any two homes to each other. */
-function openDirectLinks(model: Model): void {
+function punchHoles(model: Model): void {
   if (!model.environment.hasOutages || hasOutage(model)) return;
-  model.directLinks = listPairs(members(model))
+  model.punchedPairs = listPairs(members(model))
     .filter(([a, b]) => !canConnect(model, a, b) && canPunch(model, a, b))
     .map(([a, b]) => [a.id, b.id]);
 }
 
 /** Records what follows from a step, and spreads the newest rules among connected hosts. */
 export function gossip(model: Model): void {
-  openDirectLinks(model);
-  dropDirectLinks(model);
+  punchHoles(model);
   for (const host of model.hosts) host.hasRejoined ||= mayHaveExpired(model, host);
-  const isRelayLost = model.hosts.some((host) => hasLostRelay(model, host));
-  model.lastKnownRecords = model.workloads
-    .filter((workload) => workload.isRunning && !(isRelayLost && isUnannounced(model, workload)))
-    .map(recordOf);
   for (const { name } of members(model)) model.seenNames.add(name);
   for (const name of model.workloads.flatMap(({ names }) => names)) model.seenNames.add(name);
   for (const host of model.hosts) {

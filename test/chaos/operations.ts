@@ -14,8 +14,8 @@ import {
 import {
   canDial,
   type Host,
-  hasLostRelay,
   hasOutage,
+  hasUncertainReach,
   hostById,
   isMember,
   isRunning,
@@ -754,7 +754,7 @@ const VMS: Record<string, Operation> = {
 /** Returns the admins that know the newest rules, unless it is unclear which hosts they reach. */
 function listRuleEditors(model: Model): Host[] {
   const newest = Math.max(...model.hosts.map(({ ruleSet }) => ruleSet.version));
-  if (model.hosts.some((host) => hasLostRelay(model, host))) return [];
+  if (model.hosts.some((host) => hasUncertainReach(model, host))) return [];
   return usableHosts(model).filter((host) => isAdmin(host) && host.ruleSet.version === newest);
 }
 
@@ -987,11 +987,8 @@ const onAnyHost =
 
 const killRouter = (host: Host): string => on(host, `kill -KILL $(router_pid ${host.id})`);
 
-const crashAndRestart = onAnyHost((host, model) => ({
+const crashAndRestart = onAnyHost((host) => ({
   commands: [killRouter(host), on(host, 'weave launch')],
-  apply() {
-    model.directLinks = model.directLinks.filter((pair) => !pair.includes(host.id));
-  },
 }));
 
 const RESTARTS: Record<string, Operation> = {

@@ -1,7 +1,7 @@
 /** Checks the paths that hosts use between sites, and the requests that fail in an outage. */
 import { underLoad } from '../support/wait.js';
 import { gatewayOf, privateAddress } from './environment.js';
-import { canConnect, hostById, type Model, members, reachableFrom } from './model.js';
+import { canLink, hostById, type Model, members, reachableFrom } from './model.js';
 import type { Sandbox } from './sandbox.js';
 import { type Check, type Violation, violation } from './violation.js';
 
@@ -16,11 +16,10 @@ export function listDirectPathChecks(sandbox: Sandbox, model: Model): Check[] {
     const { output } = await sandbox.query(host.id, 'status connections');
     const direct = output
       .split('\n')
-      .filter((line) => /established|direct through NAT|direct link is avoided/.test(line));
-    const linked = model.directLinks.filter((pair) => pair.includes(host.id)).flat();
+      .filter((line) => /established|direct link is avoided/.test(line));
     return members(model)
       .filter((other) => other !== host)
-      .filter((other) => canConnect(model, host, other) || linked.includes(other.id))
+      .filter((other) => canLink(model, host, other))
       .filter(({ name }) => !direct.some((line) => line.includes(`(${name})`)))
       .map(({ id }) => violation('no-direct-path', `${host.id} to ${id}`, output));
   });

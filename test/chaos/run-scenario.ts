@@ -92,7 +92,6 @@ class ScenarioRun {
     ipv4: new Map(),
     ipv6: new Map(),
     forwarders: new Set(),
-    recentAddresses: new Map(),
   };
 
   constructor(sandbox: Sandbox, scenario: Scenario, options: RunOptions) {
@@ -295,7 +294,7 @@ class ScenarioRun {
     return [
       () => [
         async () => {
-          this.#seen = await observe(sandbox, model, this.#seen);
+          this.#seen = await observe(sandbox, model);
           return checkAddresses(model, this.#seen);
         },
       ],

@@ -17,9 +17,7 @@ import {
   type Protocol,
 } from './expected-traffic.js';
 import {
-  connectedTo,
   type Host,
-  hasLostRelay,
   isRunning,
   type Model,
   mayHaveExpired,
@@ -42,8 +40,6 @@ export interface Observation {
   readonly ipv4: ReadonlyMap<string, readonly string[]>;
   readonly ipv6: ReadonlyMap<string, readonly string[]>;
   readonly forwarders: ReadonlySet<string>;
-  /** The addresses of each name, including those that it has had since hosts lost their relay. */
-  readonly recentAddresses: ReadonlyMap<string, readonly string[]>;
 }
 
 function agentOf(sandbox: Sandbox, endpoint: Endpoint): Agent {
@@ -69,11 +65,7 @@ export function addressOf(endpoint: Endpoint, { ipv4 }: Observation): string | u
 const localAddressOf = (endpoint: Endpoint): string | undefined =>
   endpoint.kind === 'outsider' ? `192.0.2.20${endpoint.id.slice(-1)}` : undefined;
 
-export async function observe(
-  sandbox: Sandbox,
-  model: Model,
-  last: Observation,
-): Promise<Observation> {
+export async function observe(sandbox: Sandbox, model: Model): Promise<Observation> {
   const ipv4 = new Map<string, string[]>();
   const ipv6 = new Map<string, string[]>();
   const forwarders = new Set<string>();
@@ -86,13 +78,7 @@ export async function observe(
       if (endpoint.kind === 'host' && state?.forwards) forwarders.add(endpoint.id);
     }),
   );
-  const isRelayLost = model.hosts.some((host) => hasLostRelay(model, host));
-  const recentAddresses = new Map(isRelayLost ? last.recentAddresses : []);
-  for (const { id, names } of listOverlayEndpoints(model)) {
-    for (const name of names)
-      recentAddresses.set(name, [...(recentAddresses.get(name) ?? []), ...(ipv4.get(id) ?? [])]);
-  }
-  return { ipv4, ipv6, forwarders, recentAddresses };
+  return { ipv4, ipv6, forwarders };
 }
 
 const hasIpv6 = ({ kind, host }: OverlayEndpoint): boolean => kind !== 'vm' && host.hasIpv6;
@@ -254,16 +240,16 @@ export function listNameChecks(sandbox: Sandbox, model: Model, seen: Observation
         const detail = `resolves to [${answer}] instead of [${required}]`;
         return isCorrect ? [] : [violation(violationKind, `${name} on ${id}`, detail)];
       };
-    const hostNames = connectedTo(model, host).map(({ name }) => name);
+    const hostNames = reachableFrom(model, host).map(({ name }) => name);
     const usesRouter = kind !== 'host' || (host.hasLocalResolver && host.takenPort === null);
     return [
       ...(usesRouter ? [...workloadNames, ...hostNames] : []).map((name) => {
-        const { required, mayBeStale } = expectName(model, host, name);
+        const { required, permitted } = expectName(model, host, name);
         return check(
           'wrong-name',
           `${name}.weave.local`,
           addresses(required),
-          mayBeStale ? (seen.recentAddresses.get(name) ?? []) : addresses(required),
+          addresses(permitted),
         );
       }),
       ...(expectInternet(model, host).result === 'open'

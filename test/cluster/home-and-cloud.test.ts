@@ -373,7 +373,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await expectDirectPath('two', 'four');
       const connections = await weave(two, 'status', 'connections');
       t.diagnostic(connections);
-      assert.match(connections, /\(node-3\) +direct through NAT/);
+      assert.match(connections, /established encrypted .*\(node-3\) direct through NAT/);
       assert.match(connections, /192\.168\.1\.3:\d+ +established encrypted/);
     });
 

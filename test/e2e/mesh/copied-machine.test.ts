@@ -9,24 +9,20 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
+import { type Host, steppableClock } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 15_000;
-/** Preload script that advances the router's wall clock by an hour on SIGWINCH. */
-const OTHER_CLOCK = `const now = Date.now; let ahead = 0; Date.now = () => now() + ahead;
-process.on('SIGWINCH', () => { ahead += 3600000; });`;
 
 e2e(
   'a router reconnects with new keys when a clock jump suggests that its VM was cloned',
   [],
   async (lab) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-    const preload = `--import=data:text/javascript,${encodeURIComponent(OTHER_CLOCK)}`;
     await h2.startRouter({ password: PASSWORD });
-    const env = { NODE_OPTIONS: preload };
+    const env = steppableClock(3_600_000);
     await h1.startRouter({ password: PASSWORD, peers: [h2.address], env });
     await h1.waitEstablished(h2);
     const [w1, w2] = (await attachWorkloadPerHost([h1, h2])) as [Workload, Workload];

@@ -5,6 +5,8 @@
  * @tools conntrack miniupnpd
  */
 import assert from 'node:assert/strict';
+import { fromServedReport } from '../../../lib/api/report-layout.js';
+import { listAbsentHosts } from '../../../lib/health/host-health.js';
 import { reportDuration } from '../../support/durations.js';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import {
@@ -14,12 +16,12 @@ import {
   type NatType,
   restartRouter,
 } from '../../support/lab/homes.js';
-import type { Host } from '../../support/lab/host.js';
+import { type Host, steppableClock } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { holdFor, waitFor, waitForProtection } from '../../support/wait.js';
+import { waitFor, waitForProtection } from '../../support/wait.js';
 
 interface Fixture {
   readonly open: readonly [Host, Host];
@@ -116,57 +118,93 @@ e2e(
 );
 
 e2e(
-  'NATed hosts with a direct link keep their names and rules while the only public host is off',
-  [],
+  'NATed hosts share names and rules, and recover from faults, while the only public host is off',
+  ['conntrack'],
   async (lab) => {
     const { open, homes } = hostsBehindNat(lab, ['strict', 'strict']);
     const [server] = open;
+    const home = homes[1] as Home;
     lab.hasDns = true;
     const [a, b] = homes.map(({ host }) => host) as [Host, Host];
     const options = { password: PASSWORD, args: NAMED_ARGS };
+    const startHome = (host: Host) => host.startRouter({ ...options, env: steppableClock(10_000) });
     await server.startRouter(options);
     for (const host of [a, b]) {
-      await host.startRouter({ ...options, peers: [server.address] });
+      await startHome(host);
+      await host.weaveOk('connect', server.address);
       await host.waitEstablished(server);
     }
     const [web, other] = [await Member.attach(a, ['web']), await Member.attach(a, ['other'])];
-    const replica = await Member.attach(a, ['replica', 'web']);
     const db = await Member.attach(b, ['db'], [5432]);
-    await changeRule(server, 'web db:5432');
-    const isEnforced = async (): Promise<boolean> =>
-      (await web.reaches(db.ipv4, 5432)) && !(await other.reaches(db.ipv4, 5432));
-    const resolves = async (name: string): Promise<boolean> =>
-      (await a.weaveOk('status', 'dns')).split('\n').some((line) => line.startsWith(`${name} `));
-    const isWarning = async (host: Host): Promise<boolean> =>
-      (await host.weave('status')).stdout.includes('only a direct path through NAT is left');
-    await waitForProtection('the rule', 20_000, isEnforced);
-    await waitFor('direct link', 30_000, async () => (await lineAbout(a, b)).includes('direct'));
+    await waitFor('direct link', 30_000, async () => {
+      return (await other.reaches(db.ipv4, 5432)) && (await lineAbout(a, b)).includes('direct');
+    });
 
     lab.ip(server.netns, ['link set eth0 down']);
     await server.stopRouter('SIGKILL');
-    for (const host of [a, b]) await waitFor('the warning', 70_000, () => isWarning(host));
-    // Outlast the five seconds for which an unreachable host's names are kept.
-    await holdFor(7_000);
-    for (const { netns } of [web, db]) lab.ip(netns, ['neigh flush all']);
-    assert.ok(await resolves('db'));
+    /** Waits until a host reports exactly these hosts as absent, and therefore not OK. */
+    const expectAbsent = async (host: Host, absent: readonly Host[]): Promise<void> => {
+      await waitFor(`the absent hosts in the status of ${host.label}`, 70_000, async () => {
+        const report = fromServedReport({ ...(await host.report()) });
+        const listed = listAbsentHosts(report).map(({ nickname }) => nickname);
+        return `${listed.sort()}` === `${absent.map(({ nickname }) => nickname)}`;
+      });
+      assert.doesNotMatch((await host.weave('status')).stdout, /^OK/);
+    };
+    for (const host of [a, b]) await expectAbsent(host, [server]);
+    await changeRule(a, 'web db:5432');
+    const isEnforced = async (): Promise<boolean> =>
+      (await web.reaches(db.ipv4, 5432)) && !(await other.reaches(db.ipv4, 5432));
+    await waitForProtection('the new rule', 20_000, isEnforced);
     assert.equal((await a.api('GET', '/readyz')).status, 200);
-    await waitForProtection('the rule without the public host', 3_000, isEnforced);
-    assert.match(await lineAbout(a, b), /direct through NAT rtt=[\d.]+ms loss=/);
-    assert.match((await a.weave('rmpeer', b.name)).stderr, /reachable over a direct link/);
-    assert.ok(await replica.reaches(db.ipv4, 5432, 5000));
-    await a.weaveOk('dns-remove', replica.netns, '-h', 'web.weave.local');
-    await waitForProtection(
-      'the loss of a name that the other host cannot learn',
-      5_000,
-      async () => !(await replica.reaches(db.ipv4, 5432)) && (await isEnforced()),
-    );
-    await b.weaveOk('dns-add', '10.36.0.250', '-h', 'later.weave.local');
+    assert.match((await a.weave('rmpeer', b.name)).stderr, /still running|reachable/);
 
-    lab.ip(server.netns, ['link set eth0 up']);
-    await server.startRouter(options);
-    await waitFor('the new name', 40_000, () => resolves('later'));
-    await waitFor('the end of the warning', 10_000, async () => !(await isWarning(a)));
-    assert.ok(await isEnforced());
+    const expectRecovery = async (name: string): Promise<void> => {
+      await b.weaveOk('dns-add', '10.36.0.250', '-h', `${name}.weave.local`);
+      await waitFor(`the name ${name}`, 40_000, async () =>
+        (await a.weaveOk('status', 'dns')).split('\n').some((line) => line.startsWith(`${name} `)),
+      );
+      await waitFor(`traffic ${name}`, 30_000, () => web.reaches(db.ipv4, 5432));
+      assert.ok(!(await other.reaches(db.ipv4, 5432)), `the rule is not enforced ${name}`);
+      await waitFor(`RTT and loss ${name}`, 20_000, async () =>
+        /established .* direct through NAT .*rtt=[\d.]+ms loss=/.test(await lineAbout(a, b)),
+      );
+      for (const host of [a, b]) await expectAbsent(host, [server]);
+    };
+    await expectRecovery('without-server');
+
+    lab.nft(
+      home.router,
+      `table ip narrow {
+        chain line { type filter hook forward priority -10; meta length > 1300 drop; }
+      }`,
+    );
+    const largePing = ['ping', '-c1', '-W1', '-s1348', db.ipv4];
+    await changeRule(a, 'web db');
+    await waitFor('large frames on a narrow line', 60_000, async () => {
+      return (await lab.exec(web.netns, largePing)).code === 0;
+    });
+    await expectRecovery('after-lower-mtu');
+
+    const countOpened = async () => (await b.report()).WeaveNet?.counters['direct-links-opened'];
+    const opened = (await countOpened()) ?? 0;
+    b.router?.kill('SIGWINCH');
+    await waitFor('a session with new keys', 30_000, async () => (await countOpened()) !== opened);
+    await expectRecovery('after-clock-step');
+
+    home.cutLine();
+    await waitFor('the end of the session', 70_000, async () => {
+      await web.reaches(db.ipv4, 5432);
+      return !(await lineAbout(a, b)).includes('established');
+    });
+    await expectAbsent(a, [server, b]);
+    home.flushNat();
+    home.restoreLine();
+    await expectRecovery('after-outage');
+
+    for (const host of [a, b]) await host.stopRouter();
+    for (const host of [a, b]) await startHome(host);
+    await expectRecovery('after-restart');
   },
 );
 

@@ -70,6 +70,13 @@ export interface RouterOptions {
   readonly env?: Readonly<Record<string, string>>;
 }
 
+/** Returns the environment of a router whose wall clock advances by `stepMs` on each SIGWINCH. */
+export function steppableClock(stepMs: number): Record<string, string> {
+  const script = `const now = Date.now; let ahead = 0; Date.now = () => now() + ahead;
+process.on('SIGWINCH', () => { ahead += ${stepMs}; });`;
+  return { NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(script)}` };
+}
+
 /** The command line and environment that start a particular router implementation. */
 export interface RouterKind {
   readonly argv: (host: Host, options: RouterOptions) => readonly string[];
