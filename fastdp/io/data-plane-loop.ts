@@ -507,6 +507,7 @@ export class DataPlaneLoop {
         return;
       case 'stream-datagram':
         dataPlane.streams.send(command.to, command.datagram);
+        dataPlane.flush(this.#nowMs);
         return;
       case 'forget-peer':
         dataPlane.forgetPeer(command.peer);
