@@ -127,11 +127,11 @@ e2e(
     lab.hasDns = true;
     const [a, b] = homes.map(({ host }) => host) as [Host, Host];
     const options = { password: PASSWORD, args: NAMED_ARGS };
-    const startHome = (host: Host) => host.startRouter({ ...options, env: steppableClock(10_000) });
+    const startHome = (host: Host) =>
+      host.startRouter({ ...options, peers: [server.address], env: steppableClock(10_000) });
     await server.startRouter(options);
     for (const host of [a, b]) {
       await startHome(host);
-      await host.weaveOk('connect', server.address);
       await host.waitEstablished(server);
     }
     const [web, other] = [await Member.attach(a, ['web']), await Member.attach(a, ['other'])];
@@ -152,12 +152,12 @@ e2e(
       assert.doesNotMatch((await host.weave('status')).stdout, /^OK/);
     };
     for (const host of [a, b]) await expectAbsent(host, [server]);
-    await changeRule(a, 'web db:5432');
+    await changeRule(a, 'web db');
     const isEnforced = async (): Promise<boolean> =>
       (await web.reaches(db.ipv4, 5432)) && !(await other.reaches(db.ipv4, 5432));
     await waitForProtection('the new rule', 20_000, isEnforced);
     assert.equal((await a.api('GET', '/readyz')).status, 200);
-    assert.match((await a.weave('rmpeer', b.name)).stderr, /still running|reachable/);
+    assert.match((await a.weave('rmpeer', b.name)).stderr, /is alive and still connected/);
 
     const expectRecovery = async (name: string): Promise<void> => {
       await b.weaveOk('dns-add', '10.36.0.250', '-h', `${name}.weave.local`);
@@ -173,6 +173,8 @@ e2e(
     };
     await expectRecovery('without-server');
 
+    // A veth passes a GSO batch as one packet, which the filter would take for an oversized one.
+    for (const { netns } of [a, b]) lab.ip(netns, ['link set eth0 gso_max_segs 1']);
     lab.nft(
       home.router,
       `table ip narrow {
@@ -180,7 +182,6 @@ e2e(
       }`,
     );
     const largePing = ['ping', '-c1', '-W1', '-s1348', db.ipv4];
-    await changeRule(a, 'web db');
     await waitFor('large frames on a narrow line', 60_000, async () => {
       return (await lab.exec(web.netns, largePing)).code === 0;
     });
