@@ -146,6 +146,9 @@ function connectionStatuses(source: MeshStatusSources): ConnectionStatus[] {
   const { sessions, dialer, nowMs } = source;
   const statuses = [...sessions.table.admitted()].map((session) => sessionStatus(session, source));
   for (const target of dialer.targets()) {
+    // Dialling continues beside a hole-punched session, but its failures are no news.
+    if (target.peer !== null && !target.direct && sessions.table.byPeer(target.peer)?.isPunched)
+      continue;
     const status = targetStatus(target, source);
     if (status !== null) statuses.push(status);
   }

@@ -28,7 +28,11 @@ export const CLOSE_CODE_LEGACY_PEER_OVER_IPV6 = 'legacy-over-ipv6';
 export interface ConnectionEndpoints {
   readonly localAddr: string;
   readonly remoteAddr: string;
+  readonly isPunched?: boolean;
 }
+
+const describeSocket = ({ localAddr, remoteAddr, isPunched }: ConnectionEndpoints): string =>
+  isPunched ? `direct path through NAT to ${remoteAddr}` : `read tcp ${localAddr}->${remoteAddr}`;
 
 /** Creates the reason for a session that this router closes. */
 export function createLocalCloseReason(code: string, text: string): CloseReason {
@@ -67,7 +71,7 @@ export function closeReasonForTimeout(
   const hint = awaited === 'password proof' ? PROOF_HINT : '';
   return createLocalCloseReason(
     `${awaited.replace(' ', '-')}-timeout`,
-    `read tcp ${endpoints.localAddr}->${endpoints.remoteAddr}: i/o timeout (waiting for ${awaited}${hint})`,
+    `${describeSocket(endpoints)}: i/o timeout (waiting for ${awaited}${hint})`,
   );
 }
 
@@ -102,7 +106,7 @@ export function closeReasonForSocketErrorOrEof(
   const cause = error === null ? 'EOF' : (SOCKET_ERROR_TEXTS[errorCode(error)] ?? error.message);
   return {
     code: phase === 'header' || phase === 'introducing' ? 'closed-during-handshake' : code,
-    text: `read tcp ${endpoints.localAddr}->${endpoints.remoteAddr}: ${cause}${HINTS[phase]}`,
+    text: `${describeSocket(endpoints)}: ${cause}${endpoints.isPunched ? '' : HINTS[phase]}`,
     byUs: false,
   };
 }
