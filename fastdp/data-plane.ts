@@ -302,8 +302,8 @@ export class DataPlane {
     this.flush(nowMs);
   }
 
-  setPairMtu(peer: PeerName, mtu: number): void {
-    this.#pairKeys.setRelayedPathMtu(peer, mtu);
+  setPairMtu(peer: PeerName, mtu: number, nowMs: number): void {
+    this.#pairKeys.setRelayedPathMtu(peer, mtu, nowMs);
   }
 
   /**

@@ -31,11 +31,20 @@ const KEY_REQUEST_INTERVAL_MS = 1_000;
  * be spoofed.
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
+/**
+ * How long GSO frames are sent as segments after a relay's first report. The pause is short,
+ * because a transfer's hops allow pieces at slightly different times. Each further one is doubled.
+ */
+const FIRST_SEGMENTS_PAUSE_MS = 1_000;
 
 export interface RelayedPeerKeyState {
   readonly keys: PairKeyring;
   /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
   mtu: number;
+  /** The time until which GSO frames are not sealed whole, because of a relay's report. */
+  segmentsUntilMs: number;
+  /** The duration of the next such pause. It is reset at the next rekey. */
+  nextPauseMs: number;
   usedAtMs: number;
   keyRequestedAtMs: number;
   /**
@@ -79,13 +88,21 @@ export class RelayedPeerKeyStore {
     const pair = this.#findOrAddState(peer, nowMs);
     pair.keys.install(key, nowMs);
     pair.mtu = Number.POSITIVE_INFINITY;
+    pair.nextPauseMs = FIRST_SEGMENTS_PAUSE_MS;
     if (key.isReady) this.onKeyReady(peer);
   }
 
-  /** Lowers the MTU of the relayed path to a peer. Does nothing if the peer has no key state. */
-  setRelayedPathMtu(peer: PeerName, mtu: number): void {
+  /**
+   * Handles a relay's report that a frame was too big for its next hop: lowers the path's MTU, and
+   * pauses whole GSO frames. Does nothing if the peer has no key state.
+   */
+  setRelayedPathMtu(peer: PeerName, mtu: number, nowMs: number): void {
     const pair = this.#stateByPeer.get(peer);
-    if (pair !== undefined) pair.mtu = Math.min(pair.mtu, mtu);
+    if (pair === undefined) return;
+    pair.mtu = Math.min(pair.mtu, mtu);
+    if (nowMs < pair.segmentsUntilMs) return;
+    pair.segmentsUntilMs = nowMs + pair.nextPauseMs;
+    pair.nextPauseMs *= 2;
   }
 
   /**
@@ -193,6 +210,8 @@ export class RelayedPeerKeyStore {
     const pair: RelayedPeerKeyState = {
       keys,
       mtu: Number.POSITIVE_INFINITY,
+      segmentsUntilMs: 0,
+      nextPauseMs: FIRST_SEGMENTS_PAUSE_MS,
       ...times,
       waitingFrames: [],
     };

@@ -24,6 +24,7 @@ const FLOORS: Readonly<Record<string, { throughput: number; cpu: number }>> = {
   line: { throughput: 0.9, cpu: 0.7 },
   modem: { throughput: 0.9, cpu: 0.9 },
 };
+const THROUGHPUT_GOALS: Readonly<Record<string, number>> = { direct: 2, relayed: 1.6 };
 
 export interface PathSample extends Readonly<Record<Metric, number | null>> {
   readonly path: string;
@@ -63,7 +64,7 @@ export function evaluatePathTargets(samples: Samples): PerformanceTarget[] {
   return Object.entries(FLOORS).flatMap(([path, { throughput, cpu }]) => [
     atLeast(
       `${path}, throughput / Tailscale`,
-      { goal: path === 'direct' ? 2 : Math.max(1, throughput), floor: throughput },
+      { goal: THROUGHPUT_GOALS[path] ?? Math.max(1, throughput), floor: throughput },
       ratioToTailscale(samples, path, 'megabits'),
     ),
     atMost(

@@ -31,7 +31,9 @@ import {
 import { decapsulateEcn } from '../packet/ecn.js';
 import { Frame, parseFrame } from '../packet/frame.js';
 import {
+  GSO_WRAPPER_BYTES,
   isSealedFrame,
+  readGsoWrapper,
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
 } from '../packet/sealed-frame.js';
@@ -121,8 +123,14 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (segmentBytes !== 0) {
       this.#segmentBytes = 0;
       const { nowMs } = this.#datagram;
+      const source = link.remotePeer;
+      const isDirect =
+        readFrameSourcePeer(buffer, offset) === source &&
+        readFrameDestinationPeer(buffer, offset) === this.#options.localPeer;
       counters.countDrop(
-        this.#gsoFrames.deliver(link, buffer, offset, frameBytes, segmentBytes, nowMs),
+        isDirect
+          ? this.#gsoFrames.deliver(source, link, buffer, offset, frameBytes, segmentBytes, nowMs)
+          : DropReason.gsoFrameInvalid,
       );
       return;
     }
@@ -321,7 +329,11 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_FRAME_HEADER_BYTES, frameBytes);
     if (frame.isControlFrame) {
       if (isResendRequest(frame)) return forwarder.handleResendRequest(frame, source, nowMs);
-      return DropReason.specialMisdirected;
+      const segmentBytes = readGsoWrapper(buffer, frame.offset, frameBytes);
+      if (segmentBytes === -1) return DropReason.specialMisdirected;
+      const at = frame.offset + GSO_WRAPPER_BYTES;
+      const gsoBytes = frameBytes - GSO_WRAPPER_BYTES;
+      return this.#gsoFrames.deliver(source, null, buffer, at, gsoBytes, segmentBytes, nowMs);
     }
     if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
     frame.mayHavePartialChecksum = true;

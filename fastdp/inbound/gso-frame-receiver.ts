@@ -1,6 +1,7 @@
 /**
- * Handles a TCP GSO frame that a neighbour sent whole. It normally goes to the TAP device in one
- * write. If it must also be flooded, or the device lacks the offload, it is segmented instead.
+ * Handles a TCP GSO frame that its source sent whole. It normally goes to the TAP device in one
+ * write. If its destination is not known to be local, or the device lacks the offload, it is
+ * segmented instead.
  * Source: docs/protocol.md 9.9.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -14,14 +15,12 @@ import {
   ENCAPSULATION_HEADER_BYTES,
   type EncapsulatedFrameSink,
   MAX_FRAME_BYTES,
-  readFrameDestinationPeer,
-  readFrameSourcePeer,
   writeEncapsulationHeader,
 } from '../packet/datagram-layout.js';
 import { Frame, FrameKind, parseFrame } from '../packet/frame.js';
 import { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport-protocol.js';
-import type { BridgeWriteDeps } from './deliver-frame.js';
+import { type BridgeWriteDeps, deliverInboundFrame } from './deliver-frame.js';
 
 export interface GsoFrameReceiverDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;
@@ -37,16 +36,21 @@ export class GsoFrameReceiver {
   readonly #segment = new Uint8Array(ENCAPSULATION_HEADER_BYTES + MAX_FRAME_BYTES);
   readonly #segmentView = new DataView(this.#segment.buffer);
 
-  /** @param segmentSink Receives the segments of a frame that cannot be delivered whole. */
+  /** @param segmentSink Receives the segments of a neighbour's frame that is not written whole. */
   constructor(localPeer: PeerName, deps: GsoFrameReceiverDeps, segmentSink: EncapsulatedFrameSink) {
     this.#localPeer = localPeer;
     this.#deps = deps;
     this.#segmentSink = segmentSink;
   }
 
-  /** Delivers the frame at `offset`, which follows its record header. Returns the drop reason. */
+  /**
+   * Delivers the frame at `offset`, and returns the drop reason.
+   * @param source The authenticated source of the frame.
+   * @param link The link to the source, or null if the frame was sealed end to end.
+   */
   deliver(
-    link: Link,
+    source: PeerName,
+    link: Link | null,
     buffer: Uint8Array,
     offset: number,
     frameBytes: number,
@@ -54,21 +58,19 @@ export class GsoFrameReceiver {
     nowMs: number,
   ): DropReason {
     const { routes, guard, macs, tap, forwarder, counters, activePeers } = this.#deps;
-    const source = link.remotePeer;
-    const isDirect =
-      readFrameSourcePeer(buffer, offset) === source &&
-      readFrameDestinationPeer(buffer, offset) === this.#localPeer;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
-    if (!isDirect || !this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
+    if (!this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
     if (!routes.isKnownPeer(source)) return DropReason.unknownPeer;
     if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
     if (tap.writeGsoFrame === undefined || !forwarder.isLocalDestination(frame.destinationMac)) {
-      this.#deliverSegments(source);
+      this.#deliverSegments(source, link === null, nowMs);
       return DropReason.none;
     }
     const { segmentCount, segmentedBytes } = this.#gsoFrame;
-    link.traffic.framesReceived += segmentCount;
-    link.traffic.bytesReceived += segmentedBytes;
+    if (link !== null) {
+      link.traffic.framesReceived += segmentCount;
+      link.traffic.bytesReceived += segmentedBytes;
+    }
     macs.learnRemote(frame.sourceMac, source, nowMs);
     activePeers.noteTraffic(source, nowMs);
     if (!tap.writeGsoFrame(this.#gsoFrame)) return DropReason.tapRefused;
@@ -88,7 +90,7 @@ export class GsoFrameReceiver {
     return this.#gsoFrame.parse(buffer, view, offset, bytes, TCP, start, segmentBytes);
   }
 
-  #deliverSegments(source: PeerName): void {
+  #deliverSegments(source: PeerName, wasSealed: boolean, nowMs: number): void {
     const frame = this.#gsoFrame;
     const segment = this.#segment;
     for (let index = 0; index < frame.segmentCount; index++) {
@@ -103,7 +105,10 @@ export class GsoFrameReceiver {
         at + frame.headerBytes,
         payload,
       );
-      this.#segmentSink.handleRecord(segment, at, bytes);
+      if (wasSealed) {
+        parseFrame(this.#frame, segment, at, bytes).mayHavePartialChecksum = true;
+        deliverInboundFrame(this.#deps, this.#frame, source, null, nowMs, true);
+      } else this.#segmentSink.handleRecord(segment, at, bytes);
     }
   }
 }

@@ -497,7 +497,7 @@ export class DataPlaneLoop {
         dataPlane.setAddressGuard(command.table);
         return;
       case 'pair-mtu':
-        dataPlane.setPairMtu(command.peer, command.mtu);
+        dataPlane.setPairMtu(command.peer, command.mtu, this.#nowMs);
         return;
       case 'branches':
         dataPlane.setBranches(command.source, command.branches);

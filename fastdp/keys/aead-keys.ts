@@ -5,6 +5,9 @@
  *
  *   sender     add(key n + 1) ──▶ use() ──▶ encrypts with key n + 1
  *   receiver   add(key n + 1) ──▶ decrypts with keys n and n + 1
+ *
+ * A datagram whose only frame is already sealed end to end is _header-only_: the link's key
+ * encrypts and authenticates just the headers, which are all that a relay acts on.
  */
 import { wipeBytes } from '../../lib/core/bytes.js';
 import {
@@ -16,12 +19,15 @@ import {
 import { NOT_AN_SMI } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import {
+  AEAD_KEY_EPOCH_MASK,
   AEAD_KEY_EPOCH_OFFSET,
   AEAD_NONCE_COUNTER_OFFSET,
+  AEAD_TAG_BYTES,
   readU16,
   readU32,
   writeU16,
 } from '../packet/datagram-layout.js';
+import { isLoneSealedRecord, SEALED_RECORD_HEADER_BYTES } from '../packet/sealed-frame.js';
 import type { EpochKeys } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
@@ -35,6 +41,28 @@ import { ReplayWindow } from './replay-window.js';
  */
 const MAX_BYTES = 2 ** 40;
 const MAX_DATAGRAMS = 2 ** 30;
+
+/** The bit of the epoch field that marks a header-only datagram. */
+const HEADER_ONLY_FLAG = 0x8000;
+const RECORDS_OFFSET = AEAD_NONCE_COUNTER_OFFSET + 8;
+/** The size of a datagram without records. */
+const MIN_BYTES = RECORDS_OFFSET + AEAD_TAG_BYTES;
+/** The size of the counter, the headers and the tag of a header-only datagram. */
+const HEADER_ONLY_BOX_BYTES = 8 + SEALED_RECORD_HEADER_BYTES + AEAD_TAG_BYTES;
+
+/**
+ * Swaps the tag at the end of a header-only datagram with the bytes that follow its headers,
+ * because the ciphers expect the tag directly after the ciphertext.
+ */
+function swapTag(buffer: Uint8Array, offset: number, bytes: number): void {
+  const inner = offset + RECORDS_OFFSET + SEALED_RECORD_HEADER_BYTES;
+  const outer = offset + bytes - AEAD_TAG_BYTES;
+  for (let i = 0; i < AEAD_TAG_BYTES; i++) {
+    const byte = buffer[inner + i] as number;
+    buffer[inner + i] = buffer[outer + i] as number;
+    buffer[outer + i] = byte;
+  }
+}
 
 interface SendEpoch {
   readonly epoch: number;
@@ -86,8 +114,15 @@ export class SendKeys {
     this.#datagramsSealed += 1;
     this.#bytesSealed += plaintextBytes;
     const { epoch, sealer } = this.#current;
-    writeU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET, epoch);
-    sealer.seal(buffer, offset + AEAD_NONCE_COUNTER_OFFSET, plaintextBytes);
+    if (!isLoneSealedRecord(buffer, offset + RECORDS_OFFSET, plaintextBytes)) {
+      writeU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET, epoch);
+      sealer.seal(buffer, offset + AEAD_NONCE_COUNTER_OFFSET, plaintextBytes);
+      return;
+    }
+    writeU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET, epoch | HEADER_ONLY_FLAG);
+    swapTag(buffer, offset, MIN_BYTES + plaintextBytes);
+    sealer.seal(buffer, offset + AEAD_NONCE_COUNTER_OFFSET, SEALED_RECORD_HEADER_BYTES);
+    swapTag(buffer, offset, MIN_BYTES + plaintextBytes);
   }
 
   /**
@@ -122,7 +157,7 @@ export class SendKeys {
     const sealer = this.#aead.makeSealer(key, nonceSalt, associatedData);
     wipeBytes(key);
     wipeBytes(nonceSalt);
-    return { epoch: epoch & 0xffff, sealer };
+    return { epoch: epoch & AEAD_KEY_EPOCH_MASK, sealer };
   }
 }
 
@@ -130,8 +165,21 @@ export class SendKeys {
 export const DecryptResult = { notTried: 0, genuine: 1, forged: 2 } as const;
 export type DecryptResult = (typeof DecryptResult)[keyof typeof DecryptResult];
 
-/** Minimum datagram size: the header, counter and tag. */
-const MIN_BYTES = AEAD_NONCE_COUNTER_OFFSET + 8 + 16;
+const isHeaderOnly = (buffer: Uint8Array, offset: number): boolean =>
+  readU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET) >= HEADER_ONLY_FLAG;
+
+/** Authenticates and decrypts a datagram in place. Returns false if it is forged. */
+function decrypt(opener: AeadOpener, buffer: Uint8Array, offset: number, bytes: number): boolean {
+  const box = offset + AEAD_NONCE_COUNTER_OFFSET;
+  if (!isHeaderOnly(buffer, offset))
+    return opener.open(buffer, box, bytes - AEAD_NONCE_COUNTER_OFFSET);
+  if (bytes < MIN_BYTES + SEALED_RECORD_HEADER_BYTES + AEAD_TAG_BYTES) return false;
+  swapTag(buffer, offset, bytes);
+  if (!opener.open(buffer, box, HEADER_ONLY_BOX_BYTES)) return false;
+  swapTag(buffer, offset, bytes);
+  // The other bytes are not authenticated, so they must all belong to the sealed frame.
+  return isLoneSealedRecord(buffer, offset + RECORDS_OFFSET, bytes - MIN_BYTES);
+}
 
 /**
  * Returns true if two datagrams in `buffer` have the same sender, the same key number and the same
@@ -146,7 +194,7 @@ function hasSamePrefix(buffer: Uint8Array, first: number, other: number): boolea
 
 interface ReceiveEpoch {
   /**
-   * The key's generation number (epoch), truncated to the 16 bits that a datagram header carries.
+   * The key's generation number (epoch), truncated to the 15 bits that a datagram header carries.
    */
   readonly epoch: number;
   readonly opener: AeadOpener;
@@ -197,11 +245,7 @@ export class ReceiveKeys {
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
     const isGenuine =
       opened === DecryptResult.notTried
-        ? epoch.opener.open(
-            buffer,
-            offset + AEAD_NONCE_COUNTER_OFFSET,
-            bytes - AEAD_NONCE_COUNTER_OFFSET,
-          )
+        ? decrypt(epoch.opener, buffer, offset, bytes)
         : opened === DecryptResult.genuine;
     if (!isGenuine) return DropReason.forged;
     epoch.window.markSeen(counter);
@@ -211,7 +255,7 @@ export class ReceiveKeys {
   /**
    * Decrypts a batch of datagrams in place, stopping at the first datagram with a different sender
    * or key. The caller must still pass each datagram and its result to `open`, which checks for
-   * replays.
+   * replays. Header-only datagrams are left to `open`.
    * @param stride Length of every datagram except the last.
    * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS
    *   entries.
@@ -224,7 +268,7 @@ export class ReceiveKeys {
     results: Uint8Array,
   ): void {
     const epoch = this.#findEpoch(buffer, offset);
-    if (epoch === null) return;
+    if (epoch === null || isHeaderOnly(buffer, offset)) return;
     const end = offset + bytes;
     let count = 0;
     let lastBytes = stride;
@@ -252,7 +296,7 @@ export class ReceiveKeys {
   }
 
   #findEpoch(buffer: Uint8Array, offset: number): ReceiveEpoch | null {
-    const epoch = readU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET);
+    const epoch = readU16(buffer, offset + AEAD_KEY_EPOCH_OFFSET) & AEAD_KEY_EPOCH_MASK;
     if (epoch === this.#newest.epoch) return this.#newest;
     return epoch === this.#previous?.epoch ? this.#previous : null;
   }
@@ -261,6 +305,6 @@ export class ReceiveKeys {
     const opener = this.#aead.makeOpener(key, nonceSalt, associatedData);
     wipeBytes(key);
     wipeBytes(nonceSalt);
-    return { epoch: epoch & 0xffff, opener, window: new ReplayWindow() };
+    return { epoch: epoch & AEAD_KEY_EPOCH_MASK, opener, window: new ReplayWindow() };
   }
 }

@@ -15,7 +15,12 @@ import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
 import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataCipher } from '../../mesh/overlay-transport.js';
-import { WIRE_PEER_NAME_BYTES, writeU16, writeU48 } from '../packet/datagram-layout.js';
+import {
+  AEAD_KEY_EPOCH_MASK,
+  WIRE_PEER_NAME_BYTES,
+  writeU16,
+  writeU48,
+} from '../packet/datagram-layout.js';
 
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
@@ -77,7 +82,7 @@ export function deriveEpochKeys(
   const uid = new ByteWriter(8).u64be(connectionUid).finish();
   const associatedData = new Uint8Array(AEAD_ASSOCIATED_DATA_BYTES);
   writeU48(associatedData, 0, sender);
-  writeU16(associatedData, 6, epoch & 0xffff);
+  writeU16(associatedData, 6, epoch & AEAD_KEY_EPOCH_MASK);
   associatedData.set(CONTEXT_END, 8);
   const label = `weave-net data ${cipher} 1 key${lane === 0 ? '' : ` of lane ${lane}`}`;
   return {

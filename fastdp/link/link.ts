@@ -173,6 +173,12 @@ export class Link {
     this.sendKeys?.useNewestKey();
   }
 
+  /** Whether the link currently loses so little that GSO frames should cross it whole. */
+  get welcomesWholeFrames(): boolean {
+    const { pieces, lifecycle } = this;
+    return pieces !== null && (lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown));
+  }
+
   /** Whether frames have been exchanged since the last call to `takeActivity`. */
   get hasRecentTraffic(): boolean {
     return (

@@ -63,7 +63,8 @@ export class PieceNegotiator {
     const allows = this.#allowsPieces ? this.#penalty < FORBIDDING_PENALTY : this.#penalty === 0;
     const isIgnored = !allows && pieceCount > 0 && nowMs - this.#announcedAtMs >= REMINDER_MS;
     if (allows === this.#allowsPieces && !isIgnored) return false;
-    if (!allows) this.#penalty = MAX_PENALTY;
+    // A reminder adds no penalty, because a relay must forward pieces that are not allowed yet.
+    if (this.#allowsPieces) this.#penalty = MAX_PENALTY;
     this.#allowsPieces = allows;
     this.#announcedAtMs = nowMs;
     this.#mustAnnounce = true;

@@ -198,7 +198,7 @@ export class OutboundDatagramBuilder {
     const fullBytes = ENCAPSULATION_HEADER_BYTES + headerBytes + segmentBytes;
     const maxPayload = link.lifecycle.maxPayloadBytes;
     const hardLimit = (df ? maxPayload : MAX_DATAGRAM_BYTES) - link.overheadBytes;
-    const isWhole = canSendWhole(target, frame);
+    const isWhole = target.destination === link.remotePeer && canSendWhole(link, frame);
     const sharesDatagrams =
       link.lifecycle.isOverTcp || 2 * fullBytes <= maxPayload - link.overheadBytes;
     if (fullBytes > hardLimit || (sharesDatagrams && !isWhole)) return false;
@@ -232,16 +232,11 @@ export class OutboundDatagramBuilder {
   #sendWhole(link: Link, df: boolean, ecn: number, frame: GsoFrame, first: number): number {
     const { sendBuffer } = this.#datagramPort;
     const { headerBytes, segmentBytes } = frame;
-    const { isOverTcp, maxPayloadBytes: pieceBytes } = link.lifecycle;
-    const fixedBytes = link.overheadBytes + GSO_RECORDS_BYTES + headerBytes;
-    const room = (isOverTcp ? MAX_DATAGRAM_BYTES : maxCuttableBytes(pieceBytes)) - fixedBytes;
+    const fixedBytes = GSO_RECORDS_BYTES + headerBytes;
+    const room = maxWholeRecordBytes(link) - fixedBytes;
     const remaining = frame.payloadBytes - first * segmentBytes;
     const payload = remaining <= room ? remaining : room - (room % segmentBytes);
-    const datagramBytes = fixedBytes + payload;
-    const totalBytes =
-      datagramBytes + (isOverTcp ? 0 : pieceOverheadBytes(datagramBytes, pieceBytes));
-    const start = this.#datagramPort.reserve(totalBytes);
-    const datagram = isOverTcp ? start : start + PIECE_HEADER_BYTES;
+    const datagram = this.#reserveWhole(link, fixedBytes + payload);
     const from = this.#localPeer;
     const to = link.remotePeer;
     let at = datagram + link.headerBytes;
@@ -262,15 +257,57 @@ export class OutboundDatagramBuilder {
       at + headerBytes,
       payload,
     );
-    this.#sealInPlace(link, df, datagram, datagramBytes - link.overheadBytes);
-    if (isOverTcp) this.#sendOverTcp(link, start, datagramBytes);
-    else {
-      const pieces = link.pieces as PieceNegotiator;
-      const number = pieces.takeDatagramNumber();
-      cutIntoPieces(sendBuffer, start, datagramBytes, pieceBytes, pieces.sendAlias, number);
-      transmit(this.#datagramPort, link, totalBytes, pieceBytes, df, ecn);
-    }
+    this.#transmitWhole(link, df, ecn, datagram, fixedBytes + payload);
     return Math.ceil(payload / segmentBytes);
+  }
+
+  /**
+   * Sends a large sealed frame in its own datagram, in pieces or over TCP. Call this only if
+   * `canCarryWhole` is true.
+   */
+  sendWholeSealed(target: SendTarget, df: boolean, { buffer, offset, bytes }: FrameBytes): void {
+    const link = target.link as Link;
+    const { sendBuffer } = this.#datagramPort;
+    const waiting = this.#findPending(link, df);
+    if (waiting !== null) this.#seal(waiting);
+    link.traffic.framesSent += 1;
+    link.traffic.bytesSent += bytes;
+    const recordBytes = ENCAPSULATION_HEADER_BYTES + bytes;
+    const datagram = this.#reserveWhole(link, recordBytes);
+    const at = writeEncapsulationHeader(
+      sendBuffer,
+      datagram + link.headerBytes,
+      target.source as PeerName,
+      target.destination as PeerName,
+      bytes,
+    );
+    this.#copier.copy(buffer, offset, sendBuffer, at, bytes);
+    this.#transmitWhole(link, df, Ecn.notEct, datagram, recordBytes);
+    noteSize(link, recordBytes);
+  }
+
+  /** Reserves room for a datagram and the headers of its pieces. Returns the datagram's offset. */
+  #reserveWhole(link: Link, recordBytes: number): number {
+    const bytes = link.overheadBytes + recordBytes;
+    const totalBytes = bytes + pieceOverheadBytes(bytes, link.lifecycle.maxPayloadBytes);
+    return this.#datagramPort.reserve(totalBytes) + PIECE_HEADER_BYTES;
+  }
+
+  /** Encrypts the datagram that `#reserveWhole` placed at `at`. Sends it in pieces or over TCP. */
+  #transmitWhole(link: Link, df: boolean, ecn: number, at: number, recordBytes: number): void {
+    const { isOverTcp, maxPayloadBytes: pieceBytes } = link.lifecycle;
+    const bytes = link.overheadBytes + recordBytes;
+    this.#sealInPlace(link, df, at, recordBytes);
+    if (isOverTcp) {
+      this.#sendOverTcp(link, at, bytes);
+      return;
+    }
+    const port = this.#datagramPort;
+    const pieces = link.pieces as PieceNegotiator;
+    const start = at - PIECE_HEADER_BYTES;
+    const number = pieces.takeDatagramNumber();
+    cutIntoPieces(port.sendBuffer, start, bytes, pieceBytes, pieces.sendAlias, number);
+    transmit(port, link, bytes + pieceOverheadBytes(bytes, pieceBytes), pieceBytes, df, ecn);
   }
 
   /**
@@ -498,13 +535,22 @@ export class OutboundDatagramBuilder {
 }
 
 /** Returns whether a GSO frame may be sealed once, instead of segment by segment. */
-function canSendWhole(target: SendTarget, frame: GsoFrame): boolean {
-  const { pieces, lifecycle, remotePeer } = target.link as Link;
-  if (pieces === null || target.destination !== remotePeer) return false;
+export function canSendWhole(link: Link, frame: GsoFrame): boolean {
   if (frame.transport !== TCP || !frame.allowsPartialChecksum) return false;
   if (frame.segmentCount < MIN_WHOLE_SEGMENTS || frame.segmentBytes < USUAL_SEGMENT_BYTES)
     return false;
-  return lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown);
+  return link.welcomesWholeFrames;
+}
+
+/** Returns whether a link is able to carry a frame in pieces or over TCP, even if it is lossy. */
+export function canCarryWhole(link: Link, frameBytes: number): boolean {
+  if (link.pieces === null || link.lifecycle.sendPath === null) return false;
+  return ENCAPSULATION_HEADER_BYTES + frameBytes <= maxWholeRecordBytes(link);
+}
+
+function maxWholeRecordBytes({ lifecycle, overheadBytes }: Link): number {
+  const { isOverTcp, maxPayloadBytes } = lifecycle;
+  return (isOverTcp ? MAX_DATAGRAM_BYTES : maxCuttableBytes(maxPayloadBytes)) - overheadBytes;
 }
 
 /** Returns the ECN codepoint for a datagram that carries the frame (RFC 6040 section 4.1). */

@@ -10,16 +10,23 @@ import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
 import {
   buildIcmpTooBig,
   type IcmpErrorSink,
   MAX_ICMP_ERROR_FRAME_BYTES,
 } from '../packet/icmp-too-big.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import { SEALED_FRAME_HEADER_BYTES, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import {
+  GSO_WRAPPER_BYTES,
+  MAX_WHOLE_SEALED_BYTES,
+  SEALED_FRAME_HEADER_BYTES,
+  SEALED_FRAME_OVERHEAD_BYTES,
+  writeGsoWrapper,
+} from '../packet/sealed-frame.js';
 import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
 import { clampMss } from './clamp-mss.js';
-import type { OutboundDatagramBuilder } from './datagram-builder.js';
+import { canCarryWhole, canSendWhole, type OutboundDatagramBuilder } from './datagram-builder.js';
 import {
   chooseMtuAction,
   type FragmentSink,
@@ -45,6 +52,7 @@ export class EndToEndFrameSealer implements FragmentSink {
   readonly #icmpBuffer = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   readonly #fragmentScratch = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealedFrame = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
+  readonly #sealedView = new DataView(this.#sealedFrame.buffer.buffer);
   /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
   #pairKeyState: RelayedPeerKeyState | null = null;
@@ -86,6 +94,47 @@ export class EndToEndFrameSealer implements FragmentSink {
     const { source, destination } = target;
     this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
     return DropReason.tooBigAnswered;
+  }
+
+  /**
+   * Seals a GSO frame once, instead of each of its segments. Returns false without sending anything
+   * if the segments must be sent individually.
+   * @param segment The parsed headers of a full-size segment.
+   */
+  sendWhole(target: SendTarget, segment: Frame, frame: GsoFrame, nowMs: number): boolean {
+    const link = target.link as Link;
+    if (!canSendWhole(link, frame)) return false;
+    const pair = this.#deps.pairKeys.findSealingState(target.destination as PeerName, nowMs);
+    if (pair === null || nowMs < pair.segmentsUntilMs) return false;
+    const { lifecycle } = link;
+    const mtu = Math.min(lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
+    const fit = chooseMtuAction(segment, mtu, lifecycle, false);
+    if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
+    const { headerBytes, segmentBytes, segmentCount, payloadBytes } = frame;
+    const fixedBytes = SEALED_FRAME_OVERHEAD_BYTES + GSO_WRAPPER_BYTES + headerBytes;
+    // The largest GSO frames are sent in halves, so that no small remainder is left.
+    const fits = fixedBytes + payloadBytes <= MAX_WHOLE_SEALED_BYTES;
+    const step = fits ? segmentCount : Math.ceil(segmentCount / 2);
+    if (!canCarryWhole(link, fixedBytes + Math.min(payloadBytes, step * segmentBytes)))
+      return false;
+    const sealed = this.#sealedFrame;
+    const at = SEALED_FRAME_HEADER_BYTES + GSO_WRAPPER_BYTES;
+    for (let first = 0; first < segmentCount; first += step) {
+      const payload = Math.min(step * segmentBytes, payloadBytes - first * segmentBytes);
+      writeGsoWrapper(sealed.buffer, SEALED_FRAME_HEADER_BYTES, segmentBytes);
+      frame.writeHeader(this.#sealedView, at, first, payload);
+      copyBytes(
+        frame.buffer,
+        frame.payloadOffsetOf(first),
+        sealed.buffer,
+        at + headerBytes,
+        payload,
+      );
+      sealed.bytes = fixedBytes + payload;
+      pair.keys.seal(sealed.buffer, 0, sealed.bytes - SEALED_FRAME_OVERHEAD_BYTES);
+      this.#deps.datagramBuilder.sendWholeSealed(target, fit === MtuAction.df, sealed);
+    }
+    return true;
   }
 
   /** Sends an empty encrypted frame to confirm the key, so that the peer starts using it. */

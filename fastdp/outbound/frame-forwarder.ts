@@ -32,10 +32,14 @@ import {
   MAX_ICMP_ERROR_FRAME_BYTES,
 } from '../packet/icmp-too-big.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
-import { isSealedFrame, SEALED_FRAME_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
+import {
+  isSealedFrame,
+  MIN_WHOLE_SEALED_BYTES,
+  SEALED_FRAME_OVERHEAD_BYTES,
+} from '../packet/sealed-frame.js';
 import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.js';
 import { clampMss } from './clamp-mss.js';
-import type { OutboundDatagramBuilder } from './datagram-builder.js';
+import { canCarryWhole, type OutboundDatagramBuilder } from './datagram-builder.js';
 import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.js';
 import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
 import {
@@ -220,19 +224,6 @@ export class FrameForwarder implements FragmentSink {
     return true;
   }
 
-  /**
-   * Fills in `target` for a destination MAC address. Returns false if the address is local, unknown
-   * or unreachable, or needs end-to-end encryption.
-   */
-  findLink(target: SendTarget, destinationMac: number, nowMs: number): boolean {
-    const peer = this.#macs.lookup(destinationMac);
-    if (peer === this.#localPeer || peer === UNKNOWN_PEER) return false;
-    target.destination = peer as PeerName;
-    this.#activePeers.noteTraffic(target.destination, nowMs);
-    target.link = this.#routes.plainLink(target.destination);
-    return target.link !== null;
-  }
-
   /** Returns true if the destination MAC address is on the local bridge. */
   isLocalDestination(destinationMac: number): boolean {
     return this.#macs.lookup(destinationMac) === this.#localPeer;
@@ -255,31 +246,38 @@ export class FrameForwarder implements FragmentSink {
     target.link = link;
     target.source = source;
     target.destination = destination;
-    if (frame.bytes > link.lifecycle.mtu + ETHERNET_HEADER_BYTES)
-      this.#reportSealedTooBig(target, frame);
-    return this.sendTo(target, frame);
+    if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return this.sendTo(target, frame);
+    const { mtu, kernelFragmentsBelowMtu } = link.lifecycle;
+    const isWhole = frame.bytes >= MIN_WHOLE_SEALED_BYTES && canCarryWhole(link, frame.bytes);
+    // This host can neither segment a sealed frame nor build an ICMP error for it, so it forwards
+    // the frame as best it can, and notifies the source.
+    if (isWhole ? !link.welcomesWholeFrames : frame.bytes > mtu + ETHERNET_HEADER_BYTES)
+      this.onSealedTooBig(source, destination, mtu - SEALED_FRAME_OVERHEAD_BYTES);
+    if (!isWhole) return this.sendTo(target, frame);
+    // Use the DF class of smaller sealed frames, so that the flow stays in order.
+    this.#datagramBuilder.sendWholeSealed(target, kernelFragmentsBelowMtu, frame);
+    return DropReason.none;
   }
 
   /**
-   * Notifies the source peer that its sealed frame exceeds the MTU. This host cannot build an ICMP
-   * error itself, because it cannot decrypt the frame.
-   */
-  #reportSealedTooBig({ link, source, destination }: SendTarget, frame: Frame): void {
-    if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
-    const mtu = (link as Link).lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES;
-    this.onSealedTooBig(source as PeerName, destination as PeerName, mtu);
-  }
-
-  /**
-   * Sends a GSO frame to a target whose link has already been resolved. Returns false without
-   * sending anything if the segments must be sent individually.
+   * Forwards a GSO frame from the local bridge. Returns false without sending anything if the
+   * segments must be forwarded individually.
    * @param segment The parsed headers of a full-size segment.
    */
-  sendGsoFrameTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
-    const { lifecycle, remotePeer } = target.link as Link;
-    if (lifecycle.sendPath === null || !this.#guard.allowsDestination(remotePeer, segment))
+  forwardGsoFrame(target: SendTarget, segment: Frame, frame: GsoFrame, nowMs: number): boolean {
+    const peer = this.#macs.lookup(segment.destinationMac);
+    if (peer === this.#localPeer || peer === UNKNOWN_PEER) return false;
+    const destination = peer as PeerName;
+    this.#activePeers.noteTraffic(destination, nowMs);
+    const link = this.#routes.nextHopLink(destination);
+    if (link === null || link.lifecycle.sendPath === null) return false;
+    target.destination = destination;
+    target.link = link;
+    const needsSeal = this.#routes.plainLink(destination) === null;
+    if (!this.#guard.allowsDestination(needsSeal ? destination : link.remotePeer, segment))
       return false;
-    const fit = chooseMtuAction(segment, lifecycle.mtu, lifecycle, false);
+    if (needsSeal) return this.#frameSealer.sendWhole(target, segment, frame, nowMs);
+    const fit = chooseMtuAction(segment, link.lifecycle.mtu, link.lifecycle, false);
     if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
     return this.#datagramBuilder.appendGsoFrame(target, fit === MtuAction.df, frame);
   }

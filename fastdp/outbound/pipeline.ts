@@ -88,8 +88,7 @@ export class OutboundPipeline {
     const target = this.#target;
     const reason = parseCapturedFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     if (reason !== DropReason.none) return 0;
-    if (!this.#forwarder.findLink(target, frame.destinationMac, nowMs)) return 0;
-    if (!this.#forwarder.sendGsoFrameTo(target, frame, gsoFrame)) return 0;
+    if (!this.#forwarder.forwardGsoFrame(target, frame, gsoFrame, nowMs)) return 0;
     this.#counters.framesCaptured += gsoFrame.segmentCount;
     return gsoFrame.segmentCount;
   }

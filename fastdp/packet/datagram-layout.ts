@@ -11,9 +11,9 @@
  *
  *   offset  AES-256-GCM, AEGIS-256 and ChaCha20-Poly1305
  *   0       sender name (6)          authenticated
- *   6       epoch u16be              authenticated; which key
+ *   6       epoch u16be              bits 14..0 which key, authenticated; bit 15 header-only
  *   8       counter u64be            in the nonce; from 0 under each key
- *   16      record, record, ...      encrypted
+ *   16      record, record, ...      encrypted; if header-only, just the first 34 bytes
  *   end-16  tag (16)
  *
  *   record: 0 source name (6) | 6 destination name (6) | 12 length u16be | 14 Ethernet frame
@@ -36,6 +36,7 @@ export const ENCAPSULATION_HEADER_BYTES = 14;
 /** A record of this length holds a segment size, and marks the next record as a GSO frame. */
 export const SEGMENT_SIZE_BYTES = 2;
 export const AEAD_KEY_EPOCH_OFFSET = 6;
+export const AEAD_KEY_EPOCH_MASK = 0x7fff;
 export const AEAD_NONCE_COUNTER_OFFSET = 8;
 export const AEAD_TAG_BYTES = 16;
 const AEAD_LAYOUT = { headerBytes: 16, trailerBytes: AEAD_TAG_BYTES };

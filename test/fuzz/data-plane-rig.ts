@@ -10,6 +10,7 @@ import { DataPlane } from '../../fastdp/data-plane.js';
 import type { TapPort } from '../../fastdp/datagram-and-tap-ports.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
+import { PieceReassembler } from '../../fastdp/inbound/piece-reassembler.js';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
 import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
 import { SegmentCoalescer } from '../../fastdp/io/offload/segment-coalescer.js';
@@ -19,6 +20,7 @@ import { LinkControlMessageType } from '../../fastdp/link/reachability-monitor.j
 import {
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,
+  readU48,
   writeU32,
   writeU48,
 } from '../../fastdp/packet/datagram-layout.js';
@@ -91,6 +93,7 @@ export class DataPlaneRig {
   readonly #toLocal: UnderlayPath = { remote: this.#port.address, source: null };
   readonly #buffer = new GuardedBuffer();
   readonly #segmenter = new GsoFrameSegmenter();
+  readonly #reassembler = new PieceReassembler(new DataPlaneCounters());
   readonly #tap = this.#createTap();
   readonly #pairKeys: PairKeyring;
   #remote: Neighbour;
@@ -205,8 +208,6 @@ export class DataPlaneRig {
   }
 
   control(subTag: number, data: Uint8Array): void {
-    // The rig's neighbours check only uncut datagrams.
-    if (subTag === LinkControlMessageType.pieces && data[0] === 1) return;
     this.plane.handleControl(this.#remote.link.connId, subTag, data, this.#nowMs);
   }
 
@@ -265,6 +266,9 @@ export class DataPlaneRig {
       batch.receive((buffer, offset, bytes) => {
         this.reached.datagramsSent++;
         const datagram = Object.assign(new ReceivedDatagram(), { buffer, offset, bytes });
+        datagram.pieceBytes = bytes;
+        const isPiece = readU48(buffer, offset) === link.pieces?.receiveAlias;
+        if (isPiece && this.#reassembler.add(link.connId, datagram) === 0) return;
         const reason = openDatagram(link, datagram, this.#ciphers.secretbox);
         assert.equal(reason, DropReason.none, 'a neighbour rejected a datagram');
       });

@@ -41,6 +41,7 @@ const MAX_RECORDS_BYTES = MAX_UDP_PAYLOAD_BYTES - 32;
 /** The largest frame that fits in a datagram once it is sealed and has a record header. */
 const MAX_SEALED_FRAME_BYTES = MAX_RECORDS_BYTES - 50;
 const BATCH_HEADER_BYTES = 4;
+const SEALED_HEADER = fromHex('02574e00000002574e00010088b5000000000001');
 
 const concat = (...parts: Uint8Array[]): Uint8Array => new Uint8Array(Buffer.concat(parts));
 
@@ -110,6 +111,11 @@ const batchSeeds = [
   ...[LOCAL, FAR].flatMap((to) => [
     ...frames.map((frame) => encodeBatch([frameRecord(REMOTE, to, frame)])),
     encodeBatch([frameRecord(REMOTE, to, new Uint8Array(MAX_RECORDS_BYTES - 14).fill(2))]),
+    // Sealed frames, which travel in header-only datagrams. The larger ones are relayed in pieces.
+    ...[16, 1400, 5000, 64_000].map((bytes) => {
+      const record = frameRecord(REMOTE, to, concat(SEALED_HEADER, new Uint8Array(bytes)));
+      return encodeBatch([record, record], 0, 2);
+    }),
     ...PROTOCOLS.flatMap((protocol) => [
       encodeBatch(flow(protocol, to, 2)),
       encodeBatch(flow(protocol, to, 5), 0, 3),
@@ -120,11 +126,14 @@ const batchSeeds = [
 ];
 
 /** Batches with a neighbour's name, the current epoch and fresh counters, but no valid tags. */
-const forgedSeeds = [16, 31, 32, 64, 200].flatMap((bytes) =>
-  [1, 3, MAX_BATCH_DATAGRAMS].map((count) => {
-    const header = new ByteWriter().u48be(REMOTE).u16be(1).u64be(1_000_000n).finish();
-    return encodeBatch(new Array(count).fill(concat(header, new Uint8Array(bytes - 16))));
-  }),
+const forgedSeeds = [16, 31, 32, 64, 82, 200].flatMap((bytes) =>
+  [1, 3, MAX_BATCH_DATAGRAMS].flatMap((count) =>
+    // The second epoch field marks a header-only datagram.
+    [1, 0x8001].map((epoch) => {
+      const header = new ByteWriter().u48be(REMOTE).u16be(epoch).u64be(1_000_000n).finish();
+      return encodeBatch(new Array(count).fill(concat(header, new Uint8Array(bytes - 16))));
+    }),
+  ),
 );
 
 const captureSeeds = [
@@ -166,6 +175,14 @@ const wholeFrameSeeds = [LOCAL, 0x0200_0000_0099 as PeerName].flatMap((to) =>
   ),
 );
 
+/** The special frames in which a relayed peer seals whole GSO frames. */
+const wrappedGsoSeeds = PROTOCOLS.flatMap((protocol) =>
+  [LOCAL, 0x0200_0000_0099 as PeerName].map((to) => {
+    const frame = buildIpFrame({ ...protocol, payload: new Uint8Array(3000) }).bytes;
+    return concat(fromHex(`${'00'.repeat(14)}574e470103e8`), between(BEHIND, to, frame));
+  }),
+);
+
 export interface DataPlaneAttack {
   readonly seeds: Uint8Array[];
   run(rig: DataPlaneRig, input: Uint8Array, isEncrypted: boolean): void;
@@ -188,7 +205,10 @@ export const DATA_PLANE_ATTACKS = {
         rig.sealDatagram(records),
       );
       const corrupt = datagrams[corruptIndex];
-      if (corrupt) corrupt[input.length % corrupt.length]! ^= 0x10;
+      if (corrupt) {
+        const isHeaderOnly = corrupt[6] === 0x80;
+        corrupt[input.length % (isHeaderOnly ? 50 : corrupt.length)]! ^= 0x10;
+      }
       const accepted = rig.send(datagrams, isExactFit);
       if (isEncrypted) assert.equal(accepted, datagrams.length - (corrupt ? 1 : 0));
     },
@@ -212,7 +232,7 @@ export const DATA_PLANE_ATTACKS = {
     },
   },
   'sealed-frame': {
-    seeds: frames,
+    seeds: [...frames, ...wrappedGsoSeeds],
     run(rig, input) {
       const record = rig.sealFrame(input.subarray(0, MAX_SEALED_FRAME_BYTES));
       // A relay can truncate a sealed frame before it forwards the original.

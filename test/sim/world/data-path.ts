@@ -103,7 +103,7 @@ export class DataPath implements OverlayTransport {
   }
 
   setPairMtu(peer: PeerName, mtu: number): void {
-    this.driver.input(() => this.plane.setPairMtu(peer, mtu));
+    this.driver.input((nowMs) => this.plane.setPairMtu(peer, mtu, nowMs));
   }
 
   setBranches(source: PeerName, branches: ReadonlyMap<PeerName, PeerName>): void {

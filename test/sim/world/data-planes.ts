@@ -467,7 +467,7 @@ export class DataPlaneNetwork {
         else if (event.type === 'pair-wanted') this.onPairWanted(node, event.peer);
         else if (event.type === 'pair-too-big') {
           const source = this.nodes.find(({ name }) => name === event.source);
-          source?.plane.setPairMtu(event.destination, event.mtu);
+          source?.plane.setPairMtu(event.destination, event.mtu, this.nowMs);
         }
       }
     }

@@ -1,6 +1,6 @@
 /**
  * Tests end-to-end encryption between two hosts that are connected only through a relay. Hop-by-hop
- * encryption is disabled, so the captured datagrams show exactly what the relay can see.
+ * encryption is disabled by default, so the captured datagrams show exactly what the relay can see.
  *
  *   workload a ── [a] ── [relay] ── [b] ── [c]
  *                                    └── workload b
@@ -10,10 +10,18 @@ import { test } from 'node:test';
 import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.js';
 import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/peer-pair-keyring.js';
 import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
+import { frameRecord } from '../../fuzz/data-plane-rig.js';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_B } from '../../sim/world/frames.js';
-import { arp, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
-import { buildGsoFrame, buildIpFrame } from './io/offload/frames.js';
+import {
+  ethernet,
+  ipv4Packet,
+  ipv6Packet,
+  MAC_A,
+  MAC_B,
+  MAC_BROADCAST,
+} from '../../sim/world/frames.js';
+import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
+import { buildIpFrame } from './io/offload/frames.js';
 
 const MARKER = 'a marker that both workloads send';
 const MINUTE = 60_000;
@@ -36,10 +44,13 @@ interface ChainOptions {
   readonly seals?: boolean;
   /** Whether key exchanges complete. */
   readonly agrees?: boolean;
+  readonly encryptsHops?: boolean;
 }
 
 /** Builds the chain of hosts. Both ends have learnt both MAC addresses but have no pair key yet. */
-function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}): Chain {
+function chain(options: ChainOptions = {}): Chain {
+  const { farMtu = 1500, seals = true, agrees = true, encryptsHops = false } = options;
+  const [key, cipher] = encryptsHops ? ([KEY, 'aes-256-gcm'] as const) : [null];
   const network = new DataPlaneNetwork();
   const names = [NAME_A, NAME_B, NAME_C, NAME_C + 1];
   const [a, b, relay, c] = names.map((name) => network.addNode(name)) as [
@@ -69,13 +80,13 @@ function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}
     epoch = (epoch + 1) & 0xff;
     network.agree(node, other, new Uint8Array(32).fill(epoch), epoch);
   };
-  network.connect(a, relay, null);
+  network.connect(a, relay, key, cipher);
   network.run(400);
   network.underlay.systemMtu = farMtu;
-  network.connect(relay, b, null);
+  network.connect(relay, b, key, cipher);
   network.run(400);
   network.underlay.systemMtu = 1500;
-  network.connect(b, c, null);
+  network.connect(b, c, key, cipher);
   network.run(400);
   network.capture(a, arp(MAC_A));
   network.run(5);
@@ -281,10 +292,79 @@ test('the sender handles oversized relayed packets with ICMP errors, fragmentati
   assert.equal(((clamped[56] as number) << 8) + (clamped[57] as number), mtu - 40);
 });
 
-test('a relayed GSO frame falls back to software segmentation so that each segment is encrypted', () => {
-  const { network, a } = chain();
-  const shape = { ipv6: false, payload: new Uint8Array(20_000), segmentBytes: 1200 };
-  assert.equal(a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs), 0);
+/** Returns a datagram from a that has not reached the relay, on a chain with encrypted hops. */
+function interceptOnEncryptedHop(...frames: Uint8Array[]): Chain & { datagram: Uint8Array } {
+  const here = chain({ encryptsHops: true });
+  const { network, a, b } = here;
+  network.capture(a, marked());
+  network.run(10);
+  b.tap.frames.length = 0;
+  network.underlay.loss = 1;
+  network.capture(a, ...frames);
+  network.underlay.loss = 0;
+  return { ...here, datagram: a.datagrams.sent.at(-1)!.bytes };
+}
+
+test('a relay passes on the ciphertext of a sealed frame, once, under new headers', () => {
+  const { network, a, relay, b, datagram } = interceptOnEncryptedHop(marked());
+  network.injectBatch(relay, [datagram, datagram], a.ip);
+  const forwarded = relay.datagrams.sent.at(-1)!.bytes;
+  network.run(10);
+  assert.deepEqual(forwarded.subarray(50, -16), datagram.subarray(50, -16));
+  assert.notDeepEqual(forwarded.subarray(16, 50), datagram.subarray(16, 50));
+  assert.deepEqual([b.tap.frames, network.drops(relay)['replayed']], [[marked()], 1]);
+  assert.equal(sentBy(a, relay).indexOf(MARKER), -1);
+});
+
+test('an outsider cannot change the headers or the length of a sealed frame on a hop', () => {
+  const { network, a, relay, b, c, datagram } = interceptOnEncryptedHop(marked());
+  const [start, tag] = [datagram.subarray(0, -16), datagram.subarray(-16)];
+  const record = frameRecord(a.name, relay.name, udp(100, true));
+  const forgeries = [concatBytes(start, record, tag)];
+  for (let bytes = 0; bytes < start.length; bytes++)
+    forgeries.push(concatBytes(start.subarray(0, bytes), tag));
+  for (let at = -16; at < 50; at++) {
+    for (let bit = 1; bit < 256; bit *= 2)
+      forgeries.push(datagram.with(at, datagram.at(at)! ^ bit));
+  }
+  const before = relay.datagrams.sent.length;
+  for (const forgery of forgeries) network.inject(relay, forgery, c.ip);
+  assert.deepEqual([relay.datagrams.sent.length, relay.tap.frames], [before, []]);
+  network.inject(relay, datagram, a.ip);
+  network.run(10);
+  assert.deepEqual(b.tap.frames, [marked()]);
+});
+
+test('an outsider cannot append a frame to an ordinary datagram by calling it header-only', () => {
+  // Records of this size have a valid tag in both forms.
+  const short = arp(MAC_A).subarray(0, 20);
+  const { network, a, relay, datagram } = interceptOnEncryptedHop(short);
+  const record = frameRecord(a.name, relay.name, udp(100, true));
+  const forgery = concatBytes(datagram.subarray(0, 50), record, datagram.subarray(50));
+  forgery[6]! |= 0x80;
+  network.inject(relay, forgery, a.ip);
+  assert.deepEqual([relay.tap.frames, network.drops(relay)['forged']], [[], 1]);
+});
+
+test('the destination drops a sealed frame whose ciphertext was changed on a hop', () => {
+  const { network, a, relay, b, datagram } = interceptOnEncryptedHop(marked());
+  network.inject(relay, datagram.with(100, datagram[100]! ^ 1), a.ip);
+  network.run(10);
+  assert.deepEqual([b.tap.frames, network.drops(b)['forged']], [[], 1]);
+});
+
+test('floods and the frames of legacy peers stay encrypted on each hop', () => {
+  for (const seals of [true, false]) {
+    const { network, a, relay, b } = chain({ encryptsHops: true, seals });
+    const frames = [marked(), marked(MAC_A, MAC_BROADCAST)];
+    // Each frame goes alone, and then shares a datagram.
+    for (const batch of [...frames.map((frame) => [frame]), frames]) {
+      network.capture(a, ...batch);
+      network.run(10);
+    }
+    assert.deepEqual(b.tap.frames, [...frames, ...frames]);
+    assert.equal(sentBy(a, relay, b).indexOf(MARKER), -1);
+  }
 });
 
 test('the sender lowers its MTU when a relay reports a smaller MTU on the next hop', () => {

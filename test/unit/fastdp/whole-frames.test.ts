@@ -16,9 +16,10 @@ import {
   pieceOverheadBytes,
 } from '../../../fastdp/packet/pieces.js';
 import { TCP } from '../../../fastdp/packet/transport-protocol.js';
+import { parseCidr } from '../../../lib/core/ip.js';
 import type { DataCipher } from '../../../mesh/overlay-transport.js';
-import type { DataPlaneNetwork, DataPlaneNode } from '../../sim/world/data-planes.js';
-import { type DataPlanePair, exchangeArp, NAME_A, pair } from '../../sim/world/two-planes.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
+import { type DataPlanePair, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.js';
 import { fc } from '../../support/fast-check.js';
 import { buildGsoFrame, buildIpFrame, type GsoFrameSpec } from './io/offload/frames.js';
 
@@ -340,3 +341,158 @@ for (const takesGsoFrames of [true, false]) {
     assertSegments(here.b, BULK);
   });
 }
+
+interface RelayedPath extends DataPlanePair {
+  /** Allows or forbids pieces on a hop, as the host at its end would. */
+  allowPieces(hop: number, isAllowed: boolean): void;
+}
+
+/** Sends enough single segments for every hop to allow pieces. */
+function sendSegments({ network, a, b }: DataPlanePair): void {
+  const [segment] = expectedSegments({ ...BULK, segmentBytes: 1300 });
+  for (let round = 0; round < 10; round++) {
+    network.capture(a, ...new Array(1000).fill(segment));
+    network.run(10);
+    network.journal.length = b.tap.frames.length = 0;
+  }
+}
+
+/**
+ * Connects a to b through relays, and gives them a pair key.
+ * @param isWarm Whether to send enough for every hop to allow pieces.
+ */
+function connectRelayed(
+  hops: readonly (DataCipher | 'tcp')[],
+  change: (network: DataPlaneNetwork) => void = () => {},
+  isWarm = true,
+): RelayedPath {
+  const network = new DataPlaneNetwork();
+  Object.assign(network, { takesGsoFrames: true, hasTcpFallback: true });
+  change(network);
+  const nodes = [0, ...hops].map((_, i) => network.addNode(NAME_A + i));
+  const links = hops.map((_, i) => [nodes[i]!, nodes[i + 1]!] as const);
+  setRoutes(network, links, nodes);
+  const ids = hops.map((hop, i) => {
+    const ends = network.connect(...links[i]!, KEY, hop === 'tcp' ? 'aes-256-gcm' : hop);
+    if (hop === 'tcp')
+      for (const j of [0, 1]) nodes[i + j]!.plane.forceTcp(ends[j]!, network.nowMs);
+    return ends[0];
+  });
+  const allowPieces = (hop: number, isAllowed: boolean): void => {
+    const data = Uint8Array.of(Number(isAllowed));
+    nodes[hop]!.plane.handleControl(ids[hop]!, LinkControlMessageType.pieces, data, network.nowMs);
+  };
+  const here = { network, a: nodes[0]!, b: nodes.at(-1)!, aId: 0, bId: 0, allowPieces };
+  network.agree(here.a, here.b, KEY, 1);
+  network.run(4000);
+  exchangeArp(here);
+  if (isWarm) sendSegments(here);
+  return here;
+}
+
+const AES = 'aes-256-gcm';
+
+for (const [hops, family, takesGsoFrames] of [
+  [[AES, AES], 4, true],
+  [[AES, AES, AES], 6, true],
+  [['tcp', AES, 'tcp'], 4, true],
+  [[AES, AES], 4, false],
+] as const) {
+  const receiver = `a host ${takesGsoFrames ? 'with' : 'without'} the offload`;
+  test(`whole frames are relayed in order over ${hops} and IPv${family}, to ${receiver}`, () => {
+    const here = connectRelayed(hops, (network) => {
+      network.family = family;
+    });
+    if (!takesGsoFrames) Object.assign(here.b.tap, { writeGsoFrame: undefined });
+    const { network, a, b } = here;
+    const specs = fc.record({
+      ipv6: fc.boolean(),
+      payload: fc.integer({ min: 22_000, max: 65_400 }).map(payloadOf),
+      segmentBytes: fc.integer({ min: 496, max: 1280 }),
+    });
+    const property = fc.property(specs, (spec) => {
+      const short = { ...spec, payload: payloadOf(100) };
+      const [before] = expectedSegments(short) as [Uint8Array];
+      const { sent } = network.nodes[1]!.datagrams;
+      sent.length = 0;
+      a.plane.handleFrame(before, 0, before.length, network.nowMs);
+      assert.ok(send(here, spec));
+      if (takesGsoFrames) assert.ok(b.tap.frames.length <= 3);
+      assertSegments(b, short, spec);
+      assert.equal(sent[0]?.df, sent[1]?.df, 'the two sockets of the relay would reorder the flow');
+    });
+    const largest = { ipv6: false, payload: payloadOf(65_400), segmentBytes: 1280 };
+    fc.assert(property, { numRuns: 15, examples: [[largest]] });
+  });
+}
+
+test('a relayed frame is not sealed whole if the first hop forbids it or a segment is too big', () => {
+  const here = connectRelayed([AES, AES]);
+  assert.ok(!send(here, { ...BULK, segmentBytes: 1350 }));
+  here.allowPieces(0, false);
+  assert.ok(!send(here));
+});
+
+for (const hop of [AES, 'nacl'] as const) {
+  test(`a relay pauses whole frames with backoff if its ${hop} hop does not allow pieces`, () => {
+    const here = connectRelayed([AES, hop]);
+    here.allowPieces(1, false);
+    for (const pauseMs of [1000, 2000, 4000]) {
+      assert.ok(send(here));
+      assertSegments(here.b, BULK);
+      here.network.run(pauseMs - 10);
+      assert.ok(!send(here));
+      here.network.run(10);
+    }
+    here.allowPieces(1, true);
+    assert.equal(transfer(here, 4), hop === AES ? 1 : 0.25);
+  });
+}
+
+test('pieces that a relay forwards before they are allowed do not delay the permission', () => {
+  const here = connectRelayed([AES, AES], () => {}, false);
+  here.allowPieces(0, true);
+  assert.ok(send(here));
+  sendSegments(here);
+  here.network.run(1000);
+  assert.equal(transfer(here, 4), 1);
+});
+
+test('a whole sealed frame is checked against the grants at both ends', () => {
+  const here = connectRelayed([AES, AES]);
+  const { network, a, b } = here;
+  const groups = [{ cidrs: [parseCidr('0.0.0.0/0')], workers: [] }];
+  // The relay needs no grant.
+  for (const { plane } of [a, b])
+    plane.setAddressGuard({ admins: new Set([a.name, b.name]), groups });
+  assert.ok(send(here));
+  assertSegments(b, BULK);
+  const table = { admins: new Set([network.nodes[1]!.name]), groups };
+  b.plane.setAddressGuard(table);
+  assert.ok(send(here));
+  assert.deepEqual([b.tap.frames, network.drops(b)['not-granted']], [[], 1]);
+  a.plane.setAddressGuard(table);
+  assert.ok(!send(here));
+});
+
+test('the segments of a whole sealed frame for an unknown MAC address are not flooded', () => {
+  const here = connectRelayed([AES, AES]);
+  const { network, a, b } = here;
+  const [relay, c] = [network.nodes[1]!, network.addNode(NAME_A + 9)];
+  network.connect(b, c, KEY, AES);
+  network.run(400);
+  const links = [
+    [a, relay],
+    [relay, b],
+    [b, c],
+  ] as const;
+  setRoutes(network, links, network.nodes);
+  b.plane.forgetPeer(b.name);
+  const sentBefore = b.plane.status(network.nowMs).traffic.map(({ framesSent }) => framesSent);
+  assert.ok(send(here));
+  assertSegments(b, BULK);
+  assert.deepEqual(
+    b.plane.status(network.nowMs).traffic.map(({ framesSent }) => framesSent),
+    sentBefore,
+  );
+});

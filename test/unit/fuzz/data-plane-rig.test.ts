@@ -24,7 +24,8 @@ test('the seeds reach batch decryption, coalescing, relaying and batch encryptio
   assert.ok(runSeeds('forged-datagrams').groBatches >= 10);
   assert.ok(runSeeds('forged-pieces').groBatches >= 10);
   assert.ok(runSeeds('whole-frame').wholeFrames >= 6);
-  assert.ok(runSeeds('sealed-frame').framesInjected >= 10);
+  const { framesInjected, wholeFrames } = runSeeds('sealed-frame');
+  assert.ok(framesInjected >= 10 && wholeFrames >= 2);
   assert.ok(runSeeds('captured-frame').gsoFrames >= 8);
 });
 

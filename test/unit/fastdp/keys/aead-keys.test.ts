@@ -179,7 +179,7 @@ test("a tampered datagram is rejected without changing the receiver's state, whi
     const forged = good.slice();
     writeU16(forged, 6, epoch);
     forged[20] = (forged[20] as number) ^ 1;
-    const isKnown = epoch === 1 || epoch === 2;
+    const isKnown = [1, 2].includes(epoch & 0x7fff);
     const expected = isKnown ? DropReason.forged : DropReason.epochUnknown;
     assert.equal(ends.open(forged), expected, `epoch ${epoch}`);
   }
@@ -201,7 +201,7 @@ test('a datagram encrypted for a different sender or direction is rejected', () 
   assert.equal(ends.open(new KeyEndpoints(aead, back).seal()), DropReason.forged);
 });
 
-test('the 16-bit key epoch field wraps around to zero', () => {
+test('the 15-bit key epoch field wraps around to zero', () => {
   const ends = new KeyEndpoints(aead, direction, 0xfffe);
   const fields = Array.from({ length: 4 }, () => {
     const datagram = ends.seal();
@@ -209,7 +209,7 @@ test('the 16-bit key epoch field wraps around to zero', () => {
     ends.changeKey();
     return readU16(datagram, 6);
   });
-  assert.deepEqual(fields, [0xfffe, 0xffff, 0, 1]);
+  assert.deepEqual(fields, [0x7ffe, 0x7fff, 0, 1]);
 });
 
 test('key material is wiped after use and every cipher context is destroyed', () => {
