@@ -22,6 +22,7 @@ interface PathHop {
 export interface LinkDetails extends LinkSummary {
   /** Whether the link has fallen back to TCP. Defaults to false. */
   readonly isOverTcp?: boolean;
+  readonly isPunched?: boolean;
 }
 
 /** Returns the peer names along the path, including both ends, or null if there is no route. */
@@ -98,6 +99,7 @@ export function getLinkDetails(neighbour: string, report: RouterStatusReport): L
   return {
     ...summarizeLink(connection, report.encryption),
     ...((isConnectionOverTcp(connection) || isTcpForced(connection)) && { isOverTcp: true }),
+    ...(connection.isPunched && { isPunched: true }),
   };
 }
 
@@ -132,6 +134,7 @@ export function describeLink(details: LinkDetails | null): string {
     encrypted ? 'encrypted' : 'NOT encrypted',
     `${overlay} (forwarded by the ${overlay === 'fastdp' ? 'kernel' : 'router'})`,
     ...(details.isOverTcp === true ? ['over TCP'] : []),
+    ...(details.isPunched === true ? ['direct through NAT'] : []),
     ...(mtu === null ? [] : [`MTU ${mtu}`]),
     ...(loss === null ? [] : [ms === null ? 'no reply to probes' : `${ms} ms`, `${loss} % loss`]),
   ].join(', ');

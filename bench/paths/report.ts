@@ -19,7 +19,7 @@ type Metric = (typeof COLUMNS)[number]['key'];
 /** The floors for the ratios of our results to Tailscale's, by path. */
 const FLOORS: Readonly<Record<string, { throughput: number; cpu: number }>> = {
   direct: { throughput: 1.4, cpu: 0.65 },
-  relayed: { throughput: 0.85, cpu: 1.1 },
+  relayed: { throughput: 1.4, cpu: 0.7 },
   'no-udp': { throughput: 2.5, cpu: 0.5 },
   line: { throughput: 0.9, cpu: 0.7 },
   modem: { throughput: 0.9, cpu: 0.9 },

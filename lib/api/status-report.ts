@@ -66,6 +66,8 @@ export interface ConnectionStatusReport extends LinkMeasurements {
   readonly fastdpError?: string | null;
   /** Present if fastdp is not in use because its heartbeats do not get through. */
   readonly isFastdpSilent?: true;
+  /** Present if the session runs on a direct UDP path through NAT, instead of TCP. */
+  readonly isPunched?: true;
   readonly errorCode?: string | null;
   readonly protocolVersion?: number | null;
   /**

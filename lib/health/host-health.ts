@@ -259,7 +259,9 @@ function assessUnreachable(
   const state = direct?.state === 'stopped' ? 'down' : 'unreachable';
   const text = `${state}${seconds === null ? '' : ` for ${formatDuration(1000 * seconds)}`}`;
   // A host that is not being dialled was reached through others, and may well be running.
-  const needsRelay = direct === null && membership === 'cut off' && connections.length > 0;
+  const hasTcpNeighbour = connections.some((each) => isEstablished(each) && !each.isPunched);
+  const needsRelay =
+    direct === null && membership !== 'new' && !hasTcpNeighbour && connections.length > 0;
   const note = needsRelay ? '; if it is behind NAT, a new path to it needs a public host' : '';
   const stopped = needsRelay && connections.find(({ errorCode }) => errorCode === 'peer-stopped');
   const fix = stopped

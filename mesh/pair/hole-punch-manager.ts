@@ -315,7 +315,7 @@ export class HolePunchManager implements PartialGossipChannel {
     this.#search = { sinceMs: atMs, nextRoundAtMs: atMs };
   }
 
-  /** Sends hellos to the former neighbours that have no route, or ends the search if none is left. */
+  /** Sends hellos to the former neighbours without a route, or ends the search if none is left. */
   #searchAbsentPeers(nowMs: number): void {
     const { formerEndpoints, canReach, wantsStream, streams } = this.#deps;
     const absent = [...formerEndpoints()].filter(([peer]) => !canReach(peer));

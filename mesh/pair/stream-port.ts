@@ -265,7 +265,8 @@ export class StreamPort {
   }
 
   #finish(peer: StreamPeer, code: string | null, reset: Uint8Array | null): void {
-    const { connId } = peer.stream as OpenStream;
+    if (peer.stream === null) return;
+    const { connId } = peer.stream;
     peer.stream = null;
     this.#peersByConnId.delete(connId);
     const error = code === null ? null : new WeaveError(code, 'the direct path has failed');

@@ -192,6 +192,7 @@ function buildConnection(connection: ConnectionStatus, input: ReportInput): Conn
     overlayReason: overlayReason && escapeUnprintable(overlayReason),
     fastdpError: explainFastdpUnavailable(connection, input),
     ...(input.fastdp?.enabled && connection.isPreferredTransportSilent && { isFastdpSilent: true }),
+    ...(connection.isPunched && { isPunched: true }),
     errorCode: connection.lastError?.code ?? null,
     protocolVersion: connection.protocolVersion,
     peer: peer && formatPeerName(peer.name),
