@@ -19,6 +19,7 @@ import { password, remove, rename } from './commands/members.js';
 import { npc } from './commands/npc.js';
 import { ping } from './commands/ping.js';
 import { ps } from './commands/ps.js';
+import { publish } from './commands/publish.js';
 import { report } from './commands/report.js';
 import { route } from './commands/route.js';
 import { setup } from './commands/setup.js';
@@ -35,7 +36,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Addresses', [prime, ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
   ['Docker', [compose, dockerBridgeIp, bridgeType]],
-  ['Rules and routes', [allow, grant, route]],
+  ['Rules and routes', [allow, grant, route, publish]],
   ['Network policies', [npc]],
 ];
 
@@ -43,7 +44,7 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
 export const EVERYDAY_GROUPS: readonly CommandGroup[] = [
   ['Connect hosts', [launch, joinToken, join, remove, stop]],
   ['Check the network', [status, doctor, ping, top]],
-  ['Connect and protect workloads', [ps, attach, allow, route]],
+  ['Connect and protect workloads', [ps, attach, allow, route, publish]],
 ];
 
 export const COMMANDS: readonly Command[] = COMMAND_GROUPS.flatMap(([, commands]) => commands);

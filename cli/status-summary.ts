@@ -12,6 +12,7 @@ import {
   HOST_STATE_LABELS,
 } from '../lib/api/overview-format.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { formatPublication } from '../lib/api/status-report.js';
 import { compareSeverities } from '../lib/core/problem.js';
 import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
 import { formatProblemLines } from '../lib/health/problem-list.js';
@@ -129,5 +130,6 @@ function settingLines(report: RouterStatusReport): string[] {
     ...[report.lanRoutes ?? [], report.exitNodes?.summary ?? []]
       .flat()
       .map((route) => `Route:       ${route}`),
+    ...(report.publications ?? []).map((each) => `Published:   ${formatPublication(each)}`),
   ];
 }

@@ -18,6 +18,7 @@ import {
   type FrameBytes,
   FrameKind,
 } from './packet/frame.js';
+import { PublishedPortGuard, type PublishedPortTable } from './published-port-guard.js';
 
 /** A worker may use an address only if every group that contains the address lists that worker. */
 export interface AddressGuardTable {
@@ -59,6 +60,7 @@ export class AddressGuard {
   readonly #onRefused: AddressRefusalSink | undefined;
   readonly #reportLimiter = new RefusalRateLimiter();
   #table: AddressGuardTable | null = null;
+  #publishedPorts: PublishedPortGuard | null = null;
   /** The ranges by first address, wider ones first. They are compiled when a worker needs them. */
   #ranges: GuardedRange[] | null = null;
   /** The address (16 bytes) and the peer name (8 bytes) that were checked last. */
@@ -80,8 +82,17 @@ export class AddressGuard {
     this.#cache.fill(0);
   }
 
+  setPublishedPorts(table: PublishedPortTable | null): void {
+    this.#publishedPorts = table && new PublishedPortGuard(table);
+  }
+
   /** Returns whether a peer may use the frame's IP source address or ARP sender address. */
   allowsSource(peer: PeerName, frame: FrameBytes): boolean {
+    if (this.#publishedPorts?.allows(peer, frame, findNetworkHeader(frame)) === false) {
+      // `refuse` reports the address that was read last.
+      this.#readAddress(frame, true);
+      return false;
+    }
     return this.#table === null || this.#allows(this.#table, peer, frame, true);
   }
 
@@ -152,20 +163,12 @@ export class AddressGuard {
     return true;
   }
 
-  /**
-   * Puts the address into `#key`, or returns false if the frame has none. Unlike `parseFrame`, it
-   * validates nothing and skips any number of VLAN tags, as Linux does with priority tags.
-   */
-  #readAddress({ buffer, offset, bytes }: FrameBytes, isSource: boolean): boolean {
+  /** Puts the address into `#key`, or returns false if the frame has none. */
+  #readAddress(frame: FrameBytes, isSource: boolean): boolean {
+    const { buffer, offset, bytes } = frame;
     const end = offset + bytes;
-    let at = offset + 14;
-    let type = readU16(buffer, at - 2);
-    while (at < end) {
-      if (type === ETHERTYPE_VLAN || type === ETHERTYPE_QINQ) at += 4;
-      else if (type <= MAX_802_3_LENGTH && readU16(buffer, at) === LLC_SNAP) at += 8;
-      else break;
-      type = readU16(buffer, at - 2);
-    }
+    let at = findNetworkHeader(frame);
+    const type = readU16(buffer, at - 2);
     const isV6 = type === ETHERTYPE_IPV6;
     if (isV6) at += isSource ? 8 : 24;
     else if (type === ETHERTYPE_IPV4) at += isSource ? 12 : 16;
@@ -180,6 +183,21 @@ export class AddressGuard {
     address.setUint32(12, readU32(buffer, last));
     return true;
   }
+}
+
+/**
+ * Returns the offset that follows a frame's innermost EtherType. Unlike `parseFrame`, it validates
+ * nothing and skips any number of VLAN tags, as Linux does with priority tags.
+ */
+function findNetworkHeader({ buffer, offset, bytes }: FrameBytes): number {
+  let at = offset + 14;
+  while (at < offset + bytes) {
+    const type = readU16(buffer, at - 2);
+    if (type === ETHERTYPE_VLAN || type === ETHERTYPE_QINQ) at += 4;
+    else if (type <= MAX_802_3_LENGTH && readU16(buffer, at) === LLC_SNAP) at += 8;
+    else break;
+  }
+  return at;
 }
 
 function compileRanges({ groups }: AddressGuardTable): GuardedRange[] {

@@ -69,6 +69,7 @@ import type { GsoFrame } from './packet/gso-frame.js';
 import type { IcmpErrorSink } from './packet/icmp-too-big.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
 import { isRunOfPieces } from './packet/pieces.js';
+import type { PublishedPortTable } from './published-port-guard.js';
 import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
 import type { ObservedMac } from './shared-mac-table-reader.js';
 
@@ -280,6 +281,10 @@ export class DataPlane {
 
   setAddressGuard(table: AddressGuardTable | null): void {
     this.#guard.setTable(table);
+  }
+
+  setPublishedPorts(table: PublishedPortTable | null): void {
+    this.#guard.setPublishedPorts(table);
   }
 
   setForwarding(tables: ForwardingTables): void {

@@ -25,6 +25,7 @@ import {
   LEGACY_CNI_CONFIG_FILE,
   NFT_TABLE,
   NPC_NFT_TABLE,
+  PUBLICATION_NFT_TABLE,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../lib/api/host-resource-names.js';
@@ -97,6 +98,7 @@ const TABLES: readonly NftTableName[] = [
   ...CANARY_TABLES,
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
+  { family: 'ip', name: PUBLICATION_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },

@@ -18,6 +18,7 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
+import { startPublications } from '../features/publications/index.js';
 import { RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext, MeshContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
@@ -110,14 +111,18 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const multicast = startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
   const docker = await startDocker(context, context.linger);
+  const { sleeve } = dataPlane;
+  const { lans } = gateway;
+  const listLans = () => lans.directory.approvals?.listLans() ?? [];
   const grants = startGrants({
     ...context,
-    sleeve: dataPlane.sleeve,
+    sleeve,
     enforcement,
-    listLans: () => gateway.lans.directory.approvals?.listLans() ?? [],
+    listLans,
     dockerNetworks: docker?.directory ?? null,
   });
-  const rules = startRules({ ...context, lans: gateway.lans, docker, grants }, enforcement);
+  const rules = startRules({ ...context, lans, docker, grants }, enforcement);
+  const publications = startPublications({ ...context, sleeve, lans, listLans, rules });
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {
     rules,
@@ -152,7 +157,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await cni.start();
 
   // 6. Serve the routes that have been registered.
-  const parts = { dataPlane, enforcement, gateway, docker, policies };
+  const parts = { dataPlane, enforcement, gateway, publications, docker, policies };
   context.register({ routes: createStopRoutes(context, parts, lifecycle) });
   await api.start(context.features.flatMap(({ routes = [] }) => routes));
   peers.saveNameAndTargets();
@@ -184,6 +189,7 @@ interface StoppedParts {
   readonly dataPlane: Started<typeof loadDataPlane>;
   readonly enforcement: RuleEnforcement;
   readonly gateway: Started<typeof startGateway>;
+  readonly publications: Started<typeof startPublications>;
   readonly docker: Started<typeof startDocker>;
   readonly policies: Started<typeof createNetworkPolicies>;
 }
@@ -191,7 +197,7 @@ interface StoppedParts {
 /** Serves the requests that end an instance, each of which has steps before `scope` stops. */
 function createStopRoutes(
   context: RouterContext & MeshContext & Started<typeof startWorkloads>,
-  { dataPlane, enforcement, gateway, docker, policies }: StoppedParts,
+  { dataPlane, enforcement, gateway, publications, docker, policies }: StoppedParts,
   lifecycle: Lifecycle,
 ) {
   const { config, host } = context;
@@ -207,6 +213,7 @@ function createStopRoutes(
     await dataPlane.sleeve.close();
     await policies?.stop();
     await enforcement.stop();
+    await publications.stop();
     await gateway.scope.stop();
     await host.tearDown();
     await context.ipam?.stop();

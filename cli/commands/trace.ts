@@ -4,6 +4,7 @@ import {
   type AdvertisedRouteInfo,
   AllowRuleEndpoints,
   LanRouteEndpoints,
+  PublicationEndpoints,
 } from '../../lib/api/allow-and-route-endpoints.js';
 import {
   type Delivery,
@@ -32,7 +33,7 @@ import {
   describeAbsentHosts,
   listAbsentHosts,
 } from '../../lib/health/host-health.js';
-import { appendHostProblem } from '../../lib/health/problem-list.js';
+import { appendHostProblem, formatProblemLines } from '../../lib/health/problem-list.js';
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
@@ -60,7 +61,9 @@ export const trace = defineCommand({
     yargs
       .positional(
         'SOURCE',
-        required('a host, an overlay address, a workload, a pod (NAMESPACE/NAME) or a DNS name'),
+        required(
+          'a host, an overlay address, a workload, a pod (NAMESPACE/NAME), a DNS name, or "any" for a client of a published port',
+        ),
       )
       .positional('DESTINATION', required('the destination, in the same forms'))
       .positional('PORT', optional(`PORT[/tcp|udp|sctp] (default: ${DEFAULT_PORT})`)),
@@ -69,6 +72,12 @@ export const trace = defineCommand({
     const wanted = parsePort(port);
     const { router } = context;
     await checkLiveness(context);
+    if (from === 'any') {
+      setExitCode(
+        (await tracePublication(to, wanted, context)) ? EXIT_CODES.ok : EXIT_CODES.failed,
+      );
+      return;
+    }
     const [report, { attachments }] = await Promise.all([
       router.report(),
       router.call(WorkloadEndpoints.attachments, {}),
@@ -112,6 +121,30 @@ export const trace = defineCommand({
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });
+
+/** Prints the test of a server's published port. Returns whether it has passed. */
+async function tracePublication(
+  server: string,
+  { number, protocol }: PortSpec,
+  context: CommandContext,
+): Promise<boolean> {
+  const { router } = context;
+  const { publications = [] } = await router.report();
+  const { from } =
+    publications.find(
+      (each) =>
+        [each.from.replace(/:[^:]+$/, ''), each.address, each.server].includes(server) &&
+        each.protocol === protocol.toLowerCase() &&
+        each.first <= (number ?? 0) &&
+        (number ?? 0) <= each.last,
+    ) ?? {};
+  const { checks = [] } = from ? await router.call(PublicationEndpoints.check, { from }) : {};
+  const lines = checks.flatMap((check) => formatProblemLines(check));
+  const text =
+    lines.join('\n') || `FAULT: ${server} does not publish that port; see 'weave publish'`;
+  printResult(context, `${text}\n`, { checks });
+  return checks[0]?.severity === 'ok';
+}
 
 const formatPolicies = ({ lines }: PolicyExplanationReply): string =>
   `Policies: ${lines.join('\n  ')}\n`;

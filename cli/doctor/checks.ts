@@ -215,6 +215,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     return [createPassedCheck('forwarding', text, fix)];
   },
   routes: (sources, report) => sources.routes(report),
+  publications: async (sources, { publications }) => (publications ? sources.publications() : []),
   rules: async (_sources, report) => describeRules(report),
   'rule targets': checkRuleTargets,
   async addresses(_sources, report) {

@@ -6,6 +6,7 @@
 import {
   AllowRuleEndpoints,
   ExitNodeEndpoints,
+  PublicationEndpoints,
   ROUTE_CHECK_ENDPOINT,
 } from '../../lib/api/allow-and-route-endpoints.js';
 import { FirewallProbeEndpoints, type ProbePacket } from '../../lib/api/probe-endpoints.js';
@@ -28,6 +29,7 @@ export function createDoctorDataSources({ host, router, printNote }: CommandCont
     notReadyReason: () => router.notReadyReason(),
     vmPorts: async () => (await router.call(WorkloadEndpoints.vmCheck, {})).checks,
     routes: (report: RouterStatusReport) => checkRoutes(router, report),
+    publications: async () => (await router.call(PublicationEndpoints.check, {})).checks,
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
     exposures: async () => (await router.call(WorkloadEndpoints.exposures, {})).exposures,
     probeFirewall: async (packets: readonly ProbePacket[]) =>

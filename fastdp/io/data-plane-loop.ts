@@ -493,6 +493,9 @@ export class DataPlaneLoop {
       case 'workload-mtu':
         dataPlane.setWorkloadMtu(command.mtu);
         return;
+      case 'published-ports':
+        dataPlane.setPublishedPorts(command.table);
+        return;
       case 'address-guard':
         dataPlane.setAddressGuard(command.table);
         return;

@@ -29,6 +29,7 @@ import {
 } from '../address-guard.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
+import type { PublishedPortTable } from '../published-port-guard.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import { DataPlaneThread } from './data-plane-thread.js';
 import type { OffloadName } from './offload-state-tracker.js';
@@ -244,6 +245,11 @@ export class SleeveTransport implements OverlayTransport {
    */
   setAddressGuard(table: AddressGuardTable | null): void {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'address-guard', table });
+  }
+
+  /** Like `setAddressGuard`, for this host's published ports. */
+  setPublishedPorts(table: PublishedPortTable | null): void {
+    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'published-ports', table });
   }
 
   /** Calls `onAddressRefused`, unless another thread has just reported the same peer. */

@@ -137,15 +137,16 @@ export function planChange(
     fates.set(key, decide(key));
     if (fates.get(key) === 'kept') keptNames.add(key.name);
   }
-  // A grant ends with its last holder, and is then not listed.
+  // A grant ends with its last holder and a publication with either host, and is then not listed.
   const holders = new Set(
     [members.name, ...keptNames]
       .flatMap((name) => members.store.unrevokedKeysOf(name))
       .flatMap(listHolders),
   );
   for (const entry of policies) {
-    if (entry.type !== 'grant' || holders.has(holderOfGrant(entry)))
-      fates.set(entry, decide(entry));
+    const ends = entry.type === 'publication' ? entry.text.match(/\S{17} \w{32}/g) : null;
+    const needed = entry.type === 'grant' ? [holderOfGrant(entry)] : (ends ?? []);
+    if (needed.every((holder) => holders.has(holder))) fates.set(entry, decide(entry));
   }
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);

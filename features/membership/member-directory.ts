@@ -20,6 +20,8 @@ import type { MemberContext, MembershipContext } from './context.js';
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
 /** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
+const PUBLICATION_TEXT =
+  /^((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ ([\d-]+\/\w+) ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ (\d+)$/;
 const GRANT_TEXT =
   /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
 
@@ -162,6 +164,10 @@ export function formatPolicyText(
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
   const [, subject, token, host = ''] = (type === 'grant' && GRANT_TEXT.exec(text)) || [];
   if (subject !== undefined) return `${subject} for ${token ?? labelOf(parsePeerName(host))}`;
+  const [, server, published, target = '', port] =
+    (type === 'publication' && PUBLICATION_TEXT.exec(text)) || [];
+  if (server !== undefined)
+    return `${labelOf(parsePeerName(server))}:${published} to ${labelOf(parsePeerName(target))}:${port}`;
   const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
   if (to === undefined) return toSafeWord(text, 255);
   const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;

@@ -56,6 +56,7 @@ const POLICY_VERBS = {
   rule: { active: 'added', inactive: 'removed' },
   route: { active: 'approved', inactive: 'withdrew the approval of' },
   grant: { active: 'added', inactive: 'withdrew' },
+  publication: { active: 'added', inactive: 'removed' },
 } as const;
 
 interface TrustState {
@@ -145,6 +146,7 @@ export class MembershipMonitor {
       ['rule changes', findPolicyChanges('rule', comparison)],
       ['route changes', findPolicyChanges('route', comparison)],
       ['grant changes', findPolicyChanges('grant', comparison)],
+      ['publication changes', findPolicyChanges('publication', comparison)],
     ] as const;
     for (const [kind, changes] of kinds) {
       if (changes.length <= MAX_EVENTS_PER_KIND) {

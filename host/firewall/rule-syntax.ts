@@ -20,7 +20,7 @@ type DropReason =
   /** No allow rule admits the packet, or it belongs to another Docker network. */
   | 'no-rule'
   | 'other-network'
-  /** The packet would leave by the local uplink, although this host uses an exit node. */
+  /** The packet would leave by the local uplink, instead of an exit node or its server. */
   | 'exit-leak'
   | 'icmp-redirect'
   | 'dns-flood';

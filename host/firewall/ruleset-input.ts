@@ -52,7 +52,7 @@ export const PRIVATE_NETWORKS = ['10.0.0.0/8', '100.64.0.0/10', '172.16.0.0/12',
  * them. IPv4 has no single global prefix, so this is IANA's registry of special-purpose addresses
  * (RFC 6890), except for the documentation ranges, which stand for the Internet.
  */
-const NON_PUBLIC_NETWORKS = [
+export const NON_PUBLIC_NETWORKS = [
   ...PRIVATE_NETWORKS,
   '0.0.0.0/8',
   '127.0.0.0/8',

@@ -31,6 +31,7 @@ import { NftablesChangeMonitor } from '../../lib/sys/netlink/nftables-events.js'
 import {
   hashNftablesTable,
   listNftablesChains,
+  readNftablesCounters,
   readNftablesRules,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
@@ -283,6 +284,13 @@ export const nftTool = {
     const changes = getOrInsert(watched, netns.inode, () => new ExternalChangeWatcher());
     return changes.listen(netns, { tables, onChanged });
   },
+
+  /**
+   * Returns a table's named counters.
+   * @throws {SysError} If the netlink request fails.
+   */
+  readCounters: (netns: NetnsHandle, { family, name }: NftTableName) =>
+    runInsideNetns(netns, () => readNftablesCounters(NFT_FAMILIES[family], name)),
 
   /**
    * Returns the chains of all tables in all families.

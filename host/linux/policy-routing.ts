@@ -11,6 +11,7 @@ import {
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   OVERLAY_ROUTING_TABLE,
+  PUBLICATION_ROUTING_TABLES,
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
@@ -39,6 +40,7 @@ import { type NetnsHandle, withNetlink } from './netns-manager.js';
  * rules come just before the main table (32766), so that other programs' rules take precedence.
  */
 export const POLICY_ROUTING = {
+  publications: { priority: 32_749, tables: PUBLICATION_ROUTING_TABLES },
   /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
   underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },
   containers: { priority: 32_759, tables: [CONTAINER_ROUTING_TABLE] },

@@ -58,6 +58,7 @@ const KNOWN_TABLES = [
   ...BUILTIN_ROUTING_TABLE_IDS,
   CONTAINER_ROUTING_TABLE,
   ...POLICY_ROUTING.overlay.tables,
+  ...POLICY_ROUTING.publications.tables,
   UNDERLAY_ROUTING_TABLE,
 ];
 /**

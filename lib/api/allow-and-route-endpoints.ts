@@ -1,6 +1,6 @@
 /**
- * The endpoints of `weave allow`, `weave grant` and `weave route`, with their request and reply
- * types.
+ * The endpoints of `weave allow`, `weave grant`, `weave publish` and `weave route`, with their
+ * request and reply types.
  */
 
 import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
@@ -45,6 +45,31 @@ export const GrantEndpoints = {
     },
     { readonly changed: readonly string[] }
   >('/grants'),
+};
+
+export interface PublishRequest {
+  /** `SERVER:PORTS[/PROTOCOL]`. */
+  readonly from: string;
+  /** `HOST:PORTS`. A removal needs none. */
+  readonly to?: string | undefined;
+  readonly action: 'add' | 'remove';
+}
+
+export interface PublishReply {
+  readonly changed: boolean;
+  /** Whether the hosts concerned have confirmed that they have applied the change. */
+  readonly isInForce: boolean;
+  /** The result of testing the publication, or null after a confirmed removal. */
+  readonly result: Problem | null;
+}
+
+export const PublicationEndpoints = {
+  change: definePostEndpoint<PublishRequest, PublishReply>('/publications'),
+  /** Tests the publication with this `from` in the report, or those that this host is an end of. */
+  check: definePostEndpoint<
+    { readonly from?: string | undefined },
+    { readonly checks: readonly Problem[] }
+  >('/publications/check'),
 };
 
 export const LanRouteEndpoints = {

@@ -48,6 +48,8 @@ export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 export const NFT_TABLE = 'weave';
 /** The nftables table of a host that uses an exit node (ip and ip6). */
 export const EXIT_NFT_TABLE = 'weave-exit';
+/** The nftables table of a host that is an end of a publication (family ip). */
+export const PUBLICATION_NFT_TABLE = 'weave-publish';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
 export const FIREWALL_PROBE_NFT_TABLE = 'weave-probe';
 /** The nftables table for Kubernetes network policies (families inet and bridge). */
@@ -92,6 +94,8 @@ export const CONTAINER_ROUTING_TABLE = 0x5754;
  */
 export const EXIT_ROUTING_TABLE = 0x5751;
 export const EXIT_DNS_ROUTING_TABLE = 0x5752;
+/** IDs of the routing tables for the replies of published ports, one for each server. */
+export const PUBLICATION_ROUTING_TABLES = [0x5755, 0x5756, 0x5757, 0x5758];
 
 /** Unix sockets on which Docker discovers the network plugins. */
 export const DOCKER_PLUGIN_SOCKET_PATHS = {

@@ -3,12 +3,13 @@
  * seconds. The dashboard and `weave top` display it. Hosts are referenced by their index in
  * `hosts`.
  */
+
 import type { ContainerHealth } from '../core/containers.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem, Severity } from '../core/problem.js';
 import type { PeerTraffic } from '../core/protocol-status.js';
 import type { AllowRulesReport } from './allow-and-route-endpoints.js';
-import type { FlowReport, MemberRole } from './status-report.js';
+import type { FlowReport, MemberRole, PublicationReport } from './status-report.js';
 
 export const HOST_STATES = [
   /** The host that produced the report. */
@@ -78,6 +79,7 @@ export interface NetworkOverview {
   /** The connections that the rules denied on this host in the last hour, newest first. */
   readonly denied: AllowRulesReport['denied'];
   readonly routes: readonly LanRouteSummary[];
+  readonly publications: readonly PublicationReport[];
   /** Multicast groups in use. */
   readonly groups: readonly MulticastGroupSummary[];
   readonly drops: readonly FrameDropSummary[];

@@ -442,6 +442,8 @@ export interface RouterStatusReport {
   /** What this host does with the traffic for each advertised network. Absent if there are none. */
   readonly lanRoutes?: readonly string[];
   readonly exitNodes?: ExitNodeReport;
+  /** The network's published ports. Absent if there are none. */
+  readonly publications?: readonly PublicationReport[];
   readonly multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly apiRejections?: Readonly<Record<string, number>>;
@@ -536,6 +538,22 @@ export interface InstallationReport {
   /** Whether the router runs outside `weave.service`, which would use the same settings. */
   readonly isAdoptable: boolean;
 }
+
+export interface PublicationReport {
+  /** The two ends, such as `server:25/tcp` and `home:25`. */
+  readonly from: string;
+  readonly to: string;
+  /** The server's public IPv4 address, or null if it is unknown. */
+  readonly address: string | null;
+  /** The server's peer name, and its ports. */
+  readonly server: string;
+  readonly protocol: 'tcp' | 'udp';
+  readonly first: number;
+  readonly last: number;
+}
+
+export const formatPublication = ({ from, to, address }: PublicationReport): string =>
+  `${from}${address === null ? '' : ` (${address})`} -> ${to}`;
 
 /** The `exitNodes` section of the report. It is absent if no exit node is offered or chosen. */
 export interface ExitNodeReport {

@@ -96,6 +96,7 @@ export function buildDashboardOverview(
     rules: summarizeRules(report),
     denied: report.rules?.denied ?? [],
     routes: summarizeRoutes(report),
+    publications: report.publications ?? [],
     groups: buildMulticastStatusRows(report.multicast),
     drops: dropsOf(report),
     flows:

@@ -61,6 +61,7 @@ import {
   hasUnknownCriticalFlag,
   KEY_ID_BYTES,
   type KeyRevocation,
+  POLICY_TYPES,
   type PolicyEntry,
   SERIES_BYTES,
   signCaKeyLink,
@@ -429,7 +430,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
         firstSeenMs: this.#firstSeenMsById.get(formatFullGrantKey(key)) ?? this.#deps.wallMs(),
         isImplied: true,
       }));
-    return [...this.policies('rule'), ...this.policies('route'), ...this.policies('grant')]
+    return POLICY_TYPES.flatMap((type) => this.policies(type))
       .filter(({ isActive }) => isActive)
       .concat(implied);
   }
@@ -783,7 +784,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     );
     const after = new Map([...counted, ...entries].map((entry) => [formatPolicyKey(entry), entry]));
     if ([...after.values()].filter(({ isActive }) => isActive).length <= MAX_POLICIES) return;
-    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes and grants; remove some first`;
+    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes, grants and publications; remove some first`;
     throw new RequestError('membership-full', text, 409);
   }
 

@@ -70,6 +70,7 @@ const ENTRY_TYPE = {
   revokedToken: 6,
   void: 7,
   grant: 8,
+  publication: 9,
 } as const;
 
 /** An unknown entry type below this one is critical, which means that it may restrict access. */
@@ -173,9 +174,11 @@ interface VoidRange extends SerialRange {
   readonly type: 'void';
 }
 
-/** Adds or removes an access rule, a route approval or a grant, whose text is opaque here. */
+export const POLICY_TYPES = ['rule', 'route', 'grant', 'publication'] as const;
+
+/** Adds or removes a rule, route approval, grant or publication, whose text is opaque here. */
 export interface PolicyEntry {
-  readonly type: 'rule' | 'route' | 'grant';
+  readonly type: (typeof POLICY_TYPES)[number];
   /** The access rule or route approval in text form, as at most 255 bytes of UTF-8. */
   readonly text: string;
   /**
@@ -426,7 +429,8 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     }
     case ENTRY_TYPE.rule:
     case ENTRY_TYPE.route:
-    case ENTRY_TYPE.grant: {
+    case ENTRY_TYPE.grant:
+    case ENTRY_TYPE.publication: {
       const version = reader.u48be();
       const flags = reader.u8();
       const author = readName(reader);
@@ -436,7 +440,7 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       if (Buffer.byteLength(text) > 255) throw invalid('a rule or route is not valid UTF-8');
       const hasUnknownFields = (flags & ~POLICY_FLAG.active) !== 0 || reader.remainingBytes > 0;
       return {
-        type: type === ENTRY_TYPE.rule ? 'rule' : type === ENTRY_TYPE.route ? 'route' : 'grant',
+        type: POLICY_TYPES.find((name) => ENTRY_TYPE[name] === type) as PolicyEntry['type'],
         text,
         version,
         isActive: flags === POLICY_FLAG.active || hasUnknownFields,

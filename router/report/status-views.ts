@@ -26,6 +26,7 @@ import type {
   PodNetworkReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.js';
+import { formatPublication } from '../../lib/api/status-report.js';
 import { formatDuration } from '../../lib/core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
@@ -84,6 +85,8 @@ export function renderStatus(report: RouterStatusReport): string {
     blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.fingerprint)]);
   }
   if (exitNodes?.summary) blocks.push([row('Route', exitNodes.summary)]);
+  if (report.publications)
+    blocks.push(report.publications.map((each) => row('Published', formatPublication(each))));
   const open = report.openAddresses ?? [];
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
 

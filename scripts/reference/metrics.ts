@@ -22,6 +22,7 @@ const HEADINGS: Readonly<Record<string, string>> = {
   'workloads/addresses': 'Addresses',
   'workloads/names': 'Names',
   'features/rules': 'Access rules',
+  'features/publications': 'Published ports',
   'features/multicast': 'Multicast',
   'features/kubernetes/network-policy': 'Network policies',
 };

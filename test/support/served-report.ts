@@ -183,10 +183,10 @@ interface WeaveNetSection
   readonly connections: readonly (Required<
     Extras<
       Native.ConnectionStatusReport,
-      'outbound' | 'state' | 'info' | 'attributes' | 'isFastdpSilent' | 'frameLoss'
+      'outbound' | 'state' | 'info' | 'attributes' | 'isFastdpSilent' | 'isPunched' | 'frameLoss'
     >
   > &
-    Pick<Native.ConnectionStatusReport, 'isFastdpSilent' | 'frameLoss'>)[];
+    Pick<Native.ConnectionStatusReport, 'isFastdpSilent' | 'isPunched' | 'frameLoss'>)[];
   readonly ipam?: Required<
     Extras<
       Native.IpamStatusReport,

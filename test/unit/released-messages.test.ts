@@ -13,6 +13,7 @@ import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/rout
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
+import { decodePublicationMessage } from '../../features/publications/publication-checker.js';
 import { decodeRuleFault } from '../../features/rules/rule-faults.js';
 import { decodeRuleNameNotices } from '../../features/rules/rule-name-notices.js';
 import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.js';
@@ -167,6 +168,7 @@ const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
   liveness: (all) =>
     replay(all, (mesh) => new PeerLivenessChecker(mesh, fake({}), fake({ nowMs: () => 0 }))),
   delivery: (all) => all.map(({ payload }) => decodeCheckMessage(payload)),
+  publications: (all) => all.map(({ payload }) => decodePublicationMessage(payload)),
   join: (all) => replay(all, startIssuer),
   direct: (all) => replay(all, startDirectLink),
 };

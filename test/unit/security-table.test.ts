@@ -1,25 +1,18 @@
 /** Checks the tables of the security documents against the code. */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { test } from 'node:test';
 import { REACHABILITY, type ZoneFeature } from '../../host/firewall/zones.js';
 import { CONTROL_TAG } from '../../mesh/control-message.js';
 import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.js';
-import { projectRoot } from '../support/vectors.js';
+import { readTableRows } from '../support/markdown-tables.js';
 
-/** Returns the cells of all table rows in one section of a document. */
-function readRows(path: string, heading: string): string[][] {
-  const sections = readFileSync(join(projectRoot, path), 'utf8').split(/^## /m);
-  const lines = sections.find((text) => text.startsWith(heading))?.split('\n') ?? [];
-  return lines.filter((line) => line.startsWith('| ')).map((line) => line.slice(2).split(' | '));
-}
-
-const rows = readRows('docs/concepts/security-details.md', 'Messages and records');
+const rows = readTableRows('docs/concepts/security-details.md', 'Messages and records');
 const findRow = (pattern: string) => rows.find(([name = '']) => new RegExp(pattern).test(name));
 
 test('the threat model lists every control message and gossip channel', () => {
-  const [, ...channels] = readRows('ARCHITECTURE.md', 'Gossip channels').map(([name = '']) => name);
+  const [, ...channels] = readTableRows('ARCHITECTURE.md', 'Gossip channels').map(
+    ([name = '']) => name,
+  );
   assert.ok(channels.includes('`topology`'));
   const tags = Object.values(CONTROL_TAG).map((tag) => `tag ${tag}\\b`);
   for (const pattern of [...tags, ...channels]) assert.ok(findRow(pattern), pattern);
@@ -34,11 +27,11 @@ test('the threat model gives the role that each record type requires', () => {
 });
 
 test('the security guide shows the same table of zones as the firewall', () => {
-  const [[, ...sources] = [], ...lines] = readRows(
+  const [[, ...sources] = [], ...lines] = readTableRows(
     'docs/concepts/security.md',
     'Who may reach what',
   );
-  const toZone = (text: string) => text.replace(' |', '').toLowerCase().replaceAll(' ', '-');
+  const toZone = (text: string) => text.toLowerCase().replaceAll(' ', '-');
   const cells: Record<string, true | ZoneFeature> = {
     yes: true,
     'exit node': 'exit-node',
@@ -47,7 +40,7 @@ test('the security guide shows the same table of zones as the firewall', () => {
   };
   const readColumn = (column: number) =>
     lines.flatMap(([name = '', ...row]) => {
-      const cell = row[column]?.replace(' |', '') ?? '';
+      const cell = row[column] ?? '';
       return cell === 'no' ? [] : [[toZone(/[\w ]+/.exec(name)?.[0] ?? ''), cells[cell]]];
     });
   const shown = sources.map((name, column) => [

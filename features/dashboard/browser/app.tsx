@@ -19,6 +19,7 @@ import {
   EventTable,
   FlowTable,
   MulticastTable,
+  PublicationTable,
   RouteTable,
   RuleTable,
   WorkloadTable,
@@ -93,7 +94,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
 
 function Columns(props: { network: NetworkStatus; search: Search; selectedId: string | null }) {
   const { network, search, selectedId } = props;
-  const { hosts, dockerNetworks, rules, routes, flows, groups } = network;
+  const { hosts, dockerNetworks, rules, routes, publications, flows, groups } = network;
   const isAlone = hosts.length === 1;
   const isLarge = hosts.length > MAX_HOSTS_ON_NETWORK_MAP;
   const selected = hosts.find((host) => hostId(host) === selectedId);
@@ -118,6 +119,7 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
         <WorkloadTable network={network} search={search} />
         {rules.length > 0 && <RuleTable network={network} search={search} />}
         {routes.length > 0 && <RouteTable network={network} search={search} />}
+        {publications.length > 0 && <PublicationTable network={network} search={search} />}
         {flows !== null && <FlowTable network={network} search={search} />}
         {groups.length > 0 && <MulticastTable network={network} search={search} />}
         <DropTable network={network} />

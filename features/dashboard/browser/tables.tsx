@@ -207,6 +207,26 @@ export const RouteTable = ({ network: { routes }, search }: TableCardProps) => (
   </Card>
 );
 
+export const PublicationTable = ({ network: { publications }, search }: TableCardProps) => (
+  <Card title="Published ports">
+    <Table
+      id="publications"
+      headings={headingRow(['Server', 'Public address', 'Leads to'])}
+      emptyText="No matching ports"
+    >
+      {publications
+        .filter(({ from, to }) => search.matches(from, to))
+        .map(({ from, address, to }) => (
+          <tr key={from}>
+            <td>{from}</td>
+            <td>{address ?? 'unknown'}</td>
+            <td>{to}</td>
+          </tr>
+        ))}
+    </Table>
+  </Card>
+);
+
 export const FlowTable = ({ network, search }: TableCardProps) => (
   <Card title="Traffic">
     <Table

@@ -58,6 +58,7 @@ export class LanRouteService {
   #syncedWhenIdle: boolean | null = null;
   /** Whether this process has planned a route, so that it knows what the routing table holds. */
   #hasPlannedRoutes = false;
+  #forwardsForPublications = false;
 
   /**
    * Restores the saved routes, and starts the periodic checks. This must precede the first firewall
@@ -185,6 +186,12 @@ export class LanRouteService {
     return isSigned;
   }
 
+  /** Keeps IP forwarding enabled from the uplinks to the overlay, for a server of publications. */
+  setForwardsForPublications(isNeeded: boolean): Promise<void> {
+    this.#forwardsForPublications = isNeeded;
+    return this.check();
+  }
+
   /** Plans and applies the routes, if anything that they depend on has changed. */
   check(): Promise<void> {
     return this.#queue.run('host', async () => {
@@ -211,7 +218,7 @@ export class LanRouteService {
     const hasRemoteLans = this.plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
       [isSynced(), hasWaitedForPeers(), networks, [...selections]],
-      [routeChoices, isExitNode, exitNode, hasEnabledForwarding],
+      [routeChoices, isExitNode, exitNode, hasEnabledForwarding, this.#forwardsForPublications],
       this.#offerProber.localOffers(),
       listExposedCidrs(this.#context),
       hasRemoteLans && listAttachedPorts(ip.links(netns.host), config.bridge),
@@ -222,7 +229,7 @@ export class LanRouteService {
   #isUnused(): boolean {
     const { routes, isExitNode, exitNode } = this.#context.store.state;
     const hasLans = this.plan.statuses.length + routes.length > 0;
-    return !hasLans && !isExitNode && exitNode === null;
+    return !hasLans && !isExitNode && exitNode === null && !this.#forwardsForPublications;
   }
 
   #isIdle(): boolean {
@@ -234,7 +241,7 @@ export class LanRouteService {
     const { sysctl, netns } = this.#context.hostDeps;
     const host = this.#readHostSnapshot();
     // This cannot be part of the plan, because the plan depends on whether it succeeds.
-    enableForwardingIfNeeded(host, this.#context);
+    enableForwardingIfNeeded(host, this.#forwardsForPublications, this.#context);
     const before = new Set(this.plan.summary);
     this.plan = planRoutes({
       ...this.directory.select(),
@@ -294,18 +301,19 @@ export class LanRouteService {
 }
 
 /**
- * Enables IPv4 forwarding on a host that offers a route, has accepted one, or uses an exit node.
- * The router enables it again after a reboot, and `weave reset` disables it (see
+ * Enables IPv4 forwarding on a host that offers a route, has accepted one, uses an exit node or
+ * serves a publication. The router enables it again after a reboot, and `weave reset` disables it (see
  * host/removable-resources.ts).
  */
 function enableForwardingIfNeeded(
   host: HostSnapshot,
+  isServer: boolean,
   { store, env, hostDeps }: GatewayContext,
 ): void {
   const { sysctl, netns } = hostDeps;
   const { routes, routeChoices, isExitNode, exitNode } = store.state;
   const isClient = exitNode !== null || Object.values(routeChoices).includes('accept');
-  if (routes.length === 0 && !isExitNode && !isClient) return;
+  if (routes.length === 0 && !isExitNode && !isClient && !isServer) return;
   if (sysctl.read(netns.host, IP_FORWARD) === '0') {
     sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
     if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;
@@ -316,7 +324,7 @@ function enableForwardingIfNeeded(
   const lans = routes.flatMap(
     ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
   );
-  const uplinks = isExitNode ? host.routes.filter(isDefaultRoute) : [];
+  const uplinks = isExitNode || isServer ? host.routes.filter(isDefaultRoute) : [];
   const devices = [
     host.bridge,
     ...lans.map(({ name }) => name),

@@ -15,7 +15,7 @@ import {
   parseNetlinkAttributes,
 } from './netlink-message.js';
 import { NFGENMSG_BYTES } from './nftables-attributes.js';
-import { ADDRESS_FAMILIES } from './route-messages.js';
+import { ADDRESS_FAMILIES, type PortRange } from './route-messages.js';
 
 const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count';
 const SUBSYSTEM = 1;
@@ -24,6 +24,8 @@ const MESSAGE_DELETE = (SUBSYSTEM << 8) | 2;
 const ALL_FAMILIES = 0;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
+const TUPLE_PROTOCOL = 2;
+const PROTOCOL = { number: 1, destinationPort: 3 } as const;
 /** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
 const FILTER_BY_SOURCE = 1;
@@ -82,6 +84,26 @@ export class Conntrack {
       if (DIRECTIONS.some((direction) => sweep(buildFilteredDump(address, direction)))) break;
     }
     return count;
+  }
+
+  /**
+   * Deletes the IPv4 connections that were opened to some ports, and whose replies come from one of
+   * the addresses.
+   * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
+   */
+  deleteAnsweredBy(addresses: ReadonlySet<Ip>, protocol: number, ports: PortRange): void {
+    const family = ADDRESS_FAMILIES[4];
+    for (const { body } of this.#netlink.request(buildDump(family), 'list conntrack entries')) {
+      const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+      const original = parseNetlinkAttributes(entry.get(ATTRIBUTE.original));
+      const transport = parseNetlinkAttributes(original.get(TUPLE_PROTOCOL));
+      const port = transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0;
+      const isToPorts =
+        transport.get(PROTOCOL.number)?.[0] === protocol &&
+        port >= ports.first &&
+        port <= ports.last;
+      if (isToPorts && isIn(addresses, entry, ATTRIBUTE.reply)) this.#delete(family, entry);
+    }
   }
 
   close(): void {

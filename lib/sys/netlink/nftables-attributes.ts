@@ -18,6 +18,7 @@ export const NFT_MESSAGES = {
   newElements: messageType(12),
   getElements: messageType(13),
   deleteElements: messageType(14),
+  getObjects: messageType(19),
   newGeneration: messageType(15),
   getGeneration: messageType(16),
   trace: messageType(17),

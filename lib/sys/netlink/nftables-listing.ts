@@ -34,6 +34,8 @@ import {
 } from './nftables-attributes.js';
 
 const SET = { name: 2, flags: 3, keyType: 4, dataType: 6, timeout: 11 } as const;
+const OBJECT = { name: 2, data: 4 } as const;
+const COUNTER = { bytes: 1, packets: 2 } as const;
 const SET_CONSTANT = 0x2;
 const SET_TIMEOUT = 0x10;
 const SET_FILLED_BY_RULES = 0x20;
@@ -56,6 +58,23 @@ const POLICY_DROP = 0;
 export function listNftablesChains(): NftChainInfo[] {
   return dump(() => new NetlinkWriter(NFT_MESSAGES.getChain, REQUEST).u8(0, 0, 0, 0)).map(
     parseChain,
+  );
+}
+
+/** Returns the named counters of a table that has no other kind of object, by name. */
+export function readNftablesCounters(family: number, table: string) {
+  const objects = dump(() =>
+    new NetlinkWriter(NFT_MESSAGES.getObjects, REQUEST)
+      .u8(family, 0, 0, 0)
+      .attributeText(NFTA_TABLE_NAME, table),
+  ).map(({ body }) => parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES)));
+  return new Map(
+    objects.map((object) => {
+      const data = parseNetlinkAttributes(object.get(OBJECT.data));
+      const read = (type: number): number => Number(data.get(type)?.readBigUInt64BE() ?? 0);
+      const value = { bytes: read(COUNTER.bytes), packets: read(COUNTER.packets) };
+      return [parseStringAttribute(object.get(OBJECT.name)), value];
+    }),
   );
 }
 

@@ -41,6 +41,7 @@ const FRA = {
   inputName: 3,
   priority: 6,
   maxIgnoredPrefix: 14,
+  mark: 10,
   table: 15,
   markMask: 16,
   protocol: 21,
@@ -100,6 +101,8 @@ export interface RoutingRule {
   readonly destinationPorts?: PortRange;
   /** Bits that must be clear in the packet mark (`fwmark 0/BITS`). Listings omit this field. */
   readonly withoutMarkBits?: number;
+  /** The exact packet mark to match. Listings omit this field too. */
+  readonly mark?: number;
   /**
    * A number that identifies who created the rule, as in `ip rule add … protocol N`. It is 0 if
    * unspecified. Values of 5 and above can be chosen freely by programs.
@@ -257,6 +260,7 @@ export function buildRoutingRuleRequest(
   if (destination.prefixLength > 0) writer.attribute(FRA.destination, ipBytes(destination.address));
   if (source.prefixLength > 0) writer.attribute(FRA.source, ipBytes(source.address));
   if (rule.withoutMarkBits !== undefined) writer.attributeU32(FRA.markMask, rule.withoutMarkBits);
+  if (rule.mark !== undefined) writer.attributeU32(FRA.mark, rule.mark);
   if (rule.isLocalOrigin) writer.attributeText(FRA.inputName, 'lo');
   if (rule.suppressPrefixLength !== null)
     writer.attributeU32(FRA.maxIgnoredPrefix, rule.suppressPrefixLength);

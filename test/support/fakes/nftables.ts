@@ -24,6 +24,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
       listElements: () => [],
       describeRule: async () => ({ chain: '', rule: null }),
       readRules: () => [],
+      readCounters: () => new Map(),
       guardMulticast: ignore,
       removeChain: ignore,
       ...calls,

@@ -56,6 +56,7 @@ const HEALTHY: DoctorDataSources = {
   notReadyReason: async () => null,
   vmPorts: async () => [],
   routes: async () => [],
+  publications: async () => [],
   attachments: async () => [],
   exposures: async () => [],
   probeFirewall: async () => [],

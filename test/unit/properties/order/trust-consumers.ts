@@ -2,6 +2,10 @@
 
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../../features/gateway/state.js';
+import {
+  formatPublication,
+  listPublications,
+} from '../../../../features/publications/publication.js';
 import { RuleSource } from '../../../../features/rules/rule-source.js';
 import { allowRulesStateSchema } from '../../../../features/rules/state.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
@@ -83,6 +87,12 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
         { type: 'grant', text: `web ${hostHolder(key)}`, isActive: variant === 0 },
       ]);
   },
+  publication(admin, pick, variant) {
+    const ports = { protocol: 'tcp', first: 25, last: 25 } as const;
+    const ends = { server: { host: workerOf(pick), ports }, target: { host: admin.name, ports } };
+    const text = formatPublication(ends, admin);
+    if (text) admin.setPolicies([{ type: 'publication', text, isActive: variant === 0 }]);
+  },
   // Only one admin rotates, because concurrent rotations deliberately split the network.
   link: (admin) => void (admin.name === 1 && admin.prepareRotation().apply()),
   revokedToken: (admin, _pick, variant) => admin.revokeToken(tokenOf(admin, variant)),
@@ -145,6 +155,7 @@ export class TrustObserver {
       revocations: Object.fromEntries(members.revocations().map((entry) => [entry.keyId, entry])),
       tokens: [members.usedTokens(), members.store.revokedTokens],
       rules: rules.describeOrigins(),
+      publications: listPublications(members),
       routes: approvals.networks().map((network) => [network, approvals.describe(network, [])]),
     };
   }

@@ -1,0 +1,174 @@
+/** Turns the publications of which this host is an end into nftables rules and policy routes. */
+import type { NftChains, NftTableSpec } from '../../host/firewall/nft-table-spec.js';
+import { drop, hook } from '../../host/firewall/rule-syntax.js';
+import { NON_PUBLIC_NETWORKS, PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
+import {
+  ANY_ADDRESS,
+  createRoutingRule,
+  POLICY_ROUTING,
+  type PolicyRoutingSpec,
+} from '../../host/linux/policy-routing.js';
+import {
+  PUBLICATION_NFT_TABLE,
+  PUBLICATION_ROUTING_TABLES,
+} from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { type Cidr, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { formatPortRange, isRange, type Ports, type Publication } from './publication.js';
+
+export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
+/**
+ * The packet mark for the first server of a target, and the next ones count up from it. It has none
+ * of the bits that Kubernetes, Tailscale and the other features test.
+ */
+const FIRST_MARK = 0x5700_1000;
+
+export interface PublicationPlan {
+  readonly bridge: { readonly name: string; readonly index: number };
+  /** This host's addresses on the bridge, in both families. */
+  readonly ownAddresses: readonly Ip[];
+  /** The overlay's IPv4 subnets, and the networks that gateways route into it. */
+  readonly internalNetworks: readonly Cidr[];
+  /** The publications that this host serves, each with its target's overlay address. */
+  readonly served: readonly (Publication & { readonly to: Ip })[];
+  /** The publications that lead to this host. */
+  readonly received: readonly Publication[];
+  /** Their servers, each with its overlay address if that is known. */
+  readonly servers: readonly { readonly host: PeerName; readonly address: Ip | null }[];
+}
+
+/** What a server counts: new connections before and after its firewall, and bytes. */
+export type CounterKind = 'arrived' | 'forwarded' | 'received' | 'sent';
+
+export const counterName = ({ protocol, first }: Ports, kind: CounterKind): string =>
+  `${protocol}-${first}-${kind}`;
+
+/** Returns the networks whose addresses never belong to a client of a published port. */
+export const listNonClientNetworks = ({ internalNetworks }: PublicationPlan): Cidr[] => [
+  ...NON_PUBLIC_NETWORKS.map(parseCidr),
+  ...internalNetworks,
+];
+
+/** nftables merges the overlapping elements of an anonymous set. */
+const toSet = (networks: readonly Cidr[]): string =>
+  `{ ${formatUniqueSubnets(networks).join(', ')} }`;
+
+/** Matches all packets of the connections to some ports, including replies and ICMP errors. */
+const matchConnections = (ports: Ports): string =>
+  `ct original protocol ${ports.protocol} ct original proto-dst ${formatPortRange(ports)}`;
+
+/** Returns the table, which is empty if this host is an end of no publication. */
+export const compileTable = (plan: PublicationPlan): NftTableSpec => ({
+  ...PUBLICATION_TABLE,
+  sets: {},
+  chains: { ...buildServerChains(plan), ...buildTargetChains(plan) },
+});
+
+function buildServerChains(plan: PublicationPlan): NftChains {
+  const { served, bridge } = plan;
+  if (served.length === 0) return {};
+  const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
+  const perConnection = (render: (match: string, ports: Ports) => string[]): string[] =>
+    served.flatMap(({ server: { ports }, to }) =>
+      render(`ct status dnat ct reply ip saddr ${to} ${matchConnections(ports)}`, ports),
+    );
+  return {
+    // This runs before Docker's chain, so that a container cannot take the port over.
+    translate: {
+      hook: hook('prerouting', -110, 'nat'),
+      rules: [
+        `iifname "${bridge.name}" return`,
+        `ip saddr ${toSet(listNonClientNetworks(plan))} return`,
+        'fib daddr type != local return',
+        ...served.map(({ server: { ports }, target, to }) => {
+          const destination = isRange(ports) ? to : `${to}:${target.ports.first}`;
+          const match = `${ports.protocol} dport ${formatPortRange(ports)}`;
+          return `${match} ${count(ports, 'arrived')} dnat to ${destination}`;
+        }),
+      ],
+    },
+    // This SNAT leaves the address unchanged, but makes the kernel skip all later source NAT chains.
+    'keep-client': {
+      hook: hook('postrouting', -10, 'nat'),
+      rules: perConnection((match, ports) => [
+        `${match} ${count(ports, 'forwarded')} snat to ip saddr`,
+      ]),
+    },
+    count: {
+      hook: hook('forward', 200),
+      rules: perConnection((match, ports) => [
+        `${match} ct direction original ${count(ports, 'received')}`,
+        `${match} ct direction reply ${count(ports, 'sent')}`,
+      ]),
+    },
+  };
+}
+
+/**
+ * Returns the chains that mark a client's connection for the routes of its server. The data plane
+ * has already checked which host has sent the packets (fastdp/published-port-guard.ts).
+ */
+function buildTargetChains(plan: PublicationPlan): NftChains {
+  const { received, servers, bridge, internalNetworks } = plan;
+  const own = plan.ownAddresses.filter((address) => !isIpv6(address));
+  if (received.length === 0 || own.length === 0) return {};
+  const toThisHost = `ct original ip daddr { ${own.join(', ')} }`;
+  const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(plan))}`;
+  const isMarked = `meta mark ${FIRST_MARK}-${FIRST_MARK + servers.length}`;
+  return {
+    // Requests are marked too, for the strict reverse path filter. The priority follows the chains
+    // that add bits to the mark.
+    prerouting: {
+      hook: hook('prerouting', 150),
+      rules: [
+        `${toThisHost} ${fromClient} jump mark-client`,
+        `${toThisHost} iifname "${bridge.name}" ct state new ip saddr != ${toSet(internalNetworks)} ${drop('member-denied')}`,
+      ],
+    },
+    output: {
+      hook: hook('output', 150, 'route'),
+      rules: [`${toThisHost} ct direction reply ${fromClient} jump mark-client`],
+    },
+    'mark-client': {
+      rules: received.map(({ server, target }) => {
+        const mark = FIRST_MARK + servers.findIndex(({ host }) => host === server.host);
+        return `${matchConnections(target.ports)} meta mark set ${mark} accept`;
+      }),
+    },
+    // Another program's routing rule could send a reply to the uplink, and so reveal this host.
+    postrouting: {
+      hook: hook('postrouting', 150),
+      rules: [
+        `${isMarked} ct direction reply oifname != "${bridge.name}" ${drop('exit-leak')}`,
+        `${isMarked} meta mark set 0`,
+      ],
+    },
+  };
+}
+
+/** Returns one routing table for each server of this host. */
+export function compileRouting({ servers, bridge }: PublicationPlan): PolicyRoutingSpec {
+  const tables = PUBLICATION_ROUTING_TABLES.slice(0, servers.length);
+  const nowhere = { interfaceIndex: 0, gateway: null };
+  // A request that Docker has translated must still find its container.
+  const toContainers = PRIVATE_NETWORKS.map(parseCidr).map((destination) => ({
+    ...nowhere,
+    destination,
+    isThrow: true,
+  }));
+  const routes = tables.map((table, index) => {
+    const gateway = servers[index]?.address ?? null;
+    const hop = gateway === null ? nowhere : { interfaceIndex: bridge.index, gateway };
+    return [table, [...toContainers, { ...hop, destination: ANY_ADDRESS[4] }]];
+  });
+  const { priority } = POLICY_ROUTING.publications;
+  return {
+    purpose: 'publications',
+    families: [4],
+    routes: Object.fromEntries(routes),
+    rules: tables.map((table, index) =>
+      createRoutingRule(4, { priority, table, mark: FIRST_MARK + index }),
+    ),
+  };
+}

@@ -1,0 +1,225 @@
+/**
+ * Keeps this host's data plane, routes and firewall in step with the publications of which it is an
+ * end. Stopping the router leaves the routes and rules in the kernel.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
+import { runInsideNetns, withNetlink } from '../../host/linux/netns-manager.js';
+import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
+import { cidrContains, type Ip, isIpv6, parseIp } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
+import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
+import {
+  type CounterKind,
+  compileRouting,
+  compileTable,
+  counterName,
+  listNonClientNetworks,
+  PUBLICATION_TABLE,
+  type PublicationPlan,
+} from './compile-publications.js';
+import type { MemberContext } from './context.js';
+import { IP_PROTOCOLS, listPublications, type Publication } from './publication.js';
+
+const CHECK_INTERVAL_MS = 500;
+
+export class PublicationService implements Committable {
+  readonly medium = 'firewall';
+  readonly #context: MemberContext;
+  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  #publications: readonly Publication[] | null = null;
+  /**
+   * The overlay addresses of the other ends. A host's name disappears while it is unreachable, but
+   * its connections should outlast that.
+   */
+  #addresses: ReadonlyMap<PeerName, Ip> = new Map();
+  #plan: PublicationPlan | null = null;
+  /** The last plan that the kernel has accepted completely. */
+  #appliedPlan: PublicationPlan | null = null;
+  #routeChanges: RouteChangeMonitor | null = null;
+  #running: Promise<void> = Promise.resolve();
+  /** Whether the kernel may have rules, from this run or the previous one. */
+  #isInUse: boolean;
+
+  constructor(context: MemberContext) {
+    const { authority, host, env, scope } = context;
+    this.#context = context;
+    this.#tables = host.nftTables.manage({
+      tables: [PUBLICATION_TABLE],
+      debounceMs: 0,
+      rules: {
+        compile: () => (this.#plan === null ? [] : [compileTable(this.#plan)]),
+        ...NFT_TABLE_RENDERER,
+      },
+    });
+    this.#isInUse = this.#tables.tablesExist();
+    authority.members.subscribe(() => {
+      this.#publications = null;
+      if (this.#isInUse) noteChange(this);
+    });
+    env.health.watch(() => this.#tables.findFailure('publications', 'the published ports'));
+    const stopChecks = env.scheduler.every(CHECK_INTERVAL_MS, 'publications', () => this.commit());
+    scope.add('publications', async () => {
+      stopChecks();
+      await this.#running.catch(() => {});
+      this.#routeChanges?.close();
+      await this.#tables.stop();
+    });
+    // The guard must be in place before the first frame arrives.
+    if (this.#ownPublications().length > 0) this.#guardPorts(this.#readPlan());
+  }
+
+  /** All publications in the network. */
+  get publications(): readonly Publication[] {
+    this.#publications ??= listPublications(this.#context.authority.members);
+    return this.#publications;
+  }
+
+  /** Returns whether this host's kernel has the rules for a publication. */
+  isApplied(text: string): boolean {
+    const { served = [], received = [], servers = [] } = this.#appliedPlan ?? {};
+    const hasRoute = ({ server }: Publication): boolean =>
+      servers.some(({ host, address }) => host === server.host && address !== null);
+    const applied = [...served, ...received.filter(hasRoute)];
+    return this.#tables.lastError === null && applied.some((each) => each.text === text);
+  }
+
+  /** Returns the counters of the publications that this host serves. */
+  readCounters(): Map<Publication, Record<CounterKind, number>> {
+    const { nft, netns } = this.#context.hostDeps;
+    const served = this.#appliedPlan?.served ?? [];
+    const counters = served.length > 0 ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
+    return new Map(
+      served.map((publication) => {
+        const read = (kind: CounterKind, unit: 'packets' | 'bytes'): number =>
+          counters?.get(counterName(publication.server.ports, kind))?.[unit] ?? 0;
+        const [arrived, forwarded] = [read('arrived', 'packets'), read('forwarded', 'packets')];
+        const [received, sent] = [read('received', 'bytes'), read('sent', 'bytes')];
+        return [publication, { arrived, forwarded, received, sent }];
+      }),
+    );
+  }
+
+  /** Resolves once the kernel matches the current publications. It is cheap if there are none. */
+  commit(): Promise<void> {
+    this.#running = this.#running.catch(() => {}).then(() => this.#apply());
+    return this.#running;
+  }
+
+  async #apply(): Promise<void> {
+    const { hostDeps, lans, config, scope, hasWaitedForPeers } = this.#context;
+    const { netns, sysctl } = hostDeps;
+    const hasPublications = this.#ownPublications().length > 0;
+    if (scope.isStopping || !(hasPublications || this.#isInUse)) return;
+    this.#isInUse = true;
+    this.#routeChanges ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
+    const hasHostChanged = this.#routeChanges.pollHasChanged();
+    const plan = this.#readPlan();
+    const before = this.#appliedPlan;
+    const isCurrent = this.#plan === before && isDeepStrictEqual(plan, before);
+    if (isCurrent && !hasHostChanged) return;
+    this.#guardPorts(plan);
+    // The previous run's rules stay until the other ends' addresses have had time to arrive.
+    if (!hasWaitedForPeers()) return;
+    this.#plan = plan;
+    if (plan.received.length > 0)
+      sysctl.writeAll(netns.host, [[`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1']]);
+    withNetlink(netns.host, (netlink) => syncPolicyRouting(netlink, compileRouting(plan)));
+    await lans.setForwardsForPublications(plan.served.length > 0);
+    this.#tables.start();
+    this.#tables.handleSynced();
+    await this.#tables.settle();
+    this.#forgetConnections(before?.served ?? [], plan.served);
+    this.#appliedPlan = plan;
+    this.#isInUse = hasPublications;
+  }
+
+  #ownPublications(): Publication[] {
+    const { localPeer } = this.#context;
+    return this.publications.filter(({ server, target }) =>
+      [server.host, target.host].includes(localPeer),
+    );
+  }
+
+  #readPlan(): PublicationPlan {
+    const { config, host, hostDeps, names, localPeer } = this.#context;
+    const own = this.#ownPublications();
+    const subnets = host.exposedCidrs().filter(({ address }) => !isIpv6(address));
+    const ends = new Set(own.flatMap(({ server, target }) => [server.host, target.host]));
+    const announced = (names?.hosts ?? [])
+      .filter(({ peer }) => ends.has(peer))
+      .map(({ peer, address }) => [peer, parseIp(address)] as const);
+    // An address outside this host's subnets would be routed to the underlay.
+    this.#addresses = new Map(
+      [...this.#addresses, ...announced].filter(
+        ([peer, address]) => ends.has(peer) && subnets.some((net) => cidrContains(net, address)),
+      ),
+    );
+    const incoming = own.filter(({ target }) => target.host === localPeer);
+    const servers = [...new Set(incoming.map(({ server }) => server.host))].slice(
+      0,
+      PUBLICATION_ROUTING_TABLES.length,
+    );
+    const bridge = hostDeps.ip
+      .links(hostDeps.netns.host)
+      .find(({ name }) => name === config.bridge);
+    const addresses = [...subnets, ...(bridge?.addresses ?? [])].map(({ address }) => address);
+    return {
+      bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
+      ownAddresses: [...new Set(addresses)],
+      internalNetworks: [
+        ...subnets,
+        ...(config.ipam === null ? [] : [config.ipam.universe]),
+        ...this.#context.listLans().map(({ cidr }) => cidr),
+      ],
+      served: own.flatMap((publication) => {
+        const to = this.#addresses.get(publication.target.host);
+        return publication.server.host === localPeer && to ? { ...publication, to } : [];
+      }),
+      received: incoming.filter(({ server }) => servers.includes(server.host)),
+      servers: servers.map((peer) => ({
+        host: peer,
+        address: bridge?.up ? (this.#addresses.get(peer) ?? null) : null,
+      })),
+    };
+  }
+
+  #guardPorts(plan: PublicationPlan): void {
+    const ports = plan.received.map(({ server, target }) => ({
+      ...target.ports,
+      protocol: IP_PROTOCOLS[target.ports.protocol],
+      server: server.host,
+    }));
+    const table = { addresses: plan.ownAddresses, nonClients: listNonClientNetworks(plan), ports };
+    this.#context.sleeve.setPublishedPorts(ports.length === 0 ? null : table);
+  }
+
+  /**
+   * Deletes the conntrack entries that a change has made wrong. Otherwise, a client would keep the
+   * former target, or the lack of one, for as long as it keeps sending.
+   */
+  #forgetConnections(before: PublicationPlan['served'], after: PublicationPlan['served']): void {
+    const { ip, netns } = this.#context.hostDeps;
+    const except = (some: typeof before, others: typeof before) =>
+      some.filter(
+        ({ text, to }) => !others.some((other) => other.text === text && other.to === to),
+      );
+    const own = ip.links(netns.host).flatMap(({ addresses }) => addresses.map((a) => a.address));
+    const changes = [
+      ...except(before, after).map(({ server, to }) => ({ ...server.ports, addresses: [to] })),
+      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: own })),
+    ];
+    if (changes.length === 0) return;
+    const conntrack = runInsideNetns(netns.host, () => new Conntrack());
+    try {
+      for (const { addresses, protocol, first, last } of changes)
+        conntrack.deleteAnsweredBy(new Set(addresses), IP_PROTOCOLS[protocol], { first, last });
+    } finally {
+      conntrack.close();
+    }
+  }
+}

@@ -1,0 +1,104 @@
+/**
+ * A publication leads ports of one member's public address to ports of another member. It is an
+ * entry that the CA signs, with this text:
+ *
+ *   SERVER-NAME KEY-ID PORTS/PROTOCOL TARGET-NAME KEY-ID FIRST-PORT
+ *
+ * Source: docs/protocol.md 5.2.
+ */
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PortRange } from '../../lib/sys/netlink/route-messages.js';
+import { hostHolder } from '../../mesh/members/grants.js';
+import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+
+export interface Ports extends PortRange {
+  readonly protocol: 'tcp' | 'udp';
+}
+
+export interface PublicationEnd {
+  readonly host: PeerName;
+  readonly ports: Ports;
+}
+
+export interface Publication {
+  /** The signed text, which also identifies the publication. */
+  readonly text: string;
+  readonly server: PublicationEnd;
+  readonly target: PublicationEnd;
+}
+
+export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
+
+const HOLDER = '([\\da-f:]{17} [\\da-f]{32})';
+const TEXT = new RegExp(`^${HOLDER} (\\S+) ${HOLDER} (\\d{1,5})$`);
+
+/** Parses `25`, `25/udp` or `8000-8010/tcp`. Returns null for anything else. */
+export function parsePorts(text: string, protocol: Ports['protocol'] = 'tcp'): Ports | null {
+  const [, low, high = low, given] = /^(\d{1,5})(?:-(\d{1,5}))?(?:\/(tcp|udp))?$/.exec(text) ?? [];
+  const ports = { protocol: (given ?? protocol) as Ports['protocol'], first: Number(low) };
+  const last = Number(high);
+  return ports.first > 0 && ports.first <= last && last < 65_536 ? { ...ports, last } : null;
+}
+
+export const formatPortRange = ({ first, last }: PortRange): string =>
+  first === last ? `${first}` : `${first}-${last}`;
+
+export const formatPorts = (ports: Ports): string => `${formatPortRange(ports)}/${ports.protocol}`;
+
+export const isRange = ({ first, last }: PortRange): boolean => first !== last;
+
+export const endsOverlap = (a: PublicationEnd, b: PublicationEnd): boolean =>
+  a.host === b.host &&
+  a.ports.protocol === b.ports.protocol &&
+  a.ports.first <= b.ports.last &&
+  b.ports.first <= a.ports.last;
+
+/**
+ * Returns whether two publications cannot both apply. A target's port has only one server, because
+ * the port decides which way the replies take.
+ */
+export const conflicts = (a: Omit<Publication, 'text'>, b: Publication): boolean =>
+  endsOverlap(a.server, b.server) ||
+  (a.server.host !== b.server.host && endsOverlap(a.target, b.target));
+
+/** Returns the text for a publication, or null if one of its hosts is not a member. */
+export function formatPublication(
+  { server, target }: Omit<Publication, 'text'>,
+  { store }: NetworkMembership,
+): string | null {
+  const [serverKey, targetKey] = [server, target].map(({ host }) => store.acceptedKeyOf(host));
+  if (!serverKey || !targetKey) return null;
+  const from = `${hostHolder(serverKey)} ${formatPorts(server.ports)}`;
+  return `${from} ${hostHolder(targetKey)} ${target.ports.first}`;
+}
+
+/** Returns null unless the text is in the canonical format, and names two current members. */
+export function parsePublication(text: string, members: NetworkMembership): Publication | null {
+  const [, serverHolder = '', portsText = '', targetHolder = '', port] = TEXT.exec(text) ?? [];
+  const ports = parsePorts(portsText);
+  const targetPorts = ports && (isRange(ports) ? ports : parsePorts(`${port}`, ports.protocol));
+  if (ports === null || targetPorts === null || serverHolder === targetHolder) return null;
+  const nameOf = (holder: string) => Number.parseInt(holder.slice(0, 17).replaceAll(':', ''), 16);
+  const ends = {
+    server: { host: nameOf(serverHolder) as PeerName, ports },
+    target: { host: nameOf(targetHolder) as PeerName, ports: targetPorts },
+  };
+  return formatPublication(ends, members) === text ? { text, ...ends } : null;
+}
+
+/**
+ * Lists the publications in force. Two admins can sign conflicting ones during a partition, and
+ * every host then keeps the one with the lowest text.
+ */
+export function listPublications(members: NetworkMembership): Publication[] {
+  const texts = members
+    .policies('publication')
+    .flatMap(({ text, isActive, hasUnknownFields }) => (isActive && !hasUnknownFields ? text : []));
+  const kept: Publication[] = [];
+  for (const text of texts.sort()) {
+    const publication = parsePublication(text, members);
+    if (publication !== null && !kept.some((other) => conflicts(publication, other)))
+      kept.push(publication);
+  }
+  return kept;
+}
