@@ -42,9 +42,9 @@ export const COMMAND_GROUPS: readonly CommandGroup[] = [
 
 /** The commands that `weave --help` shows. They must fit on a screen of 24 lines by 80 columns. */
 export const EVERYDAY_GROUPS: readonly CommandGroup[] = [
-  ['Connect hosts', [launch, joinToken, join, remove, stop]],
-  ['Check the network', [status, doctor, ping, top]],
-  ['Connect and protect workloads', [ps, attach, allow, route, publish]],
+  ['Connect hosts', [launch, joinToken, join, connect, remove, stop]],
+  ['Check the network', [status, doctor, ps]],
+  ['Connect and protect workloads', [compose, attach, allow, publish]],
 ];
 
 export const COMMANDS: readonly Command[] = COMMAND_GROUPS.flatMap(([, commands]) => commands);

@@ -88,7 +88,7 @@ function buildServerChains(plan: PublicationPlan): NftChains {
         }),
       ],
     },
-    // This SNAT leaves the address unchanged, but makes the kernel skip all later source NAT chains.
+    // This SNAT leaves the address unchanged, but makes the kernel skip later source NAT chains.
     'keep-client': {
       hook: hook('postrouting', -10, 'nat'),
       rules: perConnection((match, ports) => [

@@ -47,6 +47,8 @@ export const SINGLE_HOST_COMMANDS: readonly string[] = [
 export const SECOND_HOST_COMMANDS: readonly string[] = [
   'route use host1',
   'route use none',
+  'publish host1:25 host2:25',
+  'publish --remove host1:25',
   'stop',
 ];
 

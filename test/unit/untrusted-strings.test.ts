@@ -305,6 +305,7 @@ const DECODERS: readonly Decoder[] = [
 const EXEMPT = {
   'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
   'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
+  'the text is only matched against a pattern': ['features/publications/publication-checker.ts'],
   'the password is never printed': [
     'lib/core/crypto/network-password.ts',
     'mesh/members/network-membership.ts',

@@ -39,6 +39,7 @@ const NOT_RUN: Readonly<Record<string, readonly string[]>> = {
     'POST /vms/check',
     'POST /settings',
     'POST /rules/probe',
+    'POST /publications/check',
   ],
   'it ends or restarts the router, and bypasses the barrier or changes nothing before that': [
     'POST /stop',
@@ -110,6 +111,8 @@ function listSteps({ late, pod, stopped, tokenId }: Names): Step[] {
     post('/rules/file', { text: `${rules}${LAN} vault\n`, mode: 'apply' }),
     post('/grants', { host: 'host2', subjects: ['*'], action: 'remove' }),
     post('/grants', { host: 'host2', subjects: ['*'], action: 'add' }),
+    post('/publications', { from: 'host1:25', to: 'host2:25', action: 'add' }),
+    post('/publications', { from: 'host1:25', action: 'remove' }),
     post('/attach', { target: late, addresses: [], options: { names: ['vault'], gateway: true } }),
     post('/routes', { network: LAN, action: 'approve', gateway: 'host2' }),
     post('/exit-node', { host: 'host2' }),

@@ -98,10 +98,17 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
       return service.heard.has(text);
     });
 
-  await t.test('refuses ports that are in use, and workers', async () => {
+  await t.test('refuses ports that are in use, mistakes and workers', async () => {
     new NamespaceSockets(lab, labHosts.server.netns, [22]);
     for (const port of ['22', '6783', '6784/udp', '20-30'])
       assert.match(await publish(`host1:${port} host2:${port}`), /already uses port.*\nexit 1/);
+    for (const words of [
+      'host1:0 host2:1',
+      'host9:1 host2:1',
+      'host1:1-2 host2:3-4',
+      'host1 host2',
+    ])
+      assert.match(await publish(words), /nothing was changed\nexit 1/);
     assert.match(await server.ok('! weave publish host1:25 host2:25 2>&1'), /is a worker/);
   });
 

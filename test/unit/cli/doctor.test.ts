@@ -212,6 +212,7 @@ test('weave doctor marks a check as unknown when its data source fails', async (
         { target: 'weave:expose', container: null, mac: '', cidrs: ['10.2.1.1/24'] },
       ],
     },
+    { report: async () => ({ ...fromServedReport(WITH_RULES), publications: [] }) },
     // The firewall type is only checked when a packet is rejected.
     {
       report: async () => fromServedReport(withConnection('tcp-etimedout')),

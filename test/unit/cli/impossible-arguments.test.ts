@@ -101,6 +101,8 @@ const IMPOSSIBLE: Readonly<
   'allow PORT': ['web ?', ['db:0', 'db:70000', 'db:80/icmp']],
   'allow --remove': ['--remove ? db', INVALID_NAMES],
   'allow --file': ['--file ?', ['no-such-file']],
+  'publish FROM': null,
+  'publish TO': null,
   'grant HOST': null,
   'grant NAME': null,
   'route NETWORK': [

@@ -450,6 +450,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/membership-controller.ts waitForNodes',
     'features/kubernetes/node/rollout-coordinator.ts while',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
+    'features/publications/publication-checker.ts #waiting',
     'host/firewall/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/waiting.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',
@@ -480,6 +481,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
+    'features/publications/publication-service.ts commit',
     'lib/core/scope.ts #stopping',
     'router/process/config-reloader.ts #lastReload',
   ],

@@ -1,0 +1,43 @@
+/** Tests the guard, above all with the packets that e2e/rules/publications does not send. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { PublishedPortGuard } from '../../../fastdp/published-port-guard.js';
+import { parseCidr, parseIp } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import { EtherType, ethernet, ipv4, ipv6, Protocol, udp } from '../../support/traffic/frames.js';
+
+const [SERVER, OTHER, UNPROVEN] = [1, 2, -1] as [PeerName, PeerName, PeerName];
+const MACS = { from: '02:00:00:00:00:01', to: '02:00:00:00:00:02' };
+const guard = new PublishedPortGuard({
+  addresses: ['10.32.0.1', 'fd00::1'].map(parseIp),
+  nonClients: ['10.0.0.0/8', '192.168.0.0/16'].map(parseCidr),
+  ports: [{ protocol: Protocol.udp, first: 25, last: 27, server: SERVER }],
+});
+
+/** Returns which of the three senders may send a datagram. */
+function listSenders(from: string, to: string, port: number, protocol: number = Protocol.udp) {
+  const ips = { from, to };
+  const [type, header] = to.includes(':') ? [EtherType.ipv6, ipv6] : [EtherType.ipv4, ipv4];
+  const buffer = ethernet(MACS, type, header(ips, protocol, udp(ips, [9, port], Buffer.alloc(8))));
+  const frame = { buffer, offset: 0, bytes: buffer.length };
+  return [SERVER, OTHER, UNPROVEN].filter((peer) => guard.allows(peer, frame, 14));
+}
+
+test('only the server sends to a published port from a public address, and from no other', () => {
+  for (const port of [25, 27]) {
+    assert.deepEqual(listSenders('203.0.113.7', '10.32.0.1', port), [SERVER]);
+    assert.deepEqual(listSenders('192.168.255.255', '10.32.0.1', port), [OTHER]);
+  }
+});
+
+test('the server cannot reach a published port over IPv6, even behind an extension header', () => {
+  assert.deepEqual(listSenders('fd00::2', 'fd00::1', 25), [OTHER]);
+  assert.deepEqual(listSenders('fd00::2', 'fd00::1', 9, Protocol.hopByHop), [OTHER]);
+});
+
+test('other ports, protocols and destinations are not affected', () => {
+  const all = [SERVER, OTHER, UNPROVEN];
+  assert.deepEqual(listSenders('10.32.0.2', '10.32.0.1', 28), all);
+  assert.deepEqual(listSenders('10.32.0.2', '10.32.0.1', 25, Protocol.tcp), all);
+  assert.deepEqual(listSenders('10.32.0.2', '10.32.0.3', 25), all);
+});
