@@ -41,7 +41,7 @@ const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/
 
 export const compose = defineChangeCommand({
   command: 'compose [PLACE..]',
-  describe: 'write an override that spreads the Compose project in this directory across hosts',
+  describe: 'spread the Compose project in this directory across hosts',
   builder: (yargs) =>
     yargs
       .positional(

@@ -7,7 +7,7 @@ import { CommandUsageError, defineChangeCommand } from '../command-interface.js'
 
 export const connect = defineChangeCommand({
   command: 'connect [PEER..]',
-  describe: 'connect to additional peers',
+  describe: 'dial another host, and keep a connection to it',
   builder: (yargs) =>
     yargs
       .positional('PEER', list('HOST[:PORT]'))

@@ -59,7 +59,7 @@ export class PublicationService implements Committable {
     this.#isInUse = this.#tables.tablesExist();
     authority.members.subscribe(() => {
       this.#publications = null;
-      if (this.#isInUse) noteChange(this);
+      noteChange(this);
     });
     env.health.watch(() => this.#tables.findFailure('publications', 'the published ports'));
     const stopChecks = env.scheduler.every(CHECK_INTERVAL_MS, 'publications', () => this.commit());

@@ -83,6 +83,7 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
 
   await h2.startRouter({ ...options, peers: [h1.address] });
   // host2 gets no address range, because `weave rmpeer` would then wait for five minutes.
+  await h1.weaveOk('hide');
   await h1.weaveOk('expose', '10.97.0.1/24');
   await h2.weaveOk('expose', '10.97.0.2/24');
   await waitFor(
