@@ -47,8 +47,6 @@ export const SINGLE_HOST_COMMANDS: readonly string[] = [
 export const SECOND_HOST_COMMANDS: readonly string[] = [
   'route use host1',
   'route use none',
-  'publish host1:25 host2:25',
-  'publish --remove host1:25',
   'stop',
 ];
 
@@ -61,4 +59,10 @@ export const ADMIN_COMMANDS: readonly string[] = [
   'grant host3 db',
   'grant --remove host3 * db',
   'remove --yes spare host3',
+];
+
+/** The commands for a second network, whose two hosts have addresses and names. */
+export const NAMED_HOST_COMMANDS: readonly string[] = [
+  'publish host1:25 host2:25',
+  'publish --remove host1:25',
 ];

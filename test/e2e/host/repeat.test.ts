@@ -9,9 +9,11 @@ import { join } from 'node:path';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
+import { startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import {
   ADMIN_COMMANDS,
+  NAMED_HOST_COMMANDS,
   SECOND_HOST_COMMANDS,
   SINGLE_HOST_COMMANDS,
 } from '../../support/repeated-commands.js';
@@ -83,7 +85,6 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
 
   await h2.startRouter({ ...options, peers: [h1.address] });
   // host2 gets no address range, because `weave rmpeer` would then wait for five minutes.
-  await h1.weaveOk('hide');
   await h1.weaveOk('expose', '10.97.0.1/24');
   await h2.weaveOk('expose', '10.97.0.2/24');
   await waitFor(
@@ -127,4 +128,11 @@ e2e('a repeated command succeeds and changes nothing', [], async (lab) => {
   }
   const { stderr } = await h1.weave('detach', workload);
   assert.match(stderr, /it is still attached with 10\.98\.0\.1\/24/);
+});
+
+e2e('a repeated command that needs the names of hosts changes nothing', [], async (lab) => {
+  lab.hasDns = true;
+  const { hosts } = switchedHosts(lab, 2);
+  await startNamed(hosts, { password: PASSWORD });
+  for (const line of NAMED_HOST_COMMANDS) await runTwice(hosts[0] as Host, line.split(' '));
 });

@@ -15,6 +15,7 @@ import { FakeIpam } from '../../support/fakes/ipam.js';
 import { createFault } from '../../support/problems.js';
 import {
   ADMIN_COMMANDS,
+  NAMED_HOST_COMMANDS,
   SECOND_HOST_COMMANDS,
   SINGLE_HOST_COMMANDS,
 } from '../../support/repeated-commands.js';
@@ -475,7 +476,12 @@ test('every command either changes no state, or reports "changed" and is tested 
   ];
   const createsSecret = ['password rotate', 'join-token'];
   const testedElsewhere = ['compose', 'setup', 'reset', 'launch', 'join', 'join-token revoke'];
-  const lines = [...SINGLE_HOST_COMMANDS, ...SECOND_HOST_COMMANDS, ...ADMIN_COMMANDS];
+  const lines = [
+    ...SINGLE_HOST_COMMANDS,
+    ...SECOND_HOST_COMMANDS,
+    ...ADMIN_COMMANDS,
+    ...NAMED_HOST_COMMANDS,
+  ];
   for (const { name, command } of listCommandHelp(COMMANDS)) {
     const isReadOnly = readOnly.includes(name) || name.startsWith('status ');
     assert.equal(!command.resultFields, isReadOnly, `does "weave ${name}" change state?`);
