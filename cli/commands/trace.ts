@@ -114,13 +114,33 @@ export const trace = defineCommand({
         ? `${subject}: ${sentence}\n`
         : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix.text}\n`}`,
     );
-    const result = { ...path, policies, refusals };
+    const published = describePublishedPort(flow);
+    const result = { ...path, fault: path.fault ?? published, policies, refusals };
+    if (published !== null) firewall.push(`FAULT: ${published}\n`);
     printResult(context, [text, formatPolicies(policies), ...firewall].join(''), result);
-    const isAllowed = path.fault === null && policies.allowed !== false;
+    const isAllowed = result.fault === null && policies.allowed !== false;
     const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });
+
+/** Returns why a server cannot reach a host's port that it publishes, or null for other flows. */
+function describePublishedPort(flow: Parameters<typeof probeFirewall>[0]): string | null {
+  const { source, destination, port, report } = flow;
+  const isHost = (peer: string): boolean =>
+    destination.peer === peer &&
+    (destination.address === null ||
+      (report.hosts ?? []).some(({ address }) => address === destination.address));
+  const publication = report.publications?.find((each) => {
+    const offset = (port.number ?? 0) - each.targetPort;
+    const isInRange = offset >= 0 && offset <= each.last - each.first;
+    const isPort = isInRange && each.protocol === port.protocol.toLowerCase();
+    return isPort && each.server === source.peer && isHost(each.target);
+  });
+  return publication === undefined
+    ? null
+    : `${publication.to} is published, so it accepts only public clients from its server; use another port`;
+}
 
 /** Prints the test of a server's published port. Returns whether it has passed. */
 async function tracePublication(

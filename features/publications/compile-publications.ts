@@ -1,5 +1,9 @@
 /** Turns the publications of which this host is an end into nftables rules and policy routes. */
-import type { NftChains, NftTableSpec } from '../../host/firewall/nft-table-spec.js';
+import {
+  dynamicSet,
+  type NftChains,
+  type NftTableSpec,
+} from '../../host/firewall/nft-table-spec.js';
 import { drop, hook } from '../../host/firewall/rule-syntax.js';
 import { NON_PUBLIC_NETWORKS, PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
 import {
@@ -28,6 +32,8 @@ export interface PublicationPlan {
   readonly bridge: { readonly name: string; readonly index: number };
   /** This host's addresses on the bridge, in both families. */
   readonly ownAddresses: readonly Ip[];
+  /** The one of them to which servers forward, or null if it is not known yet. */
+  readonly address: Ip | null;
   /** The overlay's IPv4 subnets, and the networks that gateways route into it. */
   readonly internalNetworks: readonly Cidr[];
   /** The publications that this host serves, each with its target's overlay address. */
@@ -38,11 +44,16 @@ export interface PublicationPlan {
   readonly servers: readonly { readonly host: PeerName; readonly address: Ip | null }[];
 }
 
-/** What a server counts: new connections before and after its firewall, and bytes. */
-export type CounterKind = 'arrived' | 'forwarded' | 'received' | 'sent';
+/**
+ * A server counts new connections before and after its firewall, and bytes. A target counts those
+ * that have passed its firewall, to a program or to a container.
+ */
+export type CounterKind = 'arrived' | 'forwarded' | 'received' | 'sent' | 'program' | 'container';
 
 export const counterName = ({ protocol, first }: Ports, kind: CounterKind): string =>
   `${protocol}-${first}-${kind}`;
+
+const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
 
 /** Returns the networks whose addresses never belong to a client of a published port. */
 export const listNonClientNetworks = ({ internalNetworks }: PublicationPlan): Cidr[] => [
@@ -58,17 +69,20 @@ const toSet = (networks: readonly Cidr[]): string =>
 const matchConnections = (ports: Ports): string =>
   `ct original protocol ${ports.protocol} ct original proto-dst ${formatPortRange(ports)}`;
 
+const isUdp = ({ target }: Publication): boolean => target.ports.protocol === 'udp';
+
 /** Returns the table, which is empty if this host is an end of no publication. */
 export const compileTable = (plan: PublicationPlan): NftTableSpec => ({
   ...PUBLICATION_TABLE,
-  sets: {},
+  sets: plan.received.some(isUdp)
+    ? { 'udp-clients': dynamicSet('ipv4_addr . inet_service . inet_service', '2m') }
+    : {},
   chains: { ...buildServerChains(plan), ...buildTargetChains(plan) },
 });
 
 function buildServerChains(plan: PublicationPlan): NftChains {
   const { served, bridge } = plan;
   if (served.length === 0) return {};
-  const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
   const perConnection = (render: (match: string, ports: Ports) => string[]): string[] =>
     served.flatMap(({ server: { ports }, to }) =>
       render(`ct status dnat ct reply ip saddr ${to} ${matchConnections(ports)}`, ports),
@@ -116,7 +130,31 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
   const toThisHost = `ct original ip daddr { ${own.join(', ')} }`;
   const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(plan))}`;
   const isMarked = `meta mark ${FIRST_MARK}-${FIRST_MARK + servers.length}`;
+  const countDelivered = (kind: CounterKind): string[] =>
+    received.map(
+      ({ target: { ports } }) =>
+        `${isMarked} ct state new ${matchConnections(ports)} ${count(ports, kind)}`,
+    );
+  const hasUdp = received.some(isUdp) && plan.address !== null;
+  const [request, reply] = ['ip saddr . udp sport . udp dport', 'ip daddr . udp dport . udp sport'];
   return {
+    input: {
+      hook: hook('input', 150),
+      rules: [
+        ...countDelivered('program'),
+        ...(hasUdp ? [`${isMarked} update @udp-clients { ${request} }`] : []),
+      ],
+    },
+    // A UDP socket that is bound to all addresses replies from the uplink's address. This corrects
+    // the source before conntrack would take the reply for a new flow.
+    ...(hasUdp && {
+      'udp-source': {
+        hook: hook('output', -350),
+        rules: [
+          `${reply} @udp-clients update @udp-clients { ${reply} } ip saddr set ${plan.address}`,
+        ],
+      },
+    }),
     // Requests are marked too, for the strict reverse path filter. The priority follows the chains
     // that add bits to the mark.
     prerouting: {
@@ -141,6 +179,7 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
       hook: hook('postrouting', 150),
       rules: [
         `${isMarked} ct direction reply oifname != "${bridge.name}" ${drop('exit-leak')}`,
+        ...countDelivered('container'),
         `${isMarked} meta mark set 0`,
       ],
     },

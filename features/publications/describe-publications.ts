@@ -18,6 +18,8 @@ export function toReport(
     address: publicAddressOf(context, server.host),
     server: formatPeerName(server.host),
     ...server.ports,
+    target: formatPeerName(target.host),
+    targetPort: target.ports.first,
   };
 }
 
@@ -65,7 +67,7 @@ export function describeFinding(
     }
     case 'no-rule': {
       const port = protocol === 'tcp' ? to : `${to}/udp`;
-      const fix = sh`run 'weave allow any ${port}' on an admin`;
+      const fix = sh`if every client should reach it, run 'weave allow any ${port}' on an admin`;
       return PUBLICATION_RESTRICTED.create(subject, because('no rule admits every client'), fix);
     }
     case 'not-listening':
@@ -84,9 +86,14 @@ export function describeFinding(
         `the firewall of ${server} does not forward it`,
         `on ${server}, look for the rule that drops it in the forward chains of 'nft list ruleset'`,
       );
+    case 'docker-proxy':
+      return failed(
+        "Docker's proxy hides the clients behind a private address, which the service may trust",
+        `restart Docker on ${target}, whose firewall rules are missing`,
+      );
     case 'target-firewall':
       return failed(
-        `${target} does not accept the connection`,
+        `the firewall of ${target} does not accept it`,
         sh`run 'weave trace ${server} ${target} ${`${first}/${protocol}`}' on ${target}, which names the firewall rule and how to open it`,
       );
   }

@@ -7,11 +7,15 @@ export function registerPublicationMetrics<Report>(
   metrics: ReportMetrics<Report>,
   service: PublicationService,
 ): void {
-  const read = () =>
-    [...service.readCounters()].map(([{ server }, counters]) => ({
-      port: formatPorts(server.ports),
-      ...counters,
+  const read = () => {
+    const counter = service.readCounters();
+    return service.served.map(({ server: { ports } }) => ({
+      port: formatPorts(ports),
+      forwarded: counter(ports, 'forwarded'),
+      received: counter(ports, 'received'),
+      sent: counter(ports, 'sent'),
     }));
+  };
   metrics.addCounter({
     name: 'weave_published_connections_total',
     help: 'Connections and UDP flows that this server has forwarded, by published port.',

@@ -19,7 +19,7 @@ import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { GossipSender } from '../../mesh/gossip-channel.js';
 import { type MemberContext, publicAddressOf } from './context.js';
-import { probePort } from './probe-port.js';
+import { hasDockerProxy, probePort } from './probe-port.js';
 import { isRange, type Ports, type Publication, parsePublication } from './publication.js';
 import type { PublicationService } from './publication-service.js';
 
@@ -50,6 +50,7 @@ const ANSWERS = {
     'port-blocked',
     'server-firewall',
     'target-firewall',
+    'docker-proxy',
     'no-outside-path',
     'forwarded',
     'connected',
@@ -137,9 +138,10 @@ export class PublicationChecker {
     await this.#service.commit().catch(() => {});
     if (question === 'target') return this.#checkAsTarget(publication);
     const isApplied = this.#service.isApplied(publication.text);
-    const [, { arrived = 0, forwarded = 0 } = {}] =
-      [...this.#service.readCounters()].find(([{ text }]) => text === publication.text) ?? [];
-    const usedPort = isApplied ? null : this.#findUsedPort(publication.server.ports);
+    const { ports } = publication.server;
+    const counter = this.#service.readCounters();
+    const [arrived, forwarded] = [counter(ports, 'arrived'), counter(ports, 'forwarded')];
+    const usedPort = isApplied ? null : this.#findUsedPort(ports);
     return { isApplied, usedPort, arrived, forwarded };
   }
 
@@ -180,11 +182,18 @@ export class PublicationChecker {
       hostDeps.ip.egressDevice(hostDeps.netns.host, address) === config.bridge
     )
       return 'no-outside-path';
+    const countBefore = this.#service.readCounters();
     const result = await probePort(address, server.ports);
+    const countAfter = this.#service.readCounters();
+    const [hasReachedProgram, hasReachedContainer] = (['program', 'container'] as const).map(
+      (kind) => countAfter(target.ports, kind) > countBefore(target.ports, kind),
+    );
     const after = await this.ask('server', publication);
     if (after === null) return 'server-unreachable';
     if (after.arrived === before.arrived) return 'port-blocked';
     if (after.forwarded === before.forwarded) return 'server-firewall';
+    if (!hasReachedProgram && !hasReachedContainer) return 'target-firewall';
+    if (hasReachedProgram && (await hasDockerProxy(target.ports))) return 'docker-proxy';
     if (result === 'open') return 'connected';
     const isExpected = result === 'refused' ? !mustListen : protocol === 'udp';
     return isExpected ? 'forwarded' : 'target-firewall';

@@ -23,7 +23,7 @@ import {
   type PublicationPlan,
 } from './compile-publications.js';
 import type { MemberContext } from './context.js';
-import { IP_PROTOCOLS, listPublications, type Publication } from './publication.js';
+import { IP_PROTOCOLS, listPublications, type Ports, type Publication } from './publication.js';
 
 const CHECK_INTERVAL_MS = 500;
 
@@ -88,20 +88,19 @@ export class PublicationService implements Committable {
     return this.#tables.lastError === null && applied.some((each) => each.text === text);
   }
 
-  /** Returns the counters of the publications that this host serves. */
-  readCounters(): Map<Publication, Record<CounterKind, number>> {
+  /** The publications that this host's kernel forwards. */
+  get served(): readonly Publication[] {
+    return this.#appliedPlan?.served ?? [];
+  }
+
+  /** Reads the counters, and returns a function that picks one. A missing counter is zero. */
+  readCounters(): (ports: Ports, kind: CounterKind) => number {
     const { nft, netns } = this.#context.hostDeps;
-    const served = this.#appliedPlan?.served ?? [];
-    const counters = served.length > 0 ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
-    return new Map(
-      served.map((publication) => {
-        const read = (kind: CounterKind, unit: 'packets' | 'bytes'): number =>
-          counters?.get(counterName(publication.server.ports, kind))?.[unit] ?? 0;
-        const [arrived, forwarded] = [read('arrived', 'packets'), read('forwarded', 'packets')];
-        const [received, sent] = [read('received', 'bytes'), read('sent', 'bytes')];
-        return [publication, { arrived, forwarded, received, sent }];
-      }),
-    );
+    const counters = this.#isInUse ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
+    return (ports, kind) => {
+      const { bytes = 0, packets = 0 } = counters?.get(counterName(ports, kind)) ?? {};
+      return kind === 'received' || kind === 'sent' ? bytes : packets;
+    };
   }
 
   /** Resolves once the kernel matches the current publications. It is cheap if there are none. */
@@ -171,6 +170,7 @@ export class PublicationService implements Committable {
     return {
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
       ownAddresses: [...new Set(addresses)],
+      address: this.#addresses.get(localPeer) ?? null,
       internalNetworks: [
         ...subnets,
         ...(config.ipam === null ? [] : [config.ipam.universe]),

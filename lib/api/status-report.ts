@@ -550,6 +550,9 @@ export interface PublicationReport {
   readonly protocol: 'tcp' | 'udp';
   readonly first: number;
   readonly last: number;
+  /** The target's peer name, and the first of its ports. */
+  readonly target: string;
+  readonly targetPort: number;
 }
 
 export const formatPublication = ({ from, to, address }: PublicationReport): string =>

@@ -5,7 +5,7 @@
  *   host3, a worker ──────┴── carrier-grade NAT ─── host2, the home: the admin, with Docker
  *
  * @suite ci
- * @tools docker iptables
+ * @tools docker iptables socat
  * @safety
  */
 import assert from 'node:assert/strict';
@@ -125,6 +125,14 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
     await waitNoProblems([server, home]);
   });
 
+  await t.test('replies come from the server, even if the socket has no address', async () => {
+    const network = new ProbeNetwork(lab, []);
+    network.answer(site.host.netns, '0.0.0.0', 9000);
+    await home.ok('weave publish host1:9000/udp host2:9000');
+    const socat = `echo hello | socat -t.5 - UDP:${PUBLIC}:9000`;
+    assert.equal((await lab.exec(client.netns, ['sh', '-c', socat])).stdout, 'reply');
+  });
+
   await t.test('carries a large transfer in both directions', async () => {
     const data = randomBytes(8 << 20);
     assert.ok(data.equals(await buffer(visitor.connect(PUBLIC, PORTS.published).end(data))));
@@ -156,8 +164,25 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
       await change();
       await waitUntilServed();
     }
-    await waitFor('the session', SOON_MS, () => home.ok('weave publish --remove host1:80'));
   });
+
+  await t.test("reports that Docker's proxy hides the clients since the flush", async () => {
+    await waitFor('the session', SOON_MS, async () =>
+      /proxy hides the clients/.test(await home.ok('! weave trace any host1 80')),
+    );
+    await home.ok('weave publish --remove host1:80');
+  });
+
+  await t.test(
+    "reports what the home drops: UDP in its firewall, and the server's own",
+    async () => {
+      await home.ok(`nft 'table ip own { chain in { type filter hook input priority 0
+      udp dport 25 drop; }; }'`);
+      assert.match(await home.ok('! weave trace any host1 25/udp'), /firewall of host2/);
+      await home.ok('nft delete table ip own');
+      assert.match(await server.ok('! weave trace host1 host2 25'), /only public clients/);
+    },
+  );
 
   await t.test('tells a blocked port from one on which nothing listens', async () => {
     for (const [port, cause] of [
