@@ -97,7 +97,7 @@ const { values, positionals } = parseProgramOptions({
   allowPositionals: true,
   options: {
     rounds: { type: 'string', default: '3' },
-    cipher: { type: 'string', default: 'aegis-256' },
+    cipher: { type: 'string', default: 'aes-256-gcm' },
     out: { type: 'string', default: join(projectRoot, 'bench/results') },
     check: { type: 'boolean', default: false },
   },

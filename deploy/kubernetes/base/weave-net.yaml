@@ -207,7 +207,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       containers:
         - name: weave
-          image: weave-net:3.0.0-rc.3
+          image: weave-net:3.0.0-rc.4
           env:
             - name: HOSTNAME
               valueFrom:

@@ -2,5 +2,5 @@ apiVersion: v2
 name: weave-net
 description: Encrypted Ethernet overlay network for Kubernetes pods
 type: application
-version: 3.0.0-rc.3
-appVersion: 3.0.0-rc.3
+version: 3.0.0-rc.4
+appVersion: 3.0.0-rc.4

@@ -38,6 +38,7 @@ import { waitFor } from '../../support/wait.js';
 
 /** The test file that covers each section's `sh` blocks, keyed by section title prefix. */
 const TESTED_ELSEWHERE = {
+  'README.md, top': 'boot/first-day',
   'README.md, Run it on Kubernetes': 'cluster/install',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
   'docs/guides/docker.md, Podman': 'e2e/cni/podman',
