@@ -34,6 +34,7 @@ const size = `width="${(COLUMNS + 4) * CELL.width}" height="${(rows.length + 1.5
 writeFileSync(
   'docs/demo.svg',
   `<svg xmlns="http://www.w3.org/2000/svg" ${size}>
+<title>A recording of npm start -- --demo</title>
 <style>text { font: 14px monospace; white-space: pre } @keyframes hide { from, to { opacity: 0 } }</style>
 <rect ${size} rx="6" fill="#0d1117"/>
 ${texts.join('\n')}

@@ -40,7 +40,7 @@ interface NetworkDirectoryDeps {
   readonly onRemoteChange: () => void;
   /** Returns whether a host may run a subject (lib/core/grant.ts). An admin may run any. */
   readonly isGranted: (host: PeerName, subject: string) => boolean;
-  /** Returns whether a name on the open network needs a grant, whoever else has that name. */
+  /** Returns whether a name on the open network needs a grant, even if no admin uses it. */
   readonly isProtectedName: (host: PeerName, name: string) => boolean;
 }
 
