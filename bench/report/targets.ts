@@ -63,7 +63,7 @@ function computeMedianRatio(
   return median(finiteValues(ratios));
 }
 
-export const computeRatioBetweenSystems = (
+const computeRatioBetweenSystems = (
   samples: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
