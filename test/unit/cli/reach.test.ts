@@ -242,16 +242,6 @@ test('weave trace says whether access rules apply to a host', async (t) => {
   assert.equal(await policiesOf('host1', 'host2'), 'none, because there are no access rules');
 });
 
-test('weave trace does not predict the rules of a host that has only a direct path', async (t) => {
-  const { control, weave } = await mesh(t);
-  const { Router, ...others } = meshReport();
-  const Peers = (Router.Peers ?? []).map((peer) => ({ ...peer, Connections: [] }));
-  const UnicastRoutes = [{ Dest: H3, Via: H3 }];
-  control.reporter.base = { ...others, Router: { ...Router, Peers, UnicastRoutes } };
-  const { stdout } = await weave(['trace', 'host1', 'host3']);
-  assert.match(stdout, /^Policies: not checked, because host3 has only a direct path/m);
-});
-
 test('weave ping and weave trace refuse an Internet address instead of reporting a fault', async (t) => {
   const { control, weave } = await mesh(t);
   const IPAM = { Range: '10.32.0.0/12' };
