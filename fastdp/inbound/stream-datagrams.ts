@@ -18,7 +18,7 @@ const MAX_STREAM_DATAGRAM_BYTES = 1_200;
 export class StreamDatagrams {
   readonly #port: DatagramPort;
   readonly #onEvent: (event: TransportEvent) => void;
-  /** Only the peer and an attacker on the path know an alias, so strangers cause no event. */
+  /** Only the peer and an attacker on the path know an alias, so others cause no event. */
   #limitersByAlias: ReadonlyMap<number, TokenBucket> = new Map();
 
   constructor(port: DatagramPort, onEvent: (event: TransportEvent) => void) {

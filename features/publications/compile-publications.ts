@@ -19,6 +19,7 @@ import {
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import type { ProxiedPort } from './docker-proxies.js';
 import { formatPortRange, isRange, type Ports, type Publication } from './publication.js';
 
 export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
@@ -40,6 +41,8 @@ export interface PublicationPlan {
   readonly served: readonly (Publication & { readonly to: Ip })[];
   /** The publications that lead to this host. */
   readonly received: readonly Publication[];
+  /** Those of their ports on which Docker's proxy listens. */
+  readonly proxiedPorts: readonly ProxiedPort[];
   /** Their servers, each with its overlay address if that is known. */
   readonly servers: readonly { readonly host: PeerName; readonly address: Ip | null }[];
 }
@@ -142,7 +145,16 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
       hook: hook('input', 150),
       rules: [
         ...countDelivered('program'),
-        ...(hasUdp ? [`${isMarked} update @udp-clients { ${request} }`] : []),
+        ...plan.proxiedPorts.map(
+          ({ protocol, port }) => `${isMarked} ${protocol} dport ${port} ${drop('unfiltered')}`,
+        ),
+        // If the set is full, the reply would leave by the uplink.
+        ...(hasUdp
+          ? [
+              `${isMarked} update @udp-clients { ${request} } accept`,
+              `${isMarked} meta l4proto udp ${drop('exit-leak')}`,
+            ]
+          : []),
       ],
     },
     // A UDP socket that is bound to all addresses replies from the uplink's address. This corrects

@@ -88,7 +88,7 @@ export function describeFinding(
       );
     case 'docker-proxy':
       return failed(
-        "Docker's proxy hides the clients behind a private address, which the service may trust",
+        "it is blocked, because Docker's proxy would hide the clients behind a private address",
         `restart Docker on ${target}, whose firewall rules are missing`,
       );
     case 'target-firewall':

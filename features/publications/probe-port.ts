@@ -1,7 +1,6 @@
-/** Tries a port as a client would, and finds out who answers. */
+/** Tries a port as a client would. */
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
-import { readdir, readFile } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { errorCode } from '../../lib/core/errors.js';
 import type { Ip } from '../../lib/core/ip.js';
@@ -26,17 +25,4 @@ export async function probePort(host: Ip, { protocol, first: port }: Ports): Pro
     if ('send' in socket) socket.close();
     else socket.destroy();
   }
-}
-
-/**
- * Returns whether Docker's userland proxy listens on the first of the ports. It hides the client's
- * address, but gets connections only while Docker's NAT rules are missing.
- */
-export async function hasDockerProxy({ protocol, first }: Ports): Promise<boolean> {
-  const pattern = new RegExp(`docker-proxy -proto ${protocol} .*-host-port ${first} `);
-  for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
-    const words = await readFile(`/proc/${pid}/cmdline`, 'utf8').catch(() => '');
-    if (pattern.test(words.replaceAll('\0', ' '))) return true;
-  }
-  return false;
 }

@@ -19,7 +19,7 @@ import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { GossipSender } from '../../mesh/gossip-channel.js';
 import { type MemberContext, publicAddressOf } from './context.js';
-import { hasDockerProxy, probePort } from './probe-port.js';
+import { probePort } from './probe-port.js';
 import { isRange, type Ports, type Publication, parsePublication } from './publication.js';
 import type { PublicationService } from './publication-service.js';
 
@@ -182,6 +182,9 @@ export class PublicationChecker {
       hostDeps.ip.egressDevice(hostDeps.netns.host, address) === config.bridge
     )
       return 'no-outside-path';
+    const hasProxy = this.#service.findProxiedPorts(target.ports, 0).length > 0;
+    // This blocks a new proxy, or unblocks the port of one that has exited.
+    await this.#service.commit();
     const countBefore = this.#service.readCounters();
     const result = await probePort(address, server.ports);
     const countAfter = this.#service.readCounters();
@@ -193,7 +196,7 @@ export class PublicationChecker {
     if (after.arrived === before.arrived) return 'port-blocked';
     if (after.forwarded === before.forwarded) return 'server-firewall';
     if (!hasReachedProgram && !hasReachedContainer) return 'target-firewall';
-    if (hasReachedProgram && (await hasDockerProxy(target.ports))) return 'docker-proxy';
+    if (hasReachedProgram && hasProxy) return 'docker-proxy';
     if (result === 'open') return 'connected';
     const isExpected = result === 'refused' ? !mustListen : protocol === 'udp';
     return isExpected ? 'forwarded' : 'target-firewall';

@@ -23,9 +23,12 @@ import {
   type PublicationPlan,
 } from './compile-publications.js';
 import type { MemberContext } from './context.js';
+import { listProxiedPorts, type ProxiedPort } from './docker-proxies.js';
 import { IP_PROTOCOLS, listPublications, type Ports, type Publication } from './publication.js';
 
 const CHECK_INTERVAL_MS = 500;
+/** A proxy is blocked before it matters, unless the firewall is flushed this soon after it starts. */
+const PROXY_SCAN_INTERVAL_MS = 10_000;
 
 export class PublicationService implements Committable {
   readonly medium = 'firewall';
@@ -37,6 +40,7 @@ export class PublicationService implements Committable {
    * its connections should outlast that.
    */
   #addresses: ReadonlyMap<PeerName, Ip> = new Map();
+  #proxies: { readonly ports: readonly ProxiedPort[]; readonly scannedMs: number } | null = null;
   #plan: PublicationPlan | null = null;
   /** The last plan that the kernel has accepted completely. */
   #appliedPlan: PublicationPlan | null = null;
@@ -91,6 +95,17 @@ export class PublicationService implements Committable {
   /** The publications that this host's kernel forwards. */
   get served(): readonly Publication[] {
     return this.#appliedPlan?.served ?? [];
+  }
+
+  /** Returns those of the ports on which Docker's proxy listens, from a scan that is recent enough. */
+  findProxiedPorts({ protocol, first, last }: Ports, maxAgeMs: number): ProxiedPort[] {
+    const { env, hostDeps } = this.#context;
+    const nowMs = env.clock.nowMs();
+    if (this.#proxies === null || nowMs - this.#proxies.scannedMs >= maxAgeMs)
+      this.#proxies = { ports: listProxiedPorts(hostDeps.netns.host.inode), scannedMs: nowMs };
+    return this.#proxies.ports.filter(
+      (proxy) => proxy.protocol === protocol && first <= proxy.port && proxy.port <= last,
+    );
   }
 
   /** Reads the counters, and returns a function that picks one. A missing counter is zero. */
@@ -181,6 +196,9 @@ export class PublicationService implements Committable {
         return publication.server.host === localPeer && to ? { ...publication, to } : [];
       }),
       received: incoming.filter(({ server }) => servers.includes(server.host)),
+      proxiedPorts: incoming.flatMap(({ target }) =>
+        this.findProxiedPorts(target.ports, PROXY_SCAN_INTERVAL_MS),
+      ),
       servers: servers.map((peer) => ({
         host: peer,
         address: bridge?.up ? (this.#addresses.get(peer) ?? null) : null,

@@ -15,7 +15,7 @@ type DropReason =
   | 'gateway-container'
   /** The source address is not valid where the packet arrived, or the ICMP error is implausible. */
   | 'forged'
-  /** The packet has evaded the bridge's filters, or cannot be classified. */
+  /** The packet has evaded the bridge's filters or Docker's rules, or cannot be classified. */
   | 'unfiltered'
   /** No allow rule admits the packet, or it belongs to another Docker network. */
   | 'no-rule'

@@ -21,7 +21,7 @@ import { WholeHost } from '../../support/lab/whole-host.js';
 import { readTableRows } from '../../support/markdown-tables.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
-import { ProbeNetwork } from '../../support/traffic/probe-network.js';
+import { ProbeNetwork, type SentProbe } from '../../support/traffic/probe-network.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
@@ -166,9 +166,10 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
     }
   });
 
-  await t.test("reports that Docker's proxy hides the clients since the flush", async () => {
+  await t.test("blocks Docker's proxy, which would hide the clients since the flush", async () => {
+    assert.equal(await visitor.reaches(PUBLIC, 80), false, SAFETY_VIOLATION);
     await waitFor('the session', SOON_MS, async () =>
-      /proxy hides the clients/.test(await home.ok('! weave trace any host1 80')),
+      /proxy would hide the clients/.test(await home.ok('! weave trace any host1 80')),
     );
     await home.ok('weave publish --remove host1:80');
   });
@@ -213,6 +214,27 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
     socket.write('more');
     await waitFor('the reset', SOON_MS, () => socket.destroyed);
     assert.equal(socket.bytesRead, 0, SAFETY_VIOLATION);
+  });
+
+  await t.test('drops a UDP client whose replies it cannot correct', async () => {
+    const network = new ProbeNetwork(lab, [site.host.netns]);
+    const [from, to] = [Member.of(labHosts.server), Member.of(labHosts.home)];
+    const sendFlows = (index: number) =>
+      Array.from({ length: 200 }, () =>
+        network.send({
+          ...{ netns: from.netns, device: 'weave', protocol: 'udp', port: PORTS.published },
+          macs: { from: from.mac, to: to.mac },
+          ips: { from: `203.0.113.${index % 256}`, to: to.ipv4 },
+        }),
+      );
+    const probes: SentProbe[] = [];
+    for (let index = 0; index < 350; index++) {
+      probes.push(...sendFlows(index));
+      await holdFor(10);
+      network.receive();
+    }
+    const arrived = probes.filter((probe) => probe.hasArrived()).length;
+    assert.ok(arrived > 0 && arrived <= 65_535, `${SAFETY_VIOLATION}: ${arrived} flows arrived`);
   });
 
   await t.test('names an unreachable home', async () => {

@@ -1,4 +1,4 @@
-/** Tests reliable streams over UDP: delivery, congestion control, and what strangers can cause. */
+/** Tests reliable streams over UDP: delivery, congestion control, and what outsiders can cause. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { errorCode } from '../../../../lib/core/errors.js';
