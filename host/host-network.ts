@@ -265,11 +265,12 @@ export class HostNetwork {
     this.#hasNewNeighbours = true;
   }
 
+  /** Returns the overlay addresses that this host may announce, which excludes one being added. */
   exposures(): ExposedAddressRecord[] {
-    return this.#exposures.list();
+    return this.#exposures.listAssigned();
   }
 
-  /** Returns this host's overlay addresses, without the derived IPv6 ones. */
+  /** Returns this host's overlay addresses, including one being added, but no derived IPv6 ones. */
   exposedCidrs(): Cidr[] {
     return this.#exposures.cidrs();
   }

@@ -63,6 +63,8 @@ export class ExposedAddressManager {
    * conflict. Each value describes the conflict.
    */
   #withheldReasons: ReadonlyMap<string, string> = new Map();
+  /** A new address that waits for its firewall rules, and may yet fail to reach the bridge. */
+  #pendingCidr: string | null = null;
 
   constructor(context: HostNetworkContext, bridge: Bridge) {
     this.#bridge = bridge;
@@ -82,6 +84,10 @@ export class ExposedAddressManager {
 
   list(): ExposedAddressRecord[] {
     return [...this.#exposures].map(([cidr, exposure]) => ({ ...exposure, cidr }));
+  }
+
+  listAssigned(): ExposedAddressRecord[] {
+    return this.list().filter(({ cidr }) => cidr !== this.#pendingCidr);
   }
 
   cidrs(): Cidr[] {
@@ -152,6 +158,7 @@ export class ExposedAddressManager {
     const missing = this.#missingAddresses(bridge, cidr);
     const changed = missing.length > 0 || !isDeepStrictEqual(before, { cidr, ...options });
     this.#exposures.set(key, { cidr, ...options });
+    if (before === undefined) this.#pendingCidr = key;
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
       await applyFirewall();
@@ -160,6 +167,8 @@ export class ExposedAddressManager {
       if (before === undefined) this.#exposures.delete(key);
       else this.#exposures.set(key, before);
       throw error;
+    } finally {
+      this.#pendingCidr = null;
     }
     store.update({ exposures: this.list() });
     try {

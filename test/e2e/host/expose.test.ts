@@ -7,6 +7,7 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
+import { setImmediate } from 'node:timers/promises';
 import { parseCidr, parseIp } from '../../../lib/core/ip.js';
 import { reportDuration } from '../../support/durations.js';
 import { memoryHostStore } from '../../support/fakes/host-store.js';
@@ -57,7 +58,11 @@ test('the host can reach workloads only while it has an exposed overlay address'
   const network = await rig.up();
   await network.interfaceManager.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), false, SAFETY_VIOLATION);
-  await network.expose(EXPOSED, { masquerade: true });
+  const exposing = network.expose(EXPOSED, { masquerade: true });
+  await setImmediate();
+  // The firewall gets the address first, and nothing may announce it yet.
+  assert.deepEqual([network.exposedCidrs().length, network.exposures().length], [1, 0]);
+  await exposing;
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), true);
   // An underlay host with this address would be unreachable, unless it has a more specific route.
