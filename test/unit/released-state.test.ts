@@ -14,6 +14,7 @@ import { NodeFileManager } from '../../features/kubernetes/node/node-file-manage
 import { PodRange } from '../../features/kubernetes/node/pod-range.js';
 import { issuedTokenSchema } from '../../features/membership/join-token-registry.js';
 import { MembershipStore } from '../../features/membership/membership-store.js';
+import { formatPorts, listPublications } from '../../features/publications/publication.js';
 import { formatCniAttachmentId } from '../../lib/api/cni-endpoint.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import {
@@ -24,7 +25,7 @@ import {
 import { readJoinHistory, readPendingJoin } from '../../lib/api/join/io/join-files.js';
 import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { checkStateFiles } from '../../router/state/check-state-files.js';
 import { StateStore } from '../../router/state/state-store.js';
 import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
@@ -141,6 +142,21 @@ test('a released admin keeps its role, its rules and the removal of a host', (t)
     join(FIXTURES, 'admin/members.json'),
   );
   assertIncludes(members.state(), { psk, password, keyId, tokenEpoch, denylist, retiredCaKeys });
+});
+
+test('a released home keeps its grants and its publication', (t) => {
+  const members = loadMembers(copyHost(t, 'home'), '9e:e8:c8:60:ba:7f');
+  const grants = members.policies('grant').flatMap(({ text, isActive }) => (isActive ? text : []));
+  assert.deepEqual(grants.sort(), [
+    'db token:7ec0c1292602340a',
+    'web aa:e1:fa:d4:7e:d7 8abf8a30f720aa6c26bb123a2259fed2',
+  ]);
+  assert.deepEqual(
+    listPublications(members).map(({ server, target }) =>
+      [server, target].map(({ host, ports }) => `${formatPeerName(host)} ${formatPorts(ports)}`),
+    ),
+    [['aa:e1:fa:d4:7e:d7 25/tcp', '9e:e8:c8:60:ba:7f 25/tcp']],
+  );
 });
 
 test('a released worker is still a member, even if its join has not been applied', (t) => {
