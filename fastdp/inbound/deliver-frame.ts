@@ -36,7 +36,7 @@ export interface BridgeWriteDeps {
 }
 
 /** Placeholder connection ID for frames that did not arrive on a link. */
-export const NO_CONNECTION_ID = -0x4000_0000; // Hole-punched links count down from -1.
+export const NO_CONNECTION_ID = -0x4000_0000;
 
 /**
  * Delivers a frame to the bridge, and floods it onwards unless its destination is local. Returns

@@ -33,7 +33,7 @@ class Slot {
   readonly offset: number;
   /** Whether each piece has arrived, by index. */
   readonly hasPiece = new Uint8Array(MAX_PIECES);
-  /** The link's ID, which is negative if it is hole-punched, or null while the slot is free. */
+  /** The link's ID, or null while the slot is free. */
   connId: number | null = null;
   datagramNumber = 0;
   startedAtMs = 0;

@@ -27,7 +27,7 @@ import { listProxiedPorts, type ProxiedPort } from './docker-proxies.js';
 import { IP_PROTOCOLS, listPublications, type Ports, type Publication } from './publication.js';
 
 const CHECK_INTERVAL_MS = 500;
-/** A proxy is blocked before it matters, unless the firewall is flushed this soon after it starts. */
+/** A proxy is blocked in time, unless the firewall is flushed this soon after it starts. */
 const PROXY_SCAN_INTERVAL_MS = 10_000;
 
 export class PublicationService implements Committable {
