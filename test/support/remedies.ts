@@ -173,7 +173,10 @@ const REMEDIES: Remedies = {
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
   },
   'data-path-lost': {
-    inject: ({ here, target }) => here.ok(`ip route add unreachable ${target}`),
+    // The finding lasts ten seconds, which a doctor that has started too early can miss.
+    inject: ({ here, target }) =>
+      here.ok(`ip route add unreachable ${target}
+        timeout 30 sh -c 'until weave status connections | grep -q pending; do sleep .2; done'`),
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
     isCheap: true,
   },
