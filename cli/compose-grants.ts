@@ -8,8 +8,9 @@ import type { Placement } from './compose-placement.js';
 import type { ComposeProject } from './io/compose-project.js';
 
 /**
- * On an admin, grants each worker the networks of its services, and those of their names that are
- * in a rule. On a worker, finds what this host still lacks. Returns the lines to print.
+ * On an admin, grants each worker the networks of its services, and the names of those that are in
+ * a rule or also run on an admin. On a worker, finds what this host still lacks. Returns the lines
+ * to print.
  * @param moved The keys of the project's networks that are on Weave Net.
  */
 export async function arrangeGrants(
@@ -20,19 +21,28 @@ export async function arrangeGrants(
   { router }: CommandContext,
 ): Promise<string[]> {
   const ruleWords = new Set(report.rules?.rules.flatMap((rule) => rule.split(' ')));
+  const hosts = report.members?.hosts ?? [];
+  const onAdmins = hosts.flatMap(({ role, nickname }) =>
+    role === 'admin' ? (placement.get(nickname) ?? []) : [],
+  );
+  const nameOf = (service: string): string => `${service}.${project.name}`.toLowerCase();
   const listSubjects = (service: string): string[] => [
     ...Object.keys(project.services[service]?.networks ?? {})
       .flatMap((key) => (moved.includes(key) ? (project.networks[key]?.name ?? []) : []))
       .filter((name) => name !== 'weave')
       .map(networkSubject),
-    ...[`${service}.${project.name}`.toLowerCase()].filter((name) => ruleWords.has(name)),
+    ...(ruleWords.has(nameOf(service)) || onAdmins.includes(service) ? [nameOf(service)] : []),
   ];
   const lines: string[] = [];
-  for (const { peer, nickname, role, grants } of report.members?.hosts ?? []) {
+  for (const { peer, nickname, role, grants } of hosts) {
     const needed = new Set(placement.get(nickname)?.flatMap(listSubjects));
     const subjects = [...needed].filter((subject) => !coversSubject(grants, subject));
+    const elsewhere = Object.keys(project.services).filter(
+      (service) => !placement.get(nickname)?.includes(service),
+    );
     const unused = Object.keys(project.networks)
       .map((key) => networkSubject(`${project.name}_${key}`))
+      .concat(elsewhere.map(nameOf))
       .filter((subject) => grants.includes(subject) && !needed.has(subject));
     if (placement.has(nickname) && unused.length > 0)
       lines.push(

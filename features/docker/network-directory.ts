@@ -5,6 +5,7 @@
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.js';
 import { equalBytes } from '../../lib/core/bytes.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.js';
 import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
@@ -42,14 +43,16 @@ interface NetworkDirectoryDeps {
   readonly isGranted: (host: PeerName, subject: string) => boolean;
   /** Returns whether a name on the open network needs a grant, even if no admin uses it. */
   readonly isProtectedName: (host: PeerName, name: string) => boolean;
+  /** Returns the DNS names, without the domain, that a host has given to one of its addresses. */
+  readonly listDnsNames: (host: PeerName, address: Ip) => readonly string[];
 }
 
 interface Index {
   readonly claims: readonly SubnetClaim[];
   /** The key is the network and the name, separated by a space. */
   readonly byName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
-  /** The keys of `byName` that an admin's container has. */
-  readonly adminKeys: ReadonlySet<string>;
+  /** The admins' part of `byName`. */
+  readonly adminsByName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
   readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
 }
 
@@ -112,16 +115,14 @@ export class NetworkDirectory {
   }
 
   /**
-   * Returns whether another host has a name on a network, where this host could not share it. This
-   * host must then not answer for that name from another network either.
+   * Returns whether a name exists on a network, where another host may not share it. That host must
+   * then not answer for the name from another network either.
    */
   isNameWithheld(host: PeerName, network: string, name: string): boolean {
-    const { isGranted, localPeer } = this.#deps;
-    const key = `${network} ${name}`;
-    const kind = this.#index.byName.get(key)?.[0]?.kind;
-    if (kind === undefined || host === localPeer) return false;
-    if (kind !== 'open') return !this.mayJoin(host, network);
-    return this.#index.adminKeys.has(key) && !isGranted(host, name);
+    const kind = this.#index.byName.get(`${network} ${name}`)?.[0]?.kind;
+    if (kind === undefined || host === this.#deps.localPeer) return false;
+    if (kind !== 'open' && !this.mayJoin(host, network)) return true;
+    return this.#isAdminsName(host, network, name);
   }
 
   /**
@@ -220,11 +221,22 @@ export class NetworkDirectory {
     return kind !== 'open' && !this.#deps.isGranted(origin, networkSubject(network));
   }
 
-  /** Every worker is on the open network, so it may not share a name with an admin's container. */
   #lacksNameGrant({ origin, network, kind }: ListedNetworkEntry, name: string): boolean {
     const { isGranted, isProtectedName } = this.#deps;
-    if (kind !== 'open' || isGranted(origin, name)) return false;
-    return this.#index.adminKeys.has(`${network} ${name}`) || isProtectedName(origin, name);
+    if (this.#isAdminsName(origin, network, name)) return true;
+    return kind === 'open' && !isGranted(origin, name) && isProtectedName(origin, name);
+  }
+
+  /**
+   * Returns whether an admin's container has a name that a host may not share. On a closed network,
+   * a grant for that container's DNS name, such as `app.shop`, allows a replica with all its names.
+   */
+  #isAdminsName(host: PeerName, network: string, name: string): boolean {
+    const { isGranted, listDnsNames } = this.#deps;
+    const owners = this.#index.adminsByName.get(`${network} ${name}`) ?? [];
+    const mayReplicate = ({ kind, origin, address }: ListedNetworkEntry): boolean =>
+      kind !== 'open' && listDnsNames(origin, address as Ip).some((each) => isGranted(host, each));
+    return owners.length > 0 && !isGranted(host, name) && !owners.some(mayReplicate);
   }
 }
 
@@ -232,7 +244,7 @@ function buildIndex(
   entries: readonly ListedNetworkEntry[],
   isAdmin: (host: PeerName) => boolean,
 ): Index {
-  const adminKeys = new Set<string>();
+  const adminsByName = new Map<string, ListedNetworkEntry[]>();
   const claims = new Map<string, SubnetClaim>();
   const byName = new Map<string, ListedNetworkEntry[]>();
   const byAddress = new Map<Ip, ListedNetworkEntry>();
@@ -244,9 +256,9 @@ function buildIndex(
     if (address === null) continue;
     byAddress.set(address, entry);
     for (const key of names.map((name) => `${network} ${name}`)) {
-      if (byName.get(key)?.push(entry) === undefined) byName.set(key, [entry]);
-      if (isAdmin(origin)) adminKeys.add(key);
+      getOrInsert(byName, key, () => []).push(entry);
+      if (isAdmin(origin)) getOrInsert(adminsByName, key, () => []).push(entry);
     }
   }
-  return { claims: [...claims.values()], byName, adminKeys, byAddress };
+  return { claims: [...claims.values()], byName, adminsByName, byAddress };
 }

@@ -32,6 +32,7 @@ export class GuardedNames {
   #ruleNames: ReadonlySet<string> = new Set();
   /** The data of the admins' records, by name. */
   #adminNames: ReadonlyMap<string, readonly string[]> = new Map();
+  #adminNamesByData: ReadonlyMap<string, readonly string[]> = new Map();
   /** The closed networks that admins have. */
   #adminNetworks: readonly { readonly network: string; readonly subnet: Cidr }[] = [];
   /** The guarded addresses by `keyOf`, including those that are `#obsolete`. */
@@ -61,13 +62,15 @@ export class GuardedNames {
     if (this.#mayRun(entry.origin, name)) return false;
     if (this.#ruleNames.has(name)) return true;
     const adminData = this.#adminNames.get(name);
-    // The replicas of a Compose service share their names, within a network that both hosts have.
+    // A grant for one name of a container allows a replica with all of them, on the same network.
+    const mayReplicate = (data: string): boolean =>
+      this.#adminNamesByData.get(data)?.some((each) => this.#mayRun(entry.origin, each)) === true;
     return (
       adminData !== undefined &&
       !this.#adminNetworks.some(
         ({ network, subnet }) =>
           isWithin(subnet, entry.data) &&
-          adminData.some((data) => isWithin(subnet, data)) &&
+          adminData.some((data) => isWithin(subnet, data) && mayReplicate(data)) &&
           this.#members.grants.has(entry.origin, networkSubject(network)),
       )
     );
@@ -149,14 +152,19 @@ export class GuardedNames {
       ...current,
       ...adminEntries.map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
     ];
-    for (const { name, address, subject } of adminRows)
-      if (subject === EVERY_SUBJECT) getOrInsert(adminNames, name, () => []).push(address);
+    const adminNamesByData = new Map<string, string[]>();
+    for (const { name, address, subject } of adminRows) {
+      if (subject !== EVERY_SUBJECT) continue;
+      getOrInsert(adminNames, name, () => []).push(address);
+      getOrInsert(adminNamesByData, address, () => []).push(name);
+    }
     const adminNetworks = (dockerNetworks?.claims ?? []).filter(
       (claim) => grants.admins.has(claim.origin) && isGuardedNetwork(claim, this.#context),
     );
     const before = [this.#ruleNames, this.#adminNames, this.#adminNetworks];
     this.#ruleNames = ruleNames;
     this.#adminNames = adminNames;
+    this.#adminNamesByData = adminNamesByData;
     this.#adminNetworks = adminNetworks;
     return !isDeepStrictEqual(before, [ruleNames, adminNames, adminNetworks]);
   }

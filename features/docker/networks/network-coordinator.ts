@@ -8,10 +8,11 @@
 
 import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
+import { toReverseLookupName } from '../../../dns/record-data.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { parseComposeProject } from '../../../lib/core/compose-labels.js';
-import { isWithinDomain } from '../../../lib/core/domain-name.js';
+import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { formatGrantCommand, networkSubject } from '../../../lib/core/grant.js';
 import {
@@ -71,6 +72,12 @@ export class NetworkCoordinator {
         // A name with a dot may be that of a site on the Internet.
         return name.includes('.') || names.table.guard?.lacksGrant(entry) === true;
       },
+      listDnsNames: (host, data) =>
+        names === null
+          ? []
+          : [...names.table.lookUpReverse(toReverseLookupName({ type: 'A', data }))]
+              .filter(({ origin }) => origin === host)
+              .map(({ hostname }) => stripDnsDomain(hostname, names.domain)),
     });
     members?.subscribe(() => {
       this.directory.handleGrantsChanged();

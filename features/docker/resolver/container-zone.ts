@@ -111,9 +111,8 @@ export class ContainerZone {
     const fullName = `${relative}.${domain}`;
     // A worker on a front network must not take the place of `db` on the client's private one.
     const mayAnswer = ({ origin }: Pick<DnsNameEntry, 'origin'>): boolean =>
-      !this.client.networks.some(
-        (other) =>
-          other !== network && this.#directory.isNameWithheld(origin, other.name, relative),
+      !this.client.networks.some(({ name }) =>
+        this.#directory.isNameWithheld(origin, name, relative),
       );
     const others = (relative.includes('.') ? [] : [...table.lookUp(fullName)]).filter(
       (entry) =>

@@ -98,6 +98,29 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
     await waitForPing(honest, 'report', 'db');
   });
 
+  await t.test("a network's grant does not cover the names of an admin's containers", async () => {
+    const service = (name: string, container: string): string =>
+      `docker run -d --stop-signal KILL --net private --name ${container} --network-alias ${name} \
+        -l com.docker.compose.project=shop -l com.docker.compose.service=${name} \
+        -l com.docker.compose.container-number=1 busybox`;
+    await home.ok(service('api', 'shop-api-1'));
+    const [id] = await Promise.all([
+      honest.ok(service('api', 'shop-api-1')),
+      honest.ok(run('private', 'db')),
+    ]);
+    await waitForPing(home, 'app', id.slice(0, 12));
+    const count = async (name: string) =>
+      (await home.ok(`docker exec app nslookup -type=a ${name}`)).match(/\b10\.[\d.]+/g)?.length;
+    const names = ['api', 'shop-api-1', 'api.shop.weave.local', 'shop-api-1.weave.local'];
+    for (const name of ['db', ...names]) assert.equal(await count(name), 1, SAFETY_VIOLATION);
+    await home.ok('weave grant host3 api.shop');
+    for (const name of names)
+      await waitFor(`the replica of ${name}`, SOON_MS, async () => (await count(name)) === 2);
+    assert.equal(await count('db'), 1, SAFETY_VIOLATION);
+    assert.match(JSON.stringify(await problemsOn(honest)), /'weave grant host3 db'/);
+    await honest.ok('docker rm -f db shop-api-1');
+  });
+
   await t.test('a rule grants its names to the workers that run them', async () => {
     await waitForPing(home, 'vault', 'backup');
     assert.match(await home.ok('weave allow backup vault'), /granted .*: backup on host3\n/);

@@ -161,6 +161,7 @@ for (const [what, contents, resolves] of [
       onRemoteChange() {},
       isGranted: () => true,
       isProtectedName: () => false,
+      listDnsNames: () => [],
       records: {
         publish() {},
         recordsFrom: () => [],

@@ -49,6 +49,7 @@ function createResolver(joined: readonly Network[], world: World) {
     onRemoteChange: () => {},
     isGranted: () => true,
     isProtectedName: () => false,
+    listDnsNames: () => [],
   });
   directory.publish(
     containers.map(([network, address, ...names]) => ({

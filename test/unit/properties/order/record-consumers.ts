@@ -550,6 +550,7 @@ const dockerNetworks: Consumer = {
     const directory = new NetworkDirectory({
       isGranted: () => true,
       isProtectedName: () => false,
+      listDnsNames: () => [],
       localPeer: SELF,
       records,
       onRemoteChange: () => {},
