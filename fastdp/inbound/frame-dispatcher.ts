@@ -267,9 +267,10 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     }
     const deps = this.#deps;
     // A shortcut is in no broadcast tree. A flooded frame on it is a requested copy.
-    if (deliverInboundFrame(deps, frame, source, link, nowMs, routes.isShortcut(link))) {
+    const isLocal = deliverInboundFrame(deps, frame, source, link, nowMs, routes.isShortcut(link));
+    // For a cached flow, the guard checks only the last hop, which is not enough behind a relay.
+    if (isLocal && (source === link.remotePeer || routes.sealingPolicy === undefined))
       this.#flowCache.store(buffer, offset, datagram, deps.macs.changeCount);
-    }
     return DropReason.none;
   }
 

@@ -250,6 +250,19 @@ test('a cached flow does not carry a guarded source, or outlive a grant', () => 
   assert.deepEqual(counts, [2, 0, 2, 0, 2]);
 });
 
+test("a cached flow from Weave Net 2 does not carry this host's own address", () => {
+  const { network, home, server, cabin, shed, links, delivered, forge } = chain();
+  setRoutes(network, links, [server, cabin, shed]);
+  // The server is an honest relay that does not know the address.
+  const local = { cidrs: [parseCidr(`${CABIN}/32`)], workers: [], isLocal: true };
+  cabin.plane.setAddressGuard({ admins: new Set([server.name]), groups: [local] });
+  const [honest, forged] = [FREE, CABIN].map((source) =>
+    frameOf(packet(source, '10.32.0.9'), HOME_MAC, CABIN_MAC),
+  ) as [Uint8Array, Uint8Array];
+  forge(home, cabin, forged, honest, honest, forged);
+  assert.deepEqual(delivered()[2], [honest, honest]);
+});
+
 test('a seal proves who sent from a guarded address', () => {
   const { network, server, cabin, shed, delivered } = chain({ isHostile: true });
   const honest = frameOf(packet(FREE, CABIN), SERVER_MAC, SHED_MAC);
