@@ -15,7 +15,7 @@ import type {
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { sh } from '../../lib/core/shell.js';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
-import { formatFullGrantKey, holderOfGrant, listHolders } from '../../mesh/members/grants.js';
+import { formatFullGrantKey, listHolders, listNamedHolders } from '../../mesh/members/grants.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import { formatCertificateKey } from '../../mesh/members/network-membership.js';
 import { formatPolicyKey } from '../../mesh/members/trust-store.js';
@@ -144,9 +144,8 @@ export function planChange(
       .flatMap(listHolders),
   );
   for (const entry of policies) {
-    const ends = entry.type === 'publication' ? entry.text.match(/\S{17} \w{32}/g) : null;
-    const needed = entry.type === 'grant' ? [holderOfGrant(entry)] : (ends ?? []);
-    if (needed.every((holder) => holders.has(holder))) fates.set(entry, decide(entry));
+    if (listNamedHolders(entry).every((holder) => holders.has(holder)))
+      fates.set(entry, decide(entry));
   }
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);

@@ -32,6 +32,7 @@ import {
   Grants,
   holderOfGrant,
   hostHolder,
+  listNamedHolders,
   tokenHolder,
 } from './grants.js';
 import type { HandshakeCredentials } from './handshake-credentials.js';
@@ -861,13 +862,13 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       .filter(({ isImplied }) => !isImplied)
       .sort((a, b) => a.firstSeenMs - b.firstSeenMs)
       .slice(0, MAX_POLICIES);
-    const holders = new Set(entries.map(holderOfGrant));
+    const holders = new Set(entries.flatMap(listNamedHolders));
     const implied = new Set(policies.filter(({ isImplied }) => isImplied).map(holderOfGrant));
     const certificates = kept.map((key) => ({
       ...this.#toSnapshotCertificate(key, options),
       // This host needs the flag too, because its admin certificate may arrive after the snapshot.
       wasAdmin: key.name === this.name || implied.has(hostHolder(key)),
-      // A grant may name the first key.
+      // A grant or a publication may name the first key.
       ...(holders.has(hostHolder(key)) && { ephemeral: key.ephemeral }),
     }));
     const link = this.#ca === null ? [] : [signCaKeyLink(this.#ca.signingKey, nextCaKey)];

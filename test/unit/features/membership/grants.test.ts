@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { GrantsContext } from '../../../../features/grants/context.js';
 import { GrantService } from '../../../../features/grants/grant-service.js';
+import { listPublications } from '../../../../features/publications/publication.js';
 import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.js';
 import { fromHex } from '../../../../lib/core/bytes.js';
 import { hostHolder } from '../../../../mesh/members/grants.js';
@@ -158,6 +159,21 @@ test('a rotation keeps the grants of the remaining hosts, including one that has
   assert.deepEqual(kept, [shared('ci'), 'db2 for host2', 'db5 for host5', shared('web')]);
   assert.deepEqual([2, 5].map(grantsOf), [['db2'], ['ci', 'db5', 'web']]);
   assert.equal(entries().length, 4);
+});
+
+test('a rotation keeps a publication to a host that has returned', async () => {
+  const { rig, members, rotate } = start();
+  members.admit(identityOf(5), FLEET);
+  rig.online.set(nameOf(5), 'host5');
+  members.expire([identityOf(5)]);
+  const firstKeyId = computeHostKeyId(identityOf(5).publicKey);
+  members.admit(identityOf(5, 9), { ...FLEET, firstKeyId });
+  const text = `${hostHolder(identityOf(1))} 25/tcp ${hostHolder(identityOf(5))} 25`;
+  members.setPolicies([{ type: 'publication', text, isActive: true }]);
+  const listTexts = () => listPublications(members).map((each) => each.text);
+  assert.deepEqual(listTexts(), [text]);
+  await rotate();
+  assert.deepEqual(listTexts(), [text]);
 });
 
 test('a rotation restricts no admin, even before the new admin certificate arrives', async () => {
