@@ -12,7 +12,7 @@ import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { fake } from '../../../support/context.js';
 
 const domain = 'weave.local.';
-const localPeer = 1 as PeerName;
+const [localPeer, worker] = [1, 2] as [PeerName, PeerName];
 /** A container's ID repeats the last digit of its addresses. The client is container 1. */
 const idOf = (address: string): string => address.slice(-1).repeat(64);
 const SUBNETS = {
@@ -28,6 +28,8 @@ interface World {
   readonly containers: readonly (readonly [Network, string, ...string[]])[];
   /** Each is a name without the domain, an address and the workload's ID. */
   readonly records?: readonly (readonly [string, string, string?])[];
+  /** The records of a worker without grants. Each is a name without the domain and an address. */
+  readonly workerRecords?: readonly (readonly [string, string])[];
   readonly unhealthy?: readonly string[];
   readonly stopped?: string;
   readonly links?: readonly (readonly [string, string])[];
@@ -43,11 +45,17 @@ function createResolver(joined: readonly Network[], world: World) {
   );
   for (const [name, address, id = idOf(address)] of records)
     names.register(`${name}.${domain}`, id, parseAddressRecord(address));
+  names.table.merge(
+    (world.workerRecords ?? []).map(([name, data]) => ({
+      ...{ hostname: `${name}.${domain}`, type: 'A', data, origin: worker },
+      ...{ containerId: idOf(data), version: 1, tombstone: 0 },
+    })),
+  );
   const directory = new NetworkDirectory({
     localPeer,
     records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] },
     onRemoteChange: () => {},
-    isGranted: () => true,
+    isGranted: (host) => host !== worker,
     isProtectedName: () => false,
   });
   directory.publish(
@@ -112,6 +120,19 @@ test("a name resolves on the first of the client's networks that has it, and on 
   assert.equal(
     createResolver(['shop'], { ...TWO_NETWORKS, stopped: '10.48.1.2' })('db.'),
     'forward',
+  );
+});
+
+test('a worker without the grant cannot add a name to a closed network', () => {
+  const workerRecords = [
+    ['db', '10.48.1.9'],
+    ['cache', '10.48.1.9'],
+    ['web', '10.32.0.9'],
+  ] as const;
+  const resolve = createResolver(['shop', 'weave'], { ...TWO_NETWORKS, workerRecords });
+  assert.deepEqual(
+    ['db.', 'cache.', 'web.'].map((name) => resolve(name)),
+    ['10.48.1.2', 'forward', '10.32.0.9'],
   );
 });
 
