@@ -247,7 +247,7 @@ export class SleeveTransport implements OverlayTransport {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'address-guard', table });
   }
 
-  /** Like `setAddressGuard`, for this host's published ports. */
+  /** Like `setAddressGuard`, for the published ports. */
   setPublishedPorts(table: PublishedPortTable | null): void {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'published-ports', table });
   }

@@ -59,7 +59,7 @@ export const counterName = ({ protocol, first }: Ports, kind: CounterKind): stri
 const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
 
 /** Returns the networks whose addresses never belong to a client of a published port. */
-export const listNonClientNetworks = ({ internalNetworks }: PublicationPlan): Cidr[] => [
+export const listNonClientNetworks = (internalNetworks: readonly Cidr[]): Cidr[] => [
   ...NON_PUBLIC_NETWORKS.map(parseCidr),
   ...internalNetworks,
 ];
@@ -96,7 +96,7 @@ function buildServerChains(plan: PublicationPlan): NftChains {
       hook: hook('prerouting', -110, 'nat'),
       rules: [
         `iifname "${bridge.name}" return`,
-        `ip saddr ${toSet(listNonClientNetworks(plan))} return`,
+        `ip saddr ${toSet(listNonClientNetworks(plan.internalNetworks))} return`,
         'fib daddr type != local return',
         ...served.map(({ server: { ports }, target, to }) => {
           const destination = isRange(ports) ? to : `${to}:${target.ports.first}`;
@@ -131,7 +131,7 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
   const own = plan.ownAddresses.filter((address) => !isIpv6(address));
   if (received.length === 0 || own.length === 0) return {};
   const toThisHost = `ct original ip daddr { ${own.join(', ')} }`;
-  const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(plan))}`;
+  const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(internalNetworks))}`;
   const isMarked = `meta mark ${FIRST_MARK}-${FIRST_MARK + servers.length}`;
   const countDelivered = (kind: CounterKind): string[] =>
     received.map(

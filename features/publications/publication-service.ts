@@ -1,15 +1,24 @@
 /**
- * Keeps this host's data plane, routes and firewall in step with the publications of which it is an
- * end. Stopping the router leaves the routes and rules in the kernel.
+ * Keeps this host's data plane in step with all publications, and its routes and firewall with those
+ * of which it is an end. Stopping the router leaves the routes and rules in the kernel.
  */
 import { isDeepStrictEqual } from 'node:util';
+import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { runInsideNetns, withNetlink } from '../../host/linux/netns-manager.js';
 import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
-import { cidrContains, type Ip, isIpv6, parseIp } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  type Ip,
+  isIpv6,
+  parseIp,
+  toHostCidr,
+} from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
 import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
@@ -36,10 +45,11 @@ export class PublicationService implements Committable {
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   #publications: readonly Publication[] | null = null;
   /**
-   * The overlay addresses of the other ends. A host's name disappears while it is unreachable, but
+   * The overlay addresses of all publications' ends. A host's name disappears while it is unreachable, but
    * its connections should outlast that.
    */
   #addresses: ReadonlyMap<PeerName, Ip> = new Map();
+  #guardTable: PublishedPortTable | null = null;
   #proxies: { readonly ports: readonly ProxiedPort[]; readonly scannedMs: number } | null = null;
   #plan: PublicationPlan | null = null;
   /** The last plan that the kernel has accepted completely. */
@@ -74,7 +84,7 @@ export class PublicationService implements Committable {
       await this.#tables.stop();
     });
     // The guard must be in place before the first frame arrives.
-    if (this.#ownPublications().length > 0) this.#guardPorts(this.#readPlan());
+    this.#guardPorts();
   }
 
   /** All publications in the network. */
@@ -128,7 +138,9 @@ export class PublicationService implements Committable {
     const { hostDeps, lans, config, scope, hasWaitedForPeers } = this.#context;
     const { netns, sysctl } = hostDeps;
     const hasPublications = this.#ownPublications().length > 0;
-    if (scope.isStopping || !(hasPublications || this.#isInUse)) return;
+    if (scope.isStopping) return;
+    this.#guardPorts();
+    if (!(hasPublications || this.#isInUse)) return;
     this.#isInUse = true;
     this.#routeChanges ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
     const hasHostChanged = this.#routeChanges.pollHasChanged();
@@ -136,7 +148,6 @@ export class PublicationService implements Committable {
     const before = this.#appliedPlan;
     const isCurrent = this.#plan === before && isDeepStrictEqual(plan, before);
     if (isCurrent && !hasHostChanged) return;
-    this.#guardPorts(plan);
     // The previous run's rules stay until the other ends' addresses have had time to arrive.
     if (!hasWaitedForPeers()) return;
     this.#plan = plan;
@@ -160,18 +171,12 @@ export class PublicationService implements Committable {
   }
 
   #readPlan(): PublicationPlan {
-    const { config, host, hostDeps, names, localPeer } = this.#context;
+    const { config, hostDeps, localPeer } = this.#context;
     const own = this.#ownPublications();
-    const subnets = host.exposedCidrs().filter(({ address }) => !isIpv6(address));
-    const ends = new Set(own.flatMap(({ server, target }) => [server.host, target.host]));
-    const announced = (names?.hosts ?? [])
-      .filter(({ peer }) => ends.has(peer))
-      .map(({ peer, address }) => [peer, parseIp(address)] as const);
+    const subnets = this.#listSubnets();
     // An address outside this host's subnets would be routed to the underlay.
-    this.#addresses = new Map(
-      [...this.#addresses, ...announced].filter(
-        ([peer, address]) => ends.has(peer) && subnets.some((net) => cidrContains(net, address)),
-      ),
+    const onLink = new Map(
+      [...this.#addresses].filter(([, ip]) => subnets.some((net) => cidrContains(net, ip))),
     );
     const incoming = own.filter(({ target }) => target.host === localPeer);
     const servers = [...new Set(incoming.map(({ server }) => server.host))].slice(
@@ -185,14 +190,10 @@ export class PublicationService implements Committable {
     return {
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
       ownAddresses: [...new Set(addresses)],
-      address: this.#addresses.get(localPeer) ?? null,
-      internalNetworks: [
-        ...subnets,
-        ...(config.ipam === null ? [] : [config.ipam.universe]),
-        ...this.#context.listLans().map(({ cidr }) => cidr),
-      ],
+      address: onLink.get(localPeer) ?? null,
+      internalNetworks: this.#listInternalNetworks(),
       served: own.flatMap((publication) => {
-        const to = this.#addresses.get(publication.target.host);
+        const to = onLink.get(publication.target.host);
         return publication.server.host === localPeer && to ? { ...publication, to } : [];
       }),
       received: incoming.filter(({ server }) => servers.includes(server.host)),
@@ -201,19 +202,63 @@ export class PublicationService implements Committable {
       ),
       servers: servers.map((peer) => ({
         host: peer,
-        address: bridge?.up ? (this.#addresses.get(peer) ?? null) : null,
+        address: bridge?.up ? (onLink.get(peer) ?? null) : null,
       })),
     };
   }
 
-  #guardPorts(plan: PublicationPlan): void {
-    const ports = plan.received.map(({ server, target }) => ({
-      ...target.ports,
-      protocol: IP_PROTOCOLS[target.ports.protocol],
-      server: server.host,
+  #listSubnets(): Cidr[] {
+    return this.#context.host.exposedCidrs().filter(({ address }) => !isIpv6(address));
+  }
+
+  #listInternalNetworks(): Cidr[] {
+    const { config, listLans } = this.#context;
+    return [
+      ...this.#listSubnets(),
+      ...(config.ipam === null ? [] : [config.ipam.universe]),
+      ...listLans().map(({ cidr }) => cidr),
+    ];
+  }
+
+  /** Updates the ends' addresses, and gives the data plane the ports of every target. */
+  #guardPorts(): void {
+    const { names, sleeve } = this.#context;
+    if (this.publications.length === 0 && this.#guardTable === null) return;
+    const ends = new Set(this.publications.flatMap((each) => [each.server.host, each.target.host]));
+    const announced = (names?.hosts ?? [])
+      .filter(({ peer }) => ends.has(peer))
+      .map(({ peer, address }) => [peer, parseIp(address)] as const);
+    this.#addresses = new Map(
+      [...this.#addresses, ...announced].filter(([peer]) => ends.has(peer)),
+    );
+    const byTarget = new Map<PeerName, Publication[]>();
+    for (const each of this.publications)
+      getOrInsert(byTarget, each.target.host, () => []).push(each);
+    const targets = [...byTarget].map(([host, received]) => ({
+      addresses: this.#listAddressesOf(host),
+      ports: received.map(({ server, target }) => ({
+        ...target.ports,
+        protocol: IP_PROTOCOLS[target.ports.protocol],
+        server: server.host,
+      })),
     }));
-    const table = { addresses: plan.ownAddresses, nonClients: listNonClientNetworks(plan), ports };
-    this.#context.sleeve.setPublishedPorts(ports.length === 0 ? null : table);
+    const nonClients = listNonClientNetworks(this.#listInternalNetworks());
+    const table = targets.length === 0 ? null : { nonClients, targets };
+    if (isDeepStrictEqual(table, this.#guardTable)) return;
+    this.#guardTable = table;
+    sleeve.setPublishedPorts(table);
+  }
+
+  /** A service may listen on every address of its host, and a routed LAN leads to one of them. */
+  #listAddressesOf(peer: PeerName): Ip[] {
+    const { host, hostDeps, localPeer } = this.#context;
+    const { ip, ipv6Mapping, netns } = hostDeps;
+    const announced = this.#addresses.get(peer);
+    const cidrs =
+      peer === localPeer
+        ? [...host.exposedCidrs(), ...ip.links(netns.host).flatMap(({ addresses }) => addresses)]
+        : ipv6Mapping.withDerived(announced === undefined ? [] : [toHostCidr(announced)]);
+    return [...new Set(cidrs.map(({ address }) => address))];
   }
 
   /**

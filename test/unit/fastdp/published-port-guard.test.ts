@@ -9,9 +9,18 @@ import { EtherType, ethernet, ipv4, ipv6, Protocol, udp } from '../../support/tr
 const [SERVER, OTHER, UNPROVEN] = [1, 2, -1] as [PeerName, PeerName, PeerName];
 const MACS = { from: '02:00:00:00:00:01', to: '02:00:00:00:00:02' };
 const guard = new PublishedPortGuard({
-  addresses: ['10.32.0.1', 'fd00::1'].map(parseIp),
   nonClients: ['10.0.0.0/8', '192.168.0.0/16'].map(parseCidr),
-  ports: [{ protocol: Protocol.udp, first: 25, last: 27, server: SERVER }],
+  targets: [
+    // This host has announced the address of the next one.
+    {
+      addresses: [parseIp('10.32.0.1')],
+      ports: [{ protocol: Protocol.tcp, first: 80, last: 80, server: OTHER }],
+    },
+    {
+      addresses: ['10.32.0.1', 'fd00::1'].map(parseIp),
+      ports: [{ protocol: Protocol.udp, first: 25, last: 27, server: SERVER }],
+    },
+  ],
 });
 
 /** Returns which of the three senders may send a datagram. */
@@ -39,5 +48,6 @@ test('other ports, protocols and destinations are not affected', () => {
   const all = [SERVER, OTHER, UNPROVEN];
   assert.deepEqual(listSenders('10.32.0.2', '10.32.0.1', 28), all);
   assert.deepEqual(listSenders('10.32.0.2', '10.32.0.1', 25, Protocol.tcp), all);
-  assert.deepEqual(listSenders('10.32.0.2', '10.32.0.3', 25), all);
+  for (const to of ['10.32.0.3', '10.33.0.1'])
+    assert.deepEqual(listSenders('10.32.0.2', to, 25), all);
 });
