@@ -99,6 +99,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
   { family: 'ip', name: PUBLICATION_NFT_TABLE },
+  { family: 'ip6', name: PUBLICATION_NFT_TABLE },
   // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
   { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },

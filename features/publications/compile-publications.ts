@@ -23,6 +23,7 @@ import type { ProxiedPort } from './docker-proxies.js';
 import { formatPortRange, isRange, type Ports, type Publication } from './publication.js';
 
 export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
+export const PUBLICATION_TABLE6 = { ...PUBLICATION_TABLE, family: 'ip6' } as const;
 /**
  * The packet mark for the first server of a target, and the next ones count up from it. It has none
  * of the bits that Kubernetes, Tailscale and the other features test.
@@ -74,14 +75,29 @@ const matchConnections = (ports: Ports): string =>
 
 const isUdp = ({ target }: Publication): boolean => target.ports.protocol === 'udp';
 
-/** Returns the table, which is empty if this host is an end of no publication. */
-export const compileTable = (plan: PublicationPlan): NftTableSpec => ({
-  ...PUBLICATION_TABLE,
-  sets: plan.received.some(isUdp)
-    ? { 'udp-clients': dynamicSet('ipv4_addr . inet_service . inet_service', '2m') }
-    : {},
-  chains: { ...buildServerChains(plan), ...buildTargetChains(plan) },
-});
+/** Returns the tables, which are empty if this host is an end of no publication. */
+export const compileTables = (plan: PublicationPlan): NftTableSpec[] => [
+  {
+    ...PUBLICATION_TABLE,
+    sets: plan.received.some(isUdp)
+      ? { 'udp-clients': dynamicSet('ipv4_addr . inet_service . inet_service', '2m') }
+      : {},
+    chains: { ...buildServerChains(plan), ...buildTargetChains(plan), ...buildUnicastChain(plan) },
+  },
+  { ...PUBLICATION_TABLE6, sets: {}, chains: buildUnicastChain(plan) },
+];
+
+/**
+ * A UDP socket also receives broadcasts, multicast and anycast, whose senders the data plane does
+ * not check.
+ */
+function buildUnicastChain({ received, bridge }: PublicationPlan): NftChains {
+  const rules = received.filter(isUdp).map(({ target }) => {
+    const match = `iifname "${bridge.name}" udp dport ${formatPortRange(target.ports)}`;
+    return `${match} fib daddr type != local ${drop('member-denied')}`;
+  });
+  return rules.length === 0 ? {} : { 'unicast-only': { hook: hook('input', 149), rules } };
+}
 
 function buildServerChains(plan: PublicationPlan): NftChains {
   const { served, bridge } = plan;

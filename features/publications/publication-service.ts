@@ -25,10 +25,11 @@ import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.j
 import {
   type CounterKind,
   compileRouting,
-  compileTable,
+  compileTables,
   counterName,
   listNonClientNetworks,
   PUBLICATION_TABLE,
+  PUBLICATION_TABLE6,
   type PublicationPlan,
 } from './compile-publications.js';
 import type { MemberContext } from './context.js';
@@ -63,10 +64,10 @@ export class PublicationService implements Committable {
     const { authority, host, env, scope } = context;
     this.#context = context;
     this.#tables = host.nftTables.manage({
-      tables: [PUBLICATION_TABLE],
+      tables: [PUBLICATION_TABLE, PUBLICATION_TABLE6],
       debounceMs: 0,
       rules: {
-        compile: () => (this.#plan === null ? [] : [compileTable(this.#plan)]),
+        compile: () => (this.#plan === null ? [] : compileTables(this.#plan)),
         ...NFT_TABLE_RENDERER,
       },
     });

@@ -103,6 +103,12 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     );
   });
 
+  await t.test('the server cannot use a broadcast or multicast address', async () => {
+    for (const to of ['10.36.0.255', '255.255.255.255', '224.0.0.1'])
+      await assertRefused(server, home, server.ipv4, to);
+    await assertRefused(server, home, server.ipv6, 'ff02::1');
+  });
+
   await t.test("the server cannot use the home's address in a routed LAN", () =>
     assertRefused(server, home, server.ipv4, HOME_LAN),
   );
