@@ -33,7 +33,7 @@ const ANY_CLIENT = '203.0.113.255';
 
 const ANSWERS = {
   server: z.object({
-    isApplied: z.boolean(),
+    isApplied: z.boolean().nullable(),
     /** One of the ports that the server itself uses. It is checked only if nothing is applied. */
     usedPort: z.int().nullable(),
     arrived: z.number(),

@@ -104,13 +104,13 @@ export class PublicationCommands {
     this.#sign(texts, false);
     const states = await repeatWhile(
       () => Promise.all(exact.map(({ publication }) => this.#checker.ask('server', publication))),
-      (results) => results.some((state) => state?.isApplied),
+      (results) => results.some((state) => state !== null && state.isApplied !== false),
     );
     const isInForce = states.every((state) => state?.isApplied === false);
     const result = PUBLICATION_FAILED.create(
       `publications/${from}`,
-      `${name} has not confirmed the removal, and may forward ${from} until it reconnects`,
-      `check that ${name} is up, and repeat the command`,
+      `${name} has not confirmed the removal, and may still forward ${from}`,
+      `check 'weave status' on ${name}, and repeat the command`,
     );
     return { changed: texts.length > 0, isInForce, result: isInForce ? null : result };
   }

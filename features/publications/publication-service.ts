@@ -94,13 +94,18 @@ export class PublicationService implements Committable {
     return this.#publications;
   }
 
-  /** Returns whether this host's kernel has the rules for a publication. */
-  isApplied(text: string): boolean {
+  /**
+   * Returns whether this host's kernel has the rules for a publication. Returns null if that is
+   * unknown, because an update has failed, or because the previous run's rules are still there.
+   */
+  isApplied(text: string): boolean | null {
+    if (this.#tables.lastError !== null || (this.#isInUse && this.#appliedPlan === null))
+      return null;
     const { served = [], received = [], servers = [] } = this.#appliedPlan ?? {};
     const hasRoute = ({ server }: Publication): boolean =>
       servers.some(({ host, address }) => host === server.host && address !== null);
     const applied = [...served, ...received.filter(hasRoute)];
-    return this.#tables.lastError === null && applied.some((each) => each.text === text);
+    return applied.some((each) => each.text === text);
   }
 
   /** The publications that this host's kernel forwards. */

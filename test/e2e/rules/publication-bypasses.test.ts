@@ -112,4 +112,13 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
   await t.test("the server cannot use the home's address in a routed LAN", () =>
     assertRefused(server, home, server.ipv4, HOME_LAN),
   );
+
+  await t.test('a removal is not confirmed while the firewall still has the rule', async () => {
+    await publish(PORTS.removed);
+    writeFileSync(broken, '');
+    const { code } = await remove();
+    rmSync(broken);
+    assert.equal(code, 1, SAFETY_VIOLATION);
+    await waitFor('the confirmation', SOON_MS, async () => (await remove()).code === 0);
+  });
 });
