@@ -20,7 +20,13 @@ import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ProxiedPort } from './docker-proxies.js';
-import { formatPortRange, isRange, type Ports, type Publication } from './publication.js';
+import {
+  formatPortRange,
+  isRange,
+  type Ports,
+  type Publication,
+  parsePorts,
+} from './publication.js';
 
 export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
 export const PUBLICATION_TABLE6 = { ...PUBLICATION_TABLE, family: 'ip6' } as const;
@@ -54,8 +60,15 @@ export interface PublicationPlan {
  */
 export type CounterKind = 'arrived' | 'forwarded' | 'received' | 'sent' | 'program' | 'container';
 
-export const counterName = ({ protocol, first }: Ports, kind: CounterKind): string =>
-  `${protocol}-${first}-${kind}`;
+export const counterName = (ports: Ports, kind: CounterKind): string =>
+  `${ports.protocol}-${formatPortRange(ports)}-${kind}`;
+
+/** Returns the ports that a table serves, from the names of its counters. */
+export const listServedPorts = (counterNames: Iterable<string>): Ports[] =>
+  [...counterNames].flatMap((name) => {
+    const [, protocol, range] = /^(tcp|udp)-(.+)-arrived$/.exec(name) ?? [];
+    return parsePorts(`${range}/${protocol}`) ?? [];
+  });
 
 const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
 

@@ -28,6 +28,7 @@ import {
   compileTables,
   counterName,
   listNonClientNetworks,
+  listServedPorts,
   PUBLICATION_TABLE,
   PUBLICATION_TABLE6,
   type PublicationPlan,
@@ -55,6 +56,8 @@ export class PublicationService implements Committable {
   #plan: PublicationPlan | null = null;
   /** The last plan that the kernel has accepted completely. */
   #appliedPlan: PublicationPlan | null = null;
+  /** The ports that the previous run served, or null if they have not been read yet. */
+  #formerPorts: readonly Ports[] | null = null;
   #routeChanges: RouteChangeMonitor | null = null;
   #running: Promise<void> = Promise.resolve();
   /** Whether the kernel may have rules, from this run or the previous one. */
@@ -142,7 +145,7 @@ export class PublicationService implements Committable {
 
   async #apply(): Promise<void> {
     const { hostDeps, lans, config, scope, hasWaitedForPeers } = this.#context;
-    const { netns, sysctl } = hostDeps;
+    const { netns, nft, sysctl } = hostDeps;
     const hasPublications = this.#ownPublications().length > 0;
     if (scope.isStopping) return;
     this.#guardPorts();
@@ -156,6 +159,7 @@ export class PublicationService implements Committable {
     if (isCurrent && !hasHostChanged) return;
     // The previous run's rules stay until the other ends' addresses have had time to arrive.
     if (!hasWaitedForPeers()) return;
+    this.#formerPorts ??= listServedPorts(nft.readCounters(netns.host, PUBLICATION_TABLE).keys());
     this.#plan = plan;
     if (plan.received.length > 0)
       sysctl.writeAll(netns.host, [[`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1']]);
@@ -165,6 +169,7 @@ export class PublicationService implements Committable {
     this.#tables.handleSynced();
     await this.#tables.settle();
     this.#forgetConnections(before?.served ?? [], plan.served);
+    this.#formerPorts = [];
     this.#appliedPlan = plan;
     this.#isInUse = hasPublications;
   }
@@ -272,21 +277,34 @@ export class PublicationService implements Committable {
    * former target, or the lack of one, for as long as it keeps sending.
    */
   #forgetConnections(before: PublicationPlan['served'], after: PublicationPlan['served']): void {
-    const { ip, netns } = this.#context.hostDeps;
+    const { hostDeps, localPeer } = this.#context;
+    const { ip, netns } = hostDeps;
     const except = (some: typeof before, others: typeof before) =>
       some.filter(
         ({ text, to }) => !others.some((other) => other.text === text && other.to === to),
       );
     const own = ip.links(netns.host).flatMap(({ addresses }) => addresses.map((a) => a.address));
+    const subnets = this.#listSubnets();
+    const overlay = { has: (address: Ip) => subnets.some((net) => cidrContains(net, address)) };
+    // These publications were removed while the router was down, so their targets are unknown.
+    const removed = (this.#formerPorts ?? []).filter((ports) =>
+      this.publications.every(
+        ({ server }) => !isDeepStrictEqual(server, { host: localPeer, ports }),
+      ),
+    );
     const changes = [
-      ...except(before, after).map(({ server, to }) => ({ ...server.ports, addresses: [to] })),
-      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: own })),
+      ...except(before, after).map(({ server, to }) => ({
+        ...server.ports,
+        addresses: new Set([to]),
+      })),
+      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: new Set(own) })),
+      ...removed.map((ports) => ({ ...ports, addresses: overlay })),
     ];
     if (changes.length === 0) return;
     const conntrack = runInsideNetns(netns.host, () => new Conntrack());
     try {
       for (const { addresses, protocol, first, last } of changes)
-        conntrack.deleteAnsweredBy(new Set(addresses), IP_PROTOCOLS[protocol], { first, last });
+        conntrack.deleteAnsweredBy(addresses, IP_PROTOCOLS[protocol], { first, last });
     } finally {
       conntrack.close();
     }

@@ -44,6 +44,7 @@ const DIRECTIONS = [ATTRIBUTE.original, ATTRIBUTE.reply] as const;
 const ENTRIES_PER_FILTERED_ADDRESS = 1000;
 
 type Entry = ReadonlyMap<number, Buffer>;
+type AddressSet = Pick<ReadonlySet<Ip>, 'has'>;
 
 export class Conntrack {
   readonly #netlink = new Netlink(NETLINK_NETFILTER);
@@ -91,7 +92,7 @@ export class Conntrack {
    * the addresses.
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
-  deleteAnsweredBy(addresses: ReadonlySet<Ip>, protocol: number, ports: PortRange): void {
+  deleteAnsweredBy(addresses: AddressSet, protocol: number, ports: PortRange): void {
     const family = ADDRESS_FAMILIES[4];
     for (const { body } of this.#netlink.request(buildDump(family), 'list conntrack entries')) {
       const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
@@ -141,7 +142,7 @@ const buildFilteredDump = (address: Ip, direction: number): NetlinkWriter =>
     .nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
 
 function isIn(
-  addresses: ReadonlySet<Ip>,
+  addresses: AddressSet,
   entry: Entry,
   direction: (typeof DIRECTIONS)[number],
 ): boolean {

@@ -121,4 +121,16 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     assert.equal(code, 1, SAFETY_VIOLATION);
     await waitFor('the confirmation', SOON_MS, async () => (await remove()).code === 0);
   });
+
+  await t.test('a removal ends the flows of a server that was down', async () => {
+    await publish(PORTS.removed);
+    await waitFor('the publication', SOON_MS, () => isServed(PORTS.removed));
+    await homeHost.weaveOk('publish', '--remove', `host2:${PORTS.published}/udp`);
+    await serverHost.stopRouter();
+    assert.equal((await remove()).code, 1);
+    await serverHost.startRouter({ ...options, args: NAMED_ARGS, peers: [homeHost.address] });
+    await waitFor('the confirmation', SOON_MS, async () => (await remove()).code === 0);
+    await waitFor('the overlay', SOON_MS, () => server.reaches(home.ipv4, PORTS.other));
+    assert.equal(await isServed(PORTS.removed), false, SAFETY_VIOLATION);
+  });
 });
