@@ -18,6 +18,7 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { TokenBucket } from '../../lib/core/rate-limits.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import type { GossipSender } from '../../mesh/gossip-channel.js';
+import { isPublicIpv4 } from '../../mesh/pair/host-endpoints.js';
 import { type MemberContext, publicAddressOf } from './context.js';
 import { probePort } from './probe-port.js';
 import { isRange, type Ports, type Publication, parsePublication } from './publication.js';
@@ -159,7 +160,7 @@ export class PublicationChecker {
   }
 
   async #checkAsTarget(publication: Publication): Promise<Finding> {
-    const { rules, names, localPeer, config, hostDeps } = this.#context;
+    const { rules, names, localPeer, config, hostDeps, mesh } = this.#context;
     const { server, target } = publication;
     const before = await this.ask('server', publication);
     if (before === null) return 'server-unreachable';
@@ -195,7 +196,10 @@ export class PublicationChecker {
     if (after === null) return 'server-unreachable';
     if (after.arrived === before.arrived) return 'port-blocked';
     if (after.forwarded === before.forwarded) return 'server-firewall';
-    if (!hasReachedProgram && !hasReachedContainer) return 'target-firewall';
+    // Without NAT, the test comes back from this host's own address, and the kernel drops it.
+    const isPublic = mesh.endpoints.own.some((each) => !each.isObserved && isPublicIpv4(each));
+    if (!hasReachedProgram && !hasReachedContainer)
+      return isPublic ? 'no-outside-path' : 'target-firewall';
     if (hasReachedProgram && hasProxy) return 'docker-proxy';
     if (result === 'open') return 'connected';
     const isExpected = result === 'refused' ? !mustListen : protocol === 'udp';

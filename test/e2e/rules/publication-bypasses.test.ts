@@ -81,6 +81,10 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
   await publish(PORTS.published);
   await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
 
+  await t.test('a home with a public address does not blame its firewall', async () => {
+    assert.match(await publish(PORTS.published), /host1 cannot test it/);
+  });
+
   await t.test('the server cannot have another host forward its packets', async () => {
     await assertRefused(server, other, server.ipv4, home.ipv4);
     await assertRefused(server, other, server.ipv6, home.ipv6);
