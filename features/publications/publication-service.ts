@@ -47,8 +47,8 @@ export class PublicationService implements Committable {
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   #publications: readonly Publication[] | null = null;
   /**
-   * The overlay addresses of all publications' ends. A host's name disappears while it is unreachable, but
-   * its connections should outlast that.
+   * The overlay addresses of all publications' ends. A host's name disappears while it is
+   * unreachable, but its connections should outlast that.
    */
   #addresses: ReadonlyMap<PeerName, Ip> = new Map();
   #guardTable: PublishedPortTable | null = null;
