@@ -20,9 +20,16 @@ import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { ProxiedPort } from './docker-proxies.js';
-import { formatPortRange, isRange, type Ports, type Publication } from './publication.js';
+import {
+  formatPortRange,
+  isRange,
+  type Ports,
+  type Publication,
+  parsePorts,
+} from './publication.js';
 
 export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
+export const PUBLICATION_TABLE6 = { ...PUBLICATION_TABLE, family: 'ip6' } as const;
 /**
  * The packet mark for the first server of a target, and the next ones count up from it. It has none
  * of the bits that Kubernetes, Tailscale and the other features test.
@@ -53,13 +60,20 @@ export interface PublicationPlan {
  */
 export type CounterKind = 'arrived' | 'forwarded' | 'received' | 'sent' | 'program' | 'container';
 
-export const counterName = ({ protocol, first }: Ports, kind: CounterKind): string =>
-  `${protocol}-${first}-${kind}`;
+export const counterName = (ports: Ports, kind: CounterKind): string =>
+  `${ports.protocol}-${formatPortRange(ports)}-${kind}`;
+
+/** Returns the ports that a table serves, from the names of its counters. */
+export const listServedPorts = (counterNames: Iterable<string>): Ports[] =>
+  [...counterNames].flatMap((name) => {
+    const [, protocol, range] = /^(tcp|udp)-(.+)-arrived$/.exec(name) ?? [];
+    return parsePorts(`${range}/${protocol}`) ?? [];
+  });
 
 const count = (ports: Ports, kind: CounterKind) => `counter name "${counterName(ports, kind)}"`;
 
 /** Returns the networks whose addresses never belong to a client of a published port. */
-export const listNonClientNetworks = ({ internalNetworks }: PublicationPlan): Cidr[] => [
+export const listNonClientNetworks = (internalNetworks: readonly Cidr[]): Cidr[] => [
   ...NON_PUBLIC_NETWORKS.map(parseCidr),
   ...internalNetworks,
 ];
@@ -74,14 +88,29 @@ const matchConnections = (ports: Ports): string =>
 
 const isUdp = ({ target }: Publication): boolean => target.ports.protocol === 'udp';
 
-/** Returns the table, which is empty if this host is an end of no publication. */
-export const compileTable = (plan: PublicationPlan): NftTableSpec => ({
-  ...PUBLICATION_TABLE,
-  sets: plan.received.some(isUdp)
-    ? { 'udp-clients': dynamicSet('ipv4_addr . inet_service . inet_service', '2m') }
-    : {},
-  chains: { ...buildServerChains(plan), ...buildTargetChains(plan) },
-});
+/** Returns the tables, which are empty if this host is an end of no publication. */
+export const compileTables = (plan: PublicationPlan): NftTableSpec[] => [
+  {
+    ...PUBLICATION_TABLE,
+    sets: plan.received.some(isUdp)
+      ? { 'udp-clients': dynamicSet('ipv4_addr . inet_service . inet_service', '2m') }
+      : {},
+    chains: { ...buildServerChains(plan), ...buildTargetChains(plan), ...buildUnicastChain(plan) },
+  },
+  { ...PUBLICATION_TABLE6, sets: {}, chains: buildUnicastChain(plan) },
+];
+
+/**
+ * A UDP socket also receives broadcasts, multicast and anycast, whose senders the data plane does
+ * not check.
+ */
+function buildUnicastChain({ received, bridge }: PublicationPlan): NftChains {
+  const rules = received.filter(isUdp).map(({ target }) => {
+    const match = `iifname "${bridge.name}" udp dport ${formatPortRange(target.ports)}`;
+    return `${match} fib daddr type != local ${drop('member-denied')}`;
+  });
+  return rules.length === 0 ? {} : { 'unicast-only': { hook: hook('input', 149), rules } };
+}
 
 function buildServerChains(plan: PublicationPlan): NftChains {
   const { served, bridge } = plan;
@@ -96,7 +125,7 @@ function buildServerChains(plan: PublicationPlan): NftChains {
       hook: hook('prerouting', -110, 'nat'),
       rules: [
         `iifname "${bridge.name}" return`,
-        `ip saddr ${toSet(listNonClientNetworks(plan))} return`,
+        `ip saddr ${toSet(listNonClientNetworks(plan.internalNetworks))} return`,
         'fib daddr type != local return',
         ...served.map(({ server: { ports }, target, to }) => {
           const destination = isRange(ports) ? to : `${to}:${target.ports.first}`;
@@ -131,7 +160,7 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
   const own = plan.ownAddresses.filter((address) => !isIpv6(address));
   if (received.length === 0 || own.length === 0) return {};
   const toThisHost = `ct original ip daddr { ${own.join(', ')} }`;
-  const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(plan))}`;
+  const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(internalNetworks))}`;
   const isMarked = `meta mark ${FIRST_MARK}-${FIRST_MARK + servers.length}`;
   const countDelivered = (kind: CounterKind): string[] =>
     received.map(

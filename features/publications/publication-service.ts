@@ -1,25 +1,36 @@
 /**
- * Keeps this host's data plane, routes and firewall in step with the publications of which it is an
- * end. Stopping the router leaves the routes and rules in the kernel.
+ * Keeps this host's data plane in step with all publications, and its routes and firewall with those
+ * of which it is an end. Stopping the router leaves the routes and rules in the kernel.
  */
 import { isDeepStrictEqual } from 'node:util';
+import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { runInsideNetns, withNetlink } from '../../host/linux/netns-manager.js';
 import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import { getOrInsert } from '../../lib/core/caches.js';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
-import { cidrContains, type Ip, isIpv6, parseIp } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  type Ip,
+  isIpv6,
+  parseIp,
+  toHostCidr,
+} from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
 import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
 import {
   type CounterKind,
   compileRouting,
-  compileTable,
+  compileTables,
   counterName,
   listNonClientNetworks,
+  listServedPorts,
   PUBLICATION_TABLE,
+  PUBLICATION_TABLE6,
   type PublicationPlan,
 } from './compile-publications.js';
 import type { MemberContext } from './context.js';
@@ -36,14 +47,17 @@ export class PublicationService implements Committable {
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
   #publications: readonly Publication[] | null = null;
   /**
-   * The overlay addresses of the other ends. A host's name disappears while it is unreachable, but
-   * its connections should outlast that.
+   * The overlay addresses of all publications' ends. A host's name disappears while it is
+   * unreachable, but its connections should outlast that.
    */
   #addresses: ReadonlyMap<PeerName, Ip> = new Map();
+  #guardTable: PublishedPortTable | null = null;
   #proxies: { readonly ports: readonly ProxiedPort[]; readonly scannedMs: number } | null = null;
   #plan: PublicationPlan | null = null;
   /** The last plan that the kernel has accepted completely. */
   #appliedPlan: PublicationPlan | null = null;
+  /** The ports that the previous run served, or null if they have not been read yet. */
+  #formerPorts: readonly Ports[] | null = null;
   #routeChanges: RouteChangeMonitor | null = null;
   #running: Promise<void> = Promise.resolve();
   /** Whether the kernel may have rules, from this run or the previous one. */
@@ -53,10 +67,10 @@ export class PublicationService implements Committable {
     const { authority, host, env, scope } = context;
     this.#context = context;
     this.#tables = host.nftTables.manage({
-      tables: [PUBLICATION_TABLE],
+      tables: [PUBLICATION_TABLE, PUBLICATION_TABLE6],
       debounceMs: 0,
       rules: {
-        compile: () => (this.#plan === null ? [] : [compileTable(this.#plan)]),
+        compile: () => (this.#plan === null ? [] : compileTables(this.#plan)),
         ...NFT_TABLE_RENDERER,
       },
     });
@@ -74,7 +88,7 @@ export class PublicationService implements Committable {
       await this.#tables.stop();
     });
     // The guard must be in place before the first frame arrives.
-    if (this.#ownPublications().length > 0) this.#guardPorts(this.#readPlan());
+    this.#guardPorts();
   }
 
   /** All publications in the network. */
@@ -83,13 +97,18 @@ export class PublicationService implements Committable {
     return this.#publications;
   }
 
-  /** Returns whether this host's kernel has the rules for a publication. */
-  isApplied(text: string): boolean {
+  /**
+   * Returns whether this host's kernel has the rules for a publication. Returns null if that is
+   * unknown, because an update has failed, or because the previous run's rules are still there.
+   */
+  isApplied(text: string): boolean | null {
+    if (this.#tables.lastError !== null || (this.#isInUse && this.#appliedPlan === null))
+      return null;
     const { served = [], received = [], servers = [] } = this.#appliedPlan ?? {};
     const hasRoute = ({ server }: Publication): boolean =>
       servers.some(({ host, address }) => host === server.host && address !== null);
     const applied = [...served, ...received.filter(hasRoute)];
-    return this.#tables.lastError === null && applied.some((each) => each.text === text);
+    return applied.some((each) => each.text === text);
   }
 
   /** The publications that this host's kernel forwards. */
@@ -126,9 +145,11 @@ export class PublicationService implements Committable {
 
   async #apply(): Promise<void> {
     const { hostDeps, lans, config, scope, hasWaitedForPeers } = this.#context;
-    const { netns, sysctl } = hostDeps;
+    const { netns, nft, sysctl } = hostDeps;
     const hasPublications = this.#ownPublications().length > 0;
-    if (scope.isStopping || !(hasPublications || this.#isInUse)) return;
+    if (scope.isStopping) return;
+    this.#guardPorts();
+    if (!(hasPublications || this.#isInUse)) return;
     this.#isInUse = true;
     this.#routeChanges ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
     const hasHostChanged = this.#routeChanges.pollHasChanged();
@@ -136,9 +157,9 @@ export class PublicationService implements Committable {
     const before = this.#appliedPlan;
     const isCurrent = this.#plan === before && isDeepStrictEqual(plan, before);
     if (isCurrent && !hasHostChanged) return;
-    this.#guardPorts(plan);
     // The previous run's rules stay until the other ends' addresses have had time to arrive.
     if (!hasWaitedForPeers()) return;
+    this.#formerPorts ??= listServedPorts(nft.readCounters(netns.host, PUBLICATION_TABLE).keys());
     this.#plan = plan;
     if (plan.received.length > 0)
       sysctl.writeAll(netns.host, [[`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1']]);
@@ -148,6 +169,7 @@ export class PublicationService implements Committable {
     this.#tables.handleSynced();
     await this.#tables.settle();
     this.#forgetConnections(before?.served ?? [], plan.served);
+    this.#formerPorts = [];
     this.#appliedPlan = plan;
     this.#isInUse = hasPublications;
   }
@@ -160,18 +182,12 @@ export class PublicationService implements Committable {
   }
 
   #readPlan(): PublicationPlan {
-    const { config, host, hostDeps, names, localPeer } = this.#context;
+    const { config, hostDeps, localPeer } = this.#context;
     const own = this.#ownPublications();
-    const subnets = host.exposedCidrs().filter(({ address }) => !isIpv6(address));
-    const ends = new Set(own.flatMap(({ server, target }) => [server.host, target.host]));
-    const announced = (names?.hosts ?? [])
-      .filter(({ peer }) => ends.has(peer))
-      .map(({ peer, address }) => [peer, parseIp(address)] as const);
+    const subnets = this.#listSubnets();
     // An address outside this host's subnets would be routed to the underlay.
-    this.#addresses = new Map(
-      [...this.#addresses, ...announced].filter(
-        ([peer, address]) => ends.has(peer) && subnets.some((net) => cidrContains(net, address)),
-      ),
+    const onLink = new Map(
+      [...this.#addresses].filter(([, ip]) => subnets.some((net) => cidrContains(net, ip))),
     );
     const incoming = own.filter(({ target }) => target.host === localPeer);
     const servers = [...new Set(incoming.map(({ server }) => server.host))].slice(
@@ -185,14 +201,10 @@ export class PublicationService implements Committable {
     return {
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
       ownAddresses: [...new Set(addresses)],
-      address: this.#addresses.get(localPeer) ?? null,
-      internalNetworks: [
-        ...subnets,
-        ...(config.ipam === null ? [] : [config.ipam.universe]),
-        ...this.#context.listLans().map(({ cidr }) => cidr),
-      ],
+      address: onLink.get(localPeer) ?? null,
+      internalNetworks: this.#listInternalNetworks(),
       served: own.flatMap((publication) => {
-        const to = this.#addresses.get(publication.target.host);
+        const to = onLink.get(publication.target.host);
         return publication.server.host === localPeer && to ? { ...publication, to } : [];
       }),
       received: incoming.filter(({ server }) => servers.includes(server.host)),
@@ -201,19 +213,63 @@ export class PublicationService implements Committable {
       ),
       servers: servers.map((peer) => ({
         host: peer,
-        address: bridge?.up ? (this.#addresses.get(peer) ?? null) : null,
+        address: bridge?.up ? (onLink.get(peer) ?? null) : null,
       })),
     };
   }
 
-  #guardPorts(plan: PublicationPlan): void {
-    const ports = plan.received.map(({ server, target }) => ({
-      ...target.ports,
-      protocol: IP_PROTOCOLS[target.ports.protocol],
-      server: server.host,
+  #listSubnets(): Cidr[] {
+    return this.#context.host.exposedCidrs().filter(({ address }) => !isIpv6(address));
+  }
+
+  #listInternalNetworks(): Cidr[] {
+    const { config, listLans } = this.#context;
+    return [
+      ...this.#listSubnets(),
+      ...(config.ipam === null ? [] : [config.ipam.universe]),
+      ...listLans().map(({ cidr }) => cidr),
+    ];
+  }
+
+  /** Updates the ends' addresses, and gives the data plane the ports of every target. */
+  #guardPorts(): void {
+    const { names, sleeve } = this.#context;
+    if (this.publications.length === 0 && this.#guardTable === null) return;
+    const ends = new Set(this.publications.flatMap((each) => [each.server.host, each.target.host]));
+    const announced = (names?.hosts ?? [])
+      .filter(({ peer }) => ends.has(peer))
+      .map(({ peer, address }) => [peer, parseIp(address)] as const);
+    this.#addresses = new Map(
+      [...this.#addresses, ...announced].filter(([peer]) => ends.has(peer)),
+    );
+    const byTarget = new Map<PeerName, Publication[]>();
+    for (const each of this.publications)
+      getOrInsert(byTarget, each.target.host, () => []).push(each);
+    const targets = [...byTarget].map(([host, received]) => ({
+      addresses: this.#listAddressesOf(host),
+      ports: received.map(({ server, target }) => ({
+        ...target.ports,
+        protocol: IP_PROTOCOLS[target.ports.protocol],
+        server: server.host,
+      })),
     }));
-    const table = { addresses: plan.ownAddresses, nonClients: listNonClientNetworks(plan), ports };
-    this.#context.sleeve.setPublishedPorts(ports.length === 0 ? null : table);
+    const nonClients = listNonClientNetworks(this.#listInternalNetworks());
+    const table = targets.length === 0 ? null : { nonClients, targets };
+    if (isDeepStrictEqual(table, this.#guardTable)) return;
+    this.#guardTable = table;
+    sleeve.setPublishedPorts(table);
+  }
+
+  /** A service may listen on every address of its host, and a routed LAN leads to one of them. */
+  #listAddressesOf(peer: PeerName): Ip[] {
+    const { host, hostDeps, localPeer } = this.#context;
+    const { ip, ipv6Mapping, netns } = hostDeps;
+    const announced = this.#addresses.get(peer);
+    const cidrs =
+      peer === localPeer
+        ? [...host.exposedCidrs(), ...ip.links(netns.host).flatMap(({ addresses }) => addresses)]
+        : ipv6Mapping.withDerived(announced === undefined ? [] : [toHostCidr(announced)]);
+    return [...new Set(cidrs.map(({ address }) => address))];
   }
 
   /**
@@ -221,21 +277,34 @@ export class PublicationService implements Committable {
    * former target, or the lack of one, for as long as it keeps sending.
    */
   #forgetConnections(before: PublicationPlan['served'], after: PublicationPlan['served']): void {
-    const { ip, netns } = this.#context.hostDeps;
+    const { hostDeps, localPeer } = this.#context;
+    const { ip, netns } = hostDeps;
     const except = (some: typeof before, others: typeof before) =>
       some.filter(
         ({ text, to }) => !others.some((other) => other.text === text && other.to === to),
       );
     const own = ip.links(netns.host).flatMap(({ addresses }) => addresses.map((a) => a.address));
+    const subnets = this.#listSubnets();
+    const overlay = { has: (address: Ip) => subnets.some((net) => cidrContains(net, address)) };
+    // These publications were removed while the router was down, so their targets are unknown.
+    const removed = (this.#formerPorts ?? []).filter((ports) =>
+      this.publications.every(
+        ({ server }) => !isDeepStrictEqual(server, { host: localPeer, ports }),
+      ),
+    );
     const changes = [
-      ...except(before, after).map(({ server, to }) => ({ ...server.ports, addresses: [to] })),
-      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: own })),
+      ...except(before, after).map(({ server, to }) => ({
+        ...server.ports,
+        addresses: new Set([to]),
+      })),
+      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: new Set(own) })),
+      ...removed.map((ports) => ({ ...ports, addresses: overlay })),
     ];
     if (changes.length === 0) return;
     const conntrack = runInsideNetns(netns.host, () => new Conntrack());
     try {
       for (const { addresses, protocol, first, last } of changes)
-        conntrack.deleteAnsweredBy(new Set(addresses), IP_PROTOCOLS[protocol], { first, last });
+        conntrack.deleteAnsweredBy(addresses, IP_PROTOCOLS[protocol], { first, last });
     } finally {
       conntrack.close();
     }
