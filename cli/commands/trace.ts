@@ -114,12 +114,13 @@ export const trace = defineCommand({
         ? `${subject}: ${sentence}\n`
         : `FAULT: ${sentence}\n${fix === null ? '' : `  -> ${fix.text}\n`}`,
     );
-    const published = describePublishedPort(flow);
+    const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
+    // A publication's check sends the user here for the firewall's rule.
+    const published = isRefused ? null : describePublishedPort(flow);
     const result = { ...path, fault: path.fault ?? published, policies, refusals };
     if (published !== null) firewall.push(`FAULT: ${published}\n`);
     printResult(context, [text, formatPolicies(policies), ...firewall].join(''), result);
     const isAllowed = result.fault === null && policies.allowed !== false;
-    const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });

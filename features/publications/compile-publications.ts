@@ -46,6 +46,8 @@ export interface PublicationPlan {
   readonly internalNetworks: readonly Cidr[];
   /** The publications that this host serves, each with its target's overlay address. */
   readonly served: readonly (Publication & { readonly to: Ip })[];
+  /** This host's published ports whose targets have no known address. */
+  readonly unservedPorts: readonly Ports[];
   /** The publications that lead to this host. */
   readonly received: readonly Publication[];
   /** Those of their ports on which Docker's proxy listens. */
@@ -113,8 +115,8 @@ function buildUnicastChain({ received, bridge }: PublicationPlan): NftChains {
 }
 
 function buildServerChains(plan: PublicationPlan): NftChains {
-  const { served, bridge } = plan;
-  if (served.length === 0) return {};
+  const { served, unservedPorts, bridge } = plan;
+  if (served.length + unservedPorts.length === 0) return {};
   const perConnection = (render: (match: string, ports: Ports) => string[]): string[] =>
     served.flatMap(({ server: { ports }, to }) =>
       render(`ct status dnat ct reply ip saddr ${to} ${matchConnections(ports)}`, ports),
@@ -132,6 +134,10 @@ function buildServerChains(plan: PublicationPlan): NftChains {
           const match = `${ports.protocol} dport ${formatPortRange(ports)}`;
           return `${match} ${count(ports, 'arrived')} dnat to ${destination}`;
         }),
+        // Otherwise a program of this host would get the clients while the target is down.
+        ...unservedPorts.map(
+          (ports) => `${ports.protocol} dport ${formatPortRange(ports)} ${drop('outsider-denied')}`,
+        ),
       ],
     },
     // This SNAT leaves the address unchanged, but makes the kernel skip later source NAT chains.

@@ -189,6 +189,7 @@ export class PublicationService implements Committable {
     const onLink = new Map(
       [...this.#addresses].filter(([, ip]) => subnets.some((net) => cidrContains(net, ip))),
     );
+    const outgoing = own.filter(({ server }) => server.host === localPeer);
     const incoming = own.filter(({ target }) => target.host === localPeer);
     const servers = [...new Set(incoming.map(({ server }) => server.host))].slice(
       0,
@@ -203,10 +204,13 @@ export class PublicationService implements Committable {
       ownAddresses: [...new Set(addresses)],
       address: onLink.get(localPeer) ?? null,
       internalNetworks: this.#listInternalNetworks(),
-      served: own.flatMap((publication) => {
+      served: outgoing.flatMap((publication) => {
         const to = onLink.get(publication.target.host);
-        return publication.server.host === localPeer && to ? { ...publication, to } : [];
+        return to ? { ...publication, to } : [];
       }),
+      unservedPorts: outgoing.flatMap(({ server, target }) =>
+        onLink.has(target.host) ? [] : server.ports,
+      ),
       received: incoming.filter(({ server }) => servers.includes(server.host)),
       proxiedPorts: incoming.flatMap(({ target }) =>
         this.findProxiedPorts(target.ports, PROXY_SCAN_INTERVAL_MS),

@@ -137,4 +137,19 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     await waitFor('the overlay', SOON_MS, () => server.reaches(home.ipv4, PORTS.other));
     assert.equal(await isServed(PORTS.removed), false, SAFETY_VIOLATION);
   });
+
+  await t.test("the server's own program gets no client while the home is unknown", async () => {
+    await publish(PORTS.published);
+    const local = new NamespaceSockets(lab, serverHost.netns, [PORTS.published, PORTS.other]);
+    await Promise.all([homeHost, otherHost, serverHost].map((host) => host.stopRouter()));
+    await serverHost.startRouter({ ...options, args: NAMED_ARGS });
+    await waitFor('the new rules', SOON_MS, async () => {
+      const { stdout } = await lab.exec(serverHost.netns, ['nft', 'list', 'ruleset']);
+      return !stdout.includes(`dnat to ${home.ipv4}`);
+    });
+    const visitor = new NamespaceSockets(lab, clientNetns);
+    for (const port of [PORTS.published, PORTS.other]) visitor.send(PUBLIC, port, `to ${port}`);
+    await waitFor('the other port', SOON_MS, () => local.heard.has(`to ${PORTS.other}`));
+    assert.ok(!local.heard.has(`to ${PORTS.published}`), SAFETY_VIOLATION);
+  });
 });
