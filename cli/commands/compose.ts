@@ -4,6 +4,7 @@
  * network itself.
  */
 
+import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { sh } from '../../lib/core/shell.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
 import { flag, list, repeatedValue, value } from '../argument-types.js';
@@ -87,7 +88,12 @@ export const compose = defineChangeCommand({
       const unknown = [...placement.keys()].flatMap((each) =>
         known.includes(each) ? [] : `${each} is not a host of this network.`,
       );
-      const harmful = [...unknown, ...findSplitStorage(placement, project), ...splitNetworks];
+      const harmful = [
+        ...unknown,
+        ...findSplitStorage(placement, project),
+        ...findDataElsewhere(placement, project, report),
+        ...splitNetworks,
+      ];
       if (impossible.length > 0 || (harmful.length > 0 && !force))
         throw new CliCommandError(
           `this placement would break the project.\n${joinLines([...impossible, ...harmful])}Nothing was written. Change the placement${impossible.length > 0 ? '' : ', or add --force if you accept that'}.`,
@@ -159,17 +165,37 @@ function chooseNetworks(project: ComposeProject, named: string[], placement: Pla
   return { networks, lines, splitNetworks };
 }
 
+/** Finds the services with data that would start here before their former host has stopped them. */
+function findDataElsewhere(
+  placement: Placement,
+  project: ComposeProject,
+  { nickname, containers = [], members, peers }: RouterStatusReport,
+): string[] {
+  const withData = listMounts(project).flatMap(({ service, hasData }) => (hasData ? service : []));
+  const hosts = members?.hosts ?? peers.map(({ name, nickname }) => ({ peer: name, nickname }));
+  const sentences = containers.flatMap(({ peer, replica }) => {
+    if (replica?.project !== project.name || !withData.includes(replica.service)) return [];
+    const former = hosts.find((each) => each.peer === peer)?.nickname ?? peer;
+    const wanted = hostsOf(placement, [replica.service]);
+    return wanted.includes(nickname) && !wanted.includes(former)
+      ? `${replica.service} is still on ${former}, with its data. Apply the placement there first.`
+      : [];
+  });
+  return [...new Set(sentences)];
+}
+
 /** Says what happens to the data of the services that leave this host, or arrive on it. */
 function describeData(project: ComposeProject, placement: Placement, host: string): string[] {
   const mounts = listMounts(project);
   return Object.keys(project.services).flatMap((name) => {
     const hosts = hostsOf(placement, [name]);
     const container = project.containers.find(({ service }) => service === name);
+    const hasData = mounts.some((mount) => mount.service === name && mount.hasData);
     if (!hosts.includes(host))
-      return container
+      return container && (container.isRunning || hasData || container.volumes.length > 0)
         ? `Service ${name} stops here, and its data stays here${container.volumes.length > 0 ? `, in ${container.volumes.join(', ')}` : ''}. If it needs that data, copy it to ${hosts.join(', ')} before you start it there.`
         : [];
-    return !container && mounts.some(({ service, hasData }) => service === name && hasData)
+    return !container && hasData
       ? `Service ${name} is new here. If it runs on another host, first apply this placement there, and copy its data.`
       : [];
   });

@@ -120,7 +120,9 @@ for (const version of ['2.26.0', '5']) {
       });
 
       await t.test('a database that leaves and returns finds its anonymous volume', async () => {
-        const output = await move(home, 'host1= host2=db,backup,app,tool');
+        const moved = 'host1= host2=db,backup,app,tool';
+        assert.match(await server(`! weave compose ${moved} 2>&1`), /db is still on host1/);
+        const output = await move(home, moved);
         assert.match(output, /db stops here, and its data stays here, in [\da-f]{64}/);
         await home('docker compose up -d --remove-orphans || true; docker volume prune -f');
         assert.deepEqual(await listRunning(home, 'blog'), []);
