@@ -214,7 +214,7 @@ export const joinToken = defineChangeCommand({
     await warnIfUnjoinable((await context.router.report()).port, { ...context, printNote });
     if (replaces !== undefined && !context.isJsonOutput) {
       printNote(
-        `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked. It does not inherit grants.`,
+        `The host that uses the token takes over the name, the address ranges and the access of ${replaces}, whose key is then revoked. It inherits no grants and no published ports, so note those that 'weave publish' lists now.`,
       );
     }
     if (issued.role === 'worker' && issued.isPasswordGuessable) {

@@ -137,16 +137,18 @@ export function planChange(
     fates.set(key, decide(key));
     if (fates.get(key) === 'kept') keptNames.add(key.name);
   }
-  // A grant ends with its last holder and a publication with either host, and is then not listed.
-  const holders = new Set(
-    [members.name, ...keptNames]
-      .flatMap((name) => members.store.unrevokedKeysOf(name))
-      .flatMap(listHolders),
-  );
-  for (const entry of policies) {
-    if (listNamedHolders(entry).every((holder) => holders.has(holder)))
-      fates.set(entry, decide(entry));
-  }
+  // A grant ends with its last holder and a publication with either host.
+  const isHeldBy = (names: Iterable<PeerName>) => {
+    const held = [members.name, ...names].flatMap((name) => members.store.unrevokedKeysOf(name));
+    const holders = new Set(held.flatMap(listHolders));
+    return (entry: PolicySummary) => listNamedHolders(entry).every((each) => holders.has(each));
+  };
+  const [wasHeld, isHeld] = [isHeldBy(keys.map(({ name }) => name)), isHeldBy(keptNames)];
+  for (const entry of policies.filter(isHeld)) fates.set(entry, decide(entry));
+  const endedPublications = members
+    .activePolicies()
+    .filter((entry) => entry.type === 'publication' && wasHeld(entry) && !isHeld(entry))
+    .map((entry) => formatPolicyText(entry, directory.displayNameOf));
 
   const newestFirst = [...fates.keys()].reverse().sort((a, b) => b.firstSeenMs - a.firstSeenMs);
   const select = (fate: EntryOutcome): MemberOrPolicy[] =>
@@ -213,6 +215,7 @@ export function planChange(
       unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
         ...(context.rules?.describeRemoval(removedNames) ?? []),
+        ...endedPublications.map((text) => `the publication of ${text} ends with its host.`),
         ...(rotates ? describeRenames(context, keptNames) : []),
         ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
       ],

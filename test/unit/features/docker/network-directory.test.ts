@@ -36,6 +36,7 @@ test('many containers with one name cost a few grant checks each, and not one fo
       return host === HOME;
     },
     isProtectedName: () => false,
+    listDnsNames: () => [],
   });
   directory.start();
   const found = directory.findByName('weave', 'web');

@@ -176,6 +176,19 @@ test('a rotation keeps a publication to a host that has returned', async () => {
   assert.deepEqual(listTexts(), [text]);
 });
 
+test('a removal warns of the publications that end with it', async () => {
+  const { rig, members } = start();
+  for (const index of [2, 3]) {
+    rig.addWorker(index);
+    const text = `${hostHolder(identityOf(index))} 25/tcp ${hostHolder(identityOf(1))} 2${index}`;
+    members.setPolicies([{ type: 'publication', text, isActive: true }]);
+  }
+  const preview = await rig.service.changeMembers({ remove: [peerOf(2)], dryRun: true });
+  assert.deepEqual(preview.aftermath, [
+    'the publication of host2:25/tcp to host1:22 ends with its host.',
+  ]);
+});
+
 test('a rotation restricts no admin, even before the new admin certificate arrives', async () => {
   const { rig, members, entries, rotate } = start();
   const other = rig.addAdmin(2);
