@@ -128,10 +128,10 @@ const SCENARIOS: Readonly<Record<string, Scenario>> = {
     await p1.ok('systemctl stop other');
   },
   'a killed router is restarted and keeps its event history': async (p1) => {
-    await expectOutput(p1, 'weave events', /p2.*has joined/);
+    await expectOutput(p1, 'weave events', /p2 was admitted/);
     await p1.ok('systemctl kill --signal KILL weave');
     await expectOutput(p1, 'systemctl show -p NRestarts weave', /=1/);
-    await expectOutput(p1, 'weave events', /p2.*has joined/);
+    await expectOutput(p1, 'weave events', /p2 was admitted/);
     await pings(p1, 'w2');
   },
   'weave status warns that workloads have no default route after weave hide': async (p1) => {
