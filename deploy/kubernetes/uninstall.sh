@@ -55,3 +55,4 @@ done
 printf '%s\n' "$manifest" | kubectl delete --filename -
 # `helm uninstall` keeps the password Secret. A Secret that you supplied has no such label.
 kubectl delete secrets --all-namespaces --selector name=weave-net
+echo 'Weave Net is uninstalled.'

@@ -3,7 +3,8 @@ import { defineFault, defineWarning } from '../../lib/core/problem.js';
 
 export const WATCH_FAILED = defineWarning('watch-failed', {
   meaning: 'A watch on the API server is failing, so policies, peers or names may be out of date.',
-  advice: "check that this node reaches the API server, and that Weave Net's RBAC roles are intact",
+  advice:
+    "check that this node reaches the API server, that kube-proxy works here, and that Weave Net's RBAC roles are intact",
 });
 
 export const PODS_BLOCKED = defineFault('pods-blocked', {

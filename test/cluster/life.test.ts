@@ -374,3 +374,13 @@ step('uninstalling removes all state from the nodes, including hostPort rules', 
     assert.deepEqual(readdirSync(node.path('/var/lib/weave')), []);
   }
 });
+
+step('a reinstall restarts the pods that the uninstall has detached', async (current) => {
+  const { cluster } = current;
+  await cluster.apply(MANIFEST);
+  await cluster.waitRollout();
+  await waitFor('two old pods to reach each other', LIMIT_MS, async () => {
+    const { podIP = '' } = (await cluster.pods('default', 'app=entry'))[0]?.status ?? {};
+    return (await askFrom(current, 'b', podIP, WEB_PORT)) === 'entry';
+  });
+});

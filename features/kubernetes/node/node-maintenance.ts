@@ -156,27 +156,28 @@ export class NodeMaintenance {
  * Stops the sandbox of each running pod that has lost its Weave Net interface, so that the kubelet
  * creates a new one. Kubernetes never checks a pod's network again, so the pod would stay Ready,
  * and Services would keep using an address that may now be another pod's.
+ * @param includesUncached Whether to also check the pods that libcni's cache does not list as ours,
+ *   such as those that an uninstall has detached. That asks the runtime about every pod.
  */
-export async function recreateDetachedPods({
-  cni,
-  config: { procPath },
-  env,
-}: RunContext): Promise<null> {
+export async function recreateDetachedPods(
+  { cni, config: { procPath }, env }: RunContext,
+  includesUncached: boolean,
+): Promise<void> {
   const cached = await readCachedAttachments(join(procPath, '1/root'));
   const connected = new Set(cni.connectedPods().map(({ containerId }) => containerId));
   const suspects = cached.filter(({ containerId }) => !connected.has(containerId));
-  const runtime = suspects.length === 0 ? null : findContainerRuntime(procPath);
-  if (runtime === null) return null;
+  const runtime = suspects.length > 0 || includesUncached ? findContainerRuntime(procPath) : null;
+  if (runtime === null) return;
   const { cri } = runtime;
   for (const { id, namespace, name } of await cri.sandboxes()) {
     const suspect = suspects.find(({ containerId }) => containerId === id);
-    const netns = suspect && (await cri.sandboxNetns(id));
+    if (connected.has(id) || (suspect === undefined && !includesUncached)) continue;
+    const netns = await cri.sandboxNetns(id);
     // Look inside the pod, because `connectedPods` omits the pods that Weave Net 2 attached.
-    if (!netns || cni.interfaceNames(netns).includes(suspect.ifName)) continue;
+    if (!netns || cni.interfaceNames(netns).includes(suspect?.ifName ?? 'eth0')) continue;
     env.log.warn('restarting a pod that has lost its network interface', { namespace, name });
     await cri.stopSandbox(id);
   }
-  return null;
 }
 
 const networkText = (cidr: string): string => formatCidr(networkOf(parseCidr(cidr)));

@@ -142,11 +142,16 @@ export class NodeSetup {
     this.#wait = null;
     const exposedCidrs = await setUpNode(context, files, findIsolation, this.#waiter);
     this.#wait = null;
+    let hasCheckedAllPods = false;
     const checks = {
       ...(config.ipam && podRange.checks(config.ipam)),
       ...new NodeMaintenance(context, files, exposedCidrs).checks,
       'check the host ports': () => files.hostPorts.run(),
-      'recreate detached pods': () => recreateDetachedPods(context),
+      'recreate detached pods': async () => {
+        await recreateDetachedPods(context, !hasCheckedAllPods);
+        hasCheckedAllPods = true;
+        return null;
+      },
     };
     // An outdated address misdirects traffic, so repeat the checks as soon as the bridge's
     // addresses have changed or the router has removed a pod's interface.

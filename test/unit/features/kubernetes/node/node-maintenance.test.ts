@@ -221,7 +221,7 @@ test('the published address follows a renumbered bridge, even if the router is n
   assert.deepEqual([node.announced, node.noted], [['10.50.7.1'], node.onBridge]);
 });
 
-test('only a running Weave Net pod without its interface is restarted', async (t) => {
+test('only a running pod without its interface is restarted', async (t) => {
   const proc = mkdtempSync(join(tmpdir(), 'proc-'));
   t.after(() => rmSync(proc, { recursive: true }));
   const cache = join(proc, '1/root/var/lib/cni/results');
@@ -234,18 +234,20 @@ test('only a running Weave Net pod without its interface is restarted', async (t
     const entry = { containerId, ifName: 'eth0', config, result: {} };
     writeFileSync(join(cache, containerId), JSON.stringify(entry));
   }
-  const running = ['detached', 'migrated', 'foreign'].map((id) => ({ id }));
+  const running = ['detached', 'migrated', 'foreign', 'uninstalled'].map((id) => ({ id }));
   const stopped: string[] = [];
   t.mock.method(CriClient.prototype, 'sandboxes', async () => running);
   t.mock.method(CriClient.prototype, 'sandboxNetns', async (id: string) => id);
   t.mock.method(CriClient.prototype, 'stopSandbox', async (id: string) => void stopped.push(id));
-  const interfaceNames = (netns: string) => (netns === 'migrated' ? ['lo', 'eth0'] : ['lo']);
-  await recreateDetachedPods(
-    fake({
-      cni: { connectedPods: () => [], interfaceNames },
-      config: { procPath: proc },
-      env: { log: silentLogger },
-    }),
-  );
+  const interfaceNames = (netns: string) =>
+    ['migrated', 'foreign'].includes(netns) ? ['lo', 'eth0'] : ['lo'];
+  const context = fake<RunContext>({
+    cni: { connectedPods: () => [], interfaceNames },
+    config: { procPath: proc },
+    env: { log: silentLogger },
+  });
+  await recreateDetachedPods(context, true);
+  assert.deepEqual(stopped.splice(0), ['detached', 'uninstalled']);
+  await recreateDetachedPods(context, false);
   assert.deepEqual(stopped, ['detached']);
 });
