@@ -228,12 +228,14 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       link.lifecycle.handleUnexpectedAddress(from, datagram.nowMs);
       this.#linkMayHaveActions = true;
     }
-    if (frame.isControlFrame) {
-      if (isResendRequest(frame))
-        return this.#deps.forwarder.handleResendRequest(frame, source, datagram.nowMs);
+    if (frame.isControlFrame && !isResendRequest(frame))
       return this.#handleProbe(link, buffer, offset, frameBytes);
-    }
-    const { routes, guard } = this.#deps;
+    // The neighbour has counted this frame, so refusing it must not look like loss on the link.
+    link.traffic.framesReceived += 1;
+    link.traffic.bytesReceived += frameBytes;
+    const { nowMs } = datagram;
+    const { routes, guard, forwarder } = this.#deps;
+    if (frame.isControlFrame) return forwarder.handleResendRequest(frame, source, nowMs);
     if (!routes.isKnownPeer(source) || !routes.isKnownPeer(destination))
       return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
@@ -242,9 +244,6 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       if (!isDirect || isMulticastOrBroadcastMac(frame.destinationMac as Mac))
         return DropReason.notForLane;
     }
-    link.traffic.framesReceived += 1;
-    link.traffic.bytesReceived += frameBytes;
-    const { nowMs } = datagram;
     // Without a seal, only the last hop is proven. The check precedes all forwarding, because the
     // next host would credit the frame to this one.
     if (!guard.allowsSource(link.remotePeer, frame)) {

@@ -61,8 +61,10 @@ export class GsoFrameReceiver {
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     if (!this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
     if (!routes.isKnownPeer(source)) return DropReason.unknownPeer;
-    if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
-    if (tap.writeGsoFrame === undefined || !forwarder.isLocalDestination(frame.destinationMac)) {
+    const isAllowed = guard.allowsSource(source, frame);
+    const canWriteWhole =
+      tap.writeGsoFrame !== undefined && forwarder.isLocalDestination(frame.destinationMac);
+    if (isAllowed && !canWriteWhole) {
       this.#deliverSegments(source, link === null, nowMs);
       return DropReason.none;
     }
@@ -71,9 +73,10 @@ export class GsoFrameReceiver {
       link.traffic.framesReceived += segmentCount;
       link.traffic.bytesReceived += segmentedBytes;
     }
+    if (!isAllowed) return guard.refuse(source, nowMs);
     macs.learnRemote(frame.sourceMac, source, nowMs);
     activePeers.noteTraffic(source, nowMs);
-    if (!tap.writeGsoFrame(this.#gsoFrame)) return DropReason.tapRefused;
+    if (!tap.writeGsoFrame?.(this.#gsoFrame)) return DropReason.tapRefused;
     counters.framesInjected += segmentCount;
     return DropReason.none;
   }

@@ -487,6 +487,30 @@ for (const exemptsUnknownMacs of [false, true]) {
   });
 }
 
+test('neither a resend request nor a frame for an unknown peer looks like loss on its link', () => {
+  const { network, home, server, cabin, shed, delivered } = chain();
+  const trafficOf = (node: DataPlaneNode, other: DataPlaneNode) =>
+    node.plane.status(network.nowMs).traffic.find(({ peer }) => peer === other.name);
+  const assertNoLoss = (a: DataPlaneNode, b: DataPlaneNode): void => {
+    delivered();
+    assert.equal(trafficOf(a, b)?.framesSent, trafficOf(b, a)?.framesReceived);
+  };
+  network.connect(home, cabin, null);
+  network.run(400);
+  const sealingPolicy = { legacyPeers: new Set<PeerName>(), exemptsUnknownMacs: false };
+  cabin.plane.setForwarding({
+    peers: new Set([home, server, cabin].map(({ name }) => name)),
+    unicast: new Map([home, server].map(({ name }) => [name, name])),
+    broadcast: new Map(),
+    sealingPolicy,
+  });
+  network.capture(home, frameOf(packet(HOME, '10.32.0.255'), HOME_MAC, MAC_BROADCAST));
+  assertNoLoss(cabin, home);
+  assert.ok((trafficOf(cabin, home)?.framesSent ?? 0) > 0);
+  network.capture(shed, frameOf(packet(FREE, FREE), SHED_MAC, MAC_BROADCAST));
+  assertNoLoss(shed, cabin);
+});
+
 test('in a large network, a withheld broadcast starts no key exchanges', () => {
   const { network, home, agreed, delivered } = chain({ exemptsUnknownMacs: true });
   network.capture(home, frameOf(packet(HOME, '10.32.0.255'), HOME_MAC, MAC_BROADCAST));
