@@ -50,11 +50,12 @@ function run(command: string, isShown = true): string {
   return isShown ? '' : stdout.toString();
 }
 
-/** Throws unless only documents have changed since the commit that passed the release check. */
+/** Throws unless only documents and benchmark results have changed since the release check passed. */
 function assertVerified(): void {
   const page = readFileSync(join(root, 'docs/verification.md'), 'utf8');
   const commit = /`npm run verify` passed on commit `(\w[\w.-]*)`/.exec(page)?.[1];
-  if (commit === undefined || run(`git diff --name-only ${commit} -- ':!*.md'`, false) !== '') {
+  const code = `':!*.md' ':!bench/results'`;
+  if (commit === undefined || run(`git diff --name-only ${commit} -- ${code}`, false) !== '') {
     throw new Error('run npm run verify on this code, and copy its result to docs/verification.md');
   }
 }

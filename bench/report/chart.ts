@@ -11,7 +11,7 @@ const CHARTED: readonly BenchMetricKey[] = [
 /** The summary has room for throughput, latency under load and request rate. */
 const SUMMARISED: readonly BenchMetricKey[] = ['tcp1Mbps', 'cubicPingP50Ms', 'redis1Rps'];
 /** Our variants that encrypt by default, like the competitors. */
-const SUMMARISED_VARIANTS = ['ours-aegis', 'ours-aes'];
+const SUMMARISED_VARIANTS = ['ours-aes', 'ours-aegis'];
 const WIDTH = 760;
 const LABEL_WIDTH = 290;
 const BAR_SPACE = WIDTH - LABEL_WIDTH - 110;

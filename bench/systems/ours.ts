@@ -39,8 +39,8 @@ const AEGIS = ['--cipher', 'aegis-256'];
 const AES = ['--cipher', 'aes-256-gcm'];
 const NACL = ['--cipher', 'nacl'];
 const OVER_IPV4: readonly Variant[] = [
-  { id: 'ours-aegis', label: 'Weave Net, AEGIS-256', cipher: 'aegis-256', flags: [AEGIS] },
   { id: 'ours-aes', label: 'Weave Net, AES-256-GCM', cipher: 'aes-256-gcm', flags: [AES] },
+  { id: 'ours-aegis', label: 'Weave Net, AEGIS-256', cipher: 'aegis-256', flags: [AEGIS] },
   // Older routers support only NaCl and have no --cipher flag.
   { id: 'ours-nacl', label: 'Weave Net, NaCl', cipher: 'nacl', flags: [NACL, []] },
   { id: 'ours-plain', label: 'Weave Net, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
