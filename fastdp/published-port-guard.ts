@@ -18,6 +18,8 @@ interface PublishedPort {
   readonly first: number;
   readonly last: number;
   readonly server: PeerName;
+  /** False while the target cannot send its replies back through the server. */
+  readonly acceptsClients: boolean;
 }
 
 export interface PublishedPortTable {
@@ -92,7 +94,8 @@ export class PublishedPortGuard {
     for (const entry of ports) {
       if (entry.protocol !== protocol || port < entry.first || port > entry.last) continue;
       const isFromClient = !isV6 && this.#isPublic(readU32(buffer, at + 12));
-      return peer >= 0 && isFromClient === (peer === entry.server);
+      if (peer === entry.server) return isFromClient && entry.acceptsClients;
+      return peer >= 0 && !isFromClient;
     }
     return true;
   }

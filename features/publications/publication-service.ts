@@ -62,6 +62,8 @@ export class PublicationService implements Committable {
   #running: Promise<void> = Promise.resolve();
   /** Whether the kernel may have rules, from this run or the previous one. */
   #isInUse: boolean;
+  /** Whether the previous run has left its rules, which a boot removes. */
+  readonly #hasFormerRules: boolean;
 
   constructor(context: MemberContext) {
     const { authority, host, env, scope } = context;
@@ -74,7 +76,8 @@ export class PublicationService implements Committable {
         ...NFT_TABLE_RENDERER,
       },
     });
-    this.#isInUse = this.#tables.tablesExist();
+    this.#hasFormerRules = this.#tables.tablesExist();
+    this.#isInUse = this.#hasFormerRules;
     authority.members.subscribe(() => {
       this.#publications = null;
       noteChange(this);
@@ -172,6 +175,14 @@ export class PublicationService implements Committable {
     this.#formerPorts = [];
     this.#appliedPlan = plan;
     this.#isInUse = hasPublications;
+    this.#guardPorts();
+  }
+
+  /** Returns whether the kernel keeps this host's replies to clients off its own uplink. */
+  #routesReplies(text: string): boolean {
+    if (this.#appliedPlan === null) return this.#hasFormerRules;
+    const { address, received } = this.#appliedPlan;
+    return address !== null && received.some((each) => each.text === text);
   }
 
   #ownPublications(): Publication[] {
@@ -237,7 +248,7 @@ export class PublicationService implements Committable {
 
   /** Updates the ends' addresses, and gives the data plane the ports of every target. */
   #guardPorts(): void {
-    const { names, sleeve } = this.#context;
+    const { names, sleeve, localPeer } = this.#context;
     if (this.publications.length === 0 && this.#guardTable === null) return;
     const ends = new Set(this.publications.flatMap((each) => [each.server.host, each.target.host]));
     const announced = (names?.hosts ?? [])
@@ -251,10 +262,11 @@ export class PublicationService implements Committable {
       getOrInsert(byTarget, each.target.host, () => []).push(each);
     const targets = [...byTarget].map(([host, received]) => ({
       addresses: this.#listAddressesOf(host),
-      ports: received.map(({ server, target }) => ({
+      ports: received.map(({ server, target, text }) => ({
         ...target.ports,
         protocol: IP_PROTOCOLS[target.ports.protocol],
         server: server.host,
+        acceptsClients: host !== localPeer || this.#routesReplies(text),
       })),
     }));
     const nonClients = listNonClientNetworks(this.#listInternalNetworks());

@@ -12,6 +12,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { PUBLICATION_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
@@ -116,6 +117,21 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
   await t.test("the server cannot use the home's address in a routed LAN", () =>
     assertRefused(server, home, server.ipv4, HOME_LAN),
   );
+
+  await t.test('after a boot, the home gets no client until it can route the reply', async () => {
+    const nft = (...args: string[]) => lab.exec(homeHost.netns, ['nft', ...args]);
+    const table = ['table', 'ip', PUBLICATION_NFT_TABLE];
+    // The home then waits for the absent host before it applies its rules.
+    await Promise.all([homeHost, otherHost].map((host) => host.stopRouter()));
+    for (const family of ['ip', 'ip6']) await nft('delete', ...table.with(1, family));
+    const restart = { ...options, args: NAMED_ARGS, peers: [serverHost.address] };
+    const started = homeHost.startRouter(restart);
+    await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
+    const { stdout } = await nft('list', ...table);
+    await started;
+    await otherHost.startRouter(restart);
+    assert.match(stdout, /chain mark-client/, SAFETY_VIOLATION);
+  });
 
   await t.test('a removal is not confirmed while the firewall still has the rule', async () => {
     await publish(PORTS.removed);

@@ -14,11 +14,14 @@ const guard = new PublishedPortGuard({
     // This host has announced the address of the next one.
     {
       addresses: [parseIp('10.32.0.1')],
-      ports: [{ protocol: Protocol.tcp, first: 80, last: 80, server: OTHER }],
+      ports: [{ protocol: Protocol.tcp, first: 80, last: 80, server: OTHER, acceptsClients: true }],
     },
     {
       addresses: ['10.32.0.1', 'fd00::1'].map(parseIp),
-      ports: [{ protocol: Protocol.udp, first: 25, last: 27, server: SERVER }],
+      ports: [
+        { protocol: Protocol.udp, first: 25, last: 27, server: SERVER, acceptsClients: true },
+        { protocol: Protocol.udp, first: 53, last: 53, server: SERVER, acceptsClients: false },
+      ],
     },
   ],
 });
@@ -37,6 +40,11 @@ test('only the server sends to a published port from a public address, and from 
     assert.deepEqual(listSenders('203.0.113.7', '10.32.0.1', port), [SERVER]);
     assert.deepEqual(listSenders('192.168.255.255', '10.32.0.1', port), [OTHER]);
   }
+});
+
+test('a port that accepts no clients yet is closed to the server, but not to other hosts', () => {
+  assert.deepEqual(listSenders('203.0.113.7', '10.32.0.1', 53), []);
+  assert.deepEqual(listSenders('10.32.0.2', '10.32.0.1', 53), [OTHER]);
 });
 
 test('the server cannot reach a published port over IPv6, even behind an extension header', () => {
