@@ -173,10 +173,12 @@ const REMEDIES: Remedies = {
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
   },
   'data-path-lost': {
-    // The finding lasts ten seconds, which a doctor that has started too early can miss.
+    // The finding lasts ten seconds, which a doctor that has started too early can miss. The
+    // pings make the router probe the link, which it does only every 25 to 40 s on an idle one.
     inject: ({ here, target }) =>
       here.ok(`ip route add unreachable ${target}
-        timeout 30 sh -c 'until weave status connections | grep -q pending; do sleep .2; done'`),
+        timeout 30 sh -c 'until weave status connections | grep -q pending; do
+          ping -b -c 1 -W 1 -I weave 255.255.255.255 || true; done'`),
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
     isCheap: true,
   },
