@@ -84,6 +84,8 @@ e2e('weave compose', [], async (lab, t) => {
     );
   }
   await connectHosts(hosts);
+  // These services run on both hosts without a placement, which would have granted their names.
+  await host1.ok('weave grant host2 app.shop db.crm db.erp');
 
   await t.test("Docker's gateway bridge does not take a project's fixed subnet", async () => {
     const mail = createProject(host2, 'mail', {
