@@ -31,7 +31,7 @@ import type { WholeHost } from '../../support/lab/whole-host.js';
 import { projectRoot } from '../../support/vectors.js';
 import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
-const EXAMPLE = join(projectRoot, 'examples/shared-proxy');
+const EXAMPLES = join(projectRoot, 'examples');
 const PROXY = 'proxy-caddy-1';
 const PROXY_IMAGES = ['caddy:alpine'] as const;
 const SITE_IMAGES = ['python:3-alpine', 'redis:alpine'] as const;
@@ -42,7 +42,7 @@ const FLIGHT_MS = 200;
 const [DEPLOY = [], VISIT = []] = readGuideCommands('shared-proxy');
 
 async function type(host: WholeHost, command: string): Promise<string> {
-  const { code, output } = await host.type(`cd ${EXAMPLE}; ${command}`);
+  const { code, output } = await host.type(`cd /root/examples/shared-proxy; ${command}`);
   assert.equal(code, 0, `${command}\n${output}`);
   return output;
 }
@@ -129,6 +129,8 @@ e2e(
           installCompose(host, compose, host === host1 ? PROXY_IMAGES : SITE_IMAGES),
         ),
       );
+      // `weave compose` writes into the project, and the hosts share the checkout.
+      await Promise.all(hosts.map((host) => host.ok(`cp -r ${EXAMPLES} /root`)));
       await connectHosts(hosts, []);
       for (const { index, command } of DEPLOY) await type(hosts[index] as WholeHost, command);
       const proxy = await ContainerPort.find(host1, PROXY, 'proxy');
