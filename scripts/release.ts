@@ -50,7 +50,7 @@ function run(command: string, isShown = true): string {
   return isShown ? '' : stdout.toString();
 }
 
-/** Throws unless only documents and benchmark results have changed since the release check passed. */
+/** Throws unless only documents and benchmark results have changed since the verified commit. */
 function assertVerified(): void {
   const page = readFileSync(join(root, 'docs/verification.md'), 'utf8');
   const commit = /`npm run verify` passed on commit `(\w[\w.-]*)`/.exec(page)?.[1];

@@ -172,13 +172,16 @@ test('a routed LAN is open only to its gateways, even if a rule names a machine 
   assert.deepEqual(usersOf('192.168.1.9'), [OTHER]);
 });
 
-test("a worker shares an admin's name only on a network that both have", async () => {
+test("a replica shares an admin's names only with a grant, on a common network", async () => {
   const { publish, service, resolve } = setUp();
-  service.change('server', ['network:front'], true);
-  await publish(CABIN, 'app', '10.48.0.1');
-  await publish(CABIN, 'db', '10.48.1.1');
+  service.change('server', ['network:front', 'db.shop'], true);
+  for (const name of ['app', 'app.shop']) await publish(CABIN, name, '10.48.0.1');
+  for (const name of ['db', 'db.shop']) await publish(CABIN, name, '10.48.1.1');
   for (const address of ['10.48.0.2', '10.48.1.2', '10.32.0.3', '203.0.113.5'])
     for (const name of ['app', 'db']) await publish(SERVER, name, address);
+  assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1'], ['10.48.1.1']]);
+  service.change('server', ['app.shop'], true);
+  await service.check();
   assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1', '10.48.0.2'], ['10.48.1.1']]);
 });
 
