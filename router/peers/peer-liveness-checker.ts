@@ -10,7 +10,6 @@
  * The probes also measure the RTT, which is otherwise unknown for a host without a session.
  * Source: docs/protocol.md 6.3.
  */
-import { setTimeout as delay } from 'node:timers/promises';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
@@ -25,11 +24,14 @@ const ECHO_REQUEST = 0;
 const ECHO_REPLY = 1;
 const TIMESTAMP_BYTES = 6;
 const ROUND_MS = 250;
-const MAX_ROUNDS = 16;
+const MAX_ROUNDS = 18;
 /** The number of unanswered probes after which the links to a host are tested. */
 const ROUNDS_BEFORE_SUSPICION = 2;
-/** How long a link that has just lost its UDP path may need to fall back to TCP. */
-const FALLBACK_MS = 500;
+/**
+ * The number of rounds in which a host without a route may still get one, because its link falls
+ * back to TCP, or because another host becomes its relay.
+ */
+const REROUTING_ROUNDS = 2;
 /** Maximum number of hosts in one broadcast. Any others follow once these are unreachable. */
 const MAX_SUSPECTS = 64;
 /** Limits the echo replies and link tests that other hosts can cause. */
@@ -61,7 +63,7 @@ export class PeerLivenessChecker {
   readonly #watchedUntilMs = new Map<PeerName, number>();
   #nextWatchCheckAtMs = 0;
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
-  readonly check = singleFlight(() => this.#check([...this.#mesh.nextHops.keys()]));
+  readonly check = singleFlight(() => this.#check(this.#mesh.listPeers().map(({ name }) => name)));
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
   constructor(mesh: Mesh, sleeve: SleeveTransport, clock: Clock) {
@@ -124,10 +126,13 @@ export class PeerLivenessChecker {
     this.#runningChecks.add(check);
     const listPending = (): PeerName[] =>
       [...silentPeers].filter((peer) => mesh.nextHops.has(peer));
-    for (let round = 0; round < MAX_ROUNDS && listPending().length > 0; round++) {
+    let roundsWithoutRoute = 0;
+    for (let round = 0; round < MAX_ROUNDS && silentPeers.size > 0; round++) {
       const pending = listPending();
+      roundsWithoutRoute = pending.length > 0 ? 0 : roundsWithoutRoute + 1;
+      if (roundsWithoutRoute > REROUTING_ROUNDS) break;
       for (const peer of pending) this.#probe(peer, check);
-      if (round >= ROUNDS_BEFORE_SUSPICION) {
+      if (round >= ROUNDS_BEFORE_SUSPICION && pending.length > 0) {
         const suspects = pending.slice(0, MAX_SUSPECTS);
         for (const peer of suspects) mesh.probeLink(peer, this.#clock.nowMs());
         this.#sender.broadcast(toGossip(suspects));
@@ -138,7 +143,6 @@ export class PeerLivenessChecker {
     const silent = listPending()
       .filter(canProbe)
       .map((peer) => mesh.findPeer(peer)?.nickname || formatPeerName(peer));
-    if (silentPeers.size > 0) await delay(FALLBACK_MS);
     return { silent, roundTripsMs: check.roundTripsMs };
   }
 

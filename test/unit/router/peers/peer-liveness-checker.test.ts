@@ -1,4 +1,4 @@
-/** Tests the RTTs that the liveness check reports. */
+/** Tests which hosts the liveness check probes, and the RTTs that it reports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
@@ -22,6 +22,7 @@ test('a check reports the RTT of a neighbour from a ping, and of a relayed host 
   };
   const mesh = fake<Mesh>({
     nextHops: new Map([neighbour, relayed].map((peer) => [peer, neighbour])),
+    listPeers: () => [neighbour, relayed].map((name) => fake({ name })),
     sendsDirectlyTo: (peer: PeerName) => peer === neighbour,
     topology: { self: { name: 1 as PeerName } },
     records: { publishesRecords: () => true },
@@ -39,4 +40,26 @@ test('a check reports the RTT of a neighbour from a ping, and of a relayed host 
     silent: [],
     roundTripsMs: { [formatPeerName(neighbour)]: 12, [formatPeerName(relayed)]: 54 },
   });
+});
+
+test("a check tests a dead host that regains a route through another's idle link", async () => {
+  const [self, neighbour, dead] = [1, 2, 3] as [PeerName, PeerName, PeerName];
+  const nextHops = new Map([[neighbour, neighbour]]);
+  const mesh = fake<Mesh>({
+    nextHops,
+    listPeers: () => [self, neighbour, dead].map((name) => fake({ name })),
+    sendsDirectlyTo: (peer: PeerName) => peer === neighbour,
+    probeLink: () => {},
+    topology: { self: { name: self } },
+    records: { publishesRecords: () => true },
+    // The neighbour tests its link only when it is asked to.
+    registerChannel: () => fake({ unicast: () => true, broadcast: () => nextHops.delete(dead) }),
+  });
+  const ping = async (): Promise<number> => {
+    nextHops.set(dead, neighbour);
+    return 12;
+  };
+  const checker = new PeerLivenessChecker(mesh, fake({ ping }), fake({ nowMs: () => 0 }));
+  assert.deepEqual((await checker.check()).silent, []);
+  assert.equal(nextHops.has(dead), false);
 });
