@@ -126,6 +126,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {
     rules,
+    grants,
     onRemoved: () => gateway.lans.directory.update(),
   });
 

@@ -139,6 +139,16 @@ export class NetworkDirectory {
     });
   }
 
+  /** Lists the grants that this host's networks and containers would need if it were a worker. */
+  listOwnSubjects(): string[] {
+    const { localPeer, isProtectedName } = this.#deps;
+    return (this.#entriesByHost.get(localPeer) ?? []).flatMap(({ kind, network, names }) =>
+      kind === 'open'
+        ? names.filter((name) => isProtectedName(localPeer, name))
+        : networkSubject(network),
+    );
+  }
+
   handleGrantsChanged(): void {
     this.#cachedIndex = null;
   }

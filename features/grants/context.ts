@@ -33,6 +33,7 @@ export interface GrantsContext extends FeatureContext<unknown, GrantsState> {
     readonly claims: readonly DockerEntry[];
     /** Lists the containers whose hosts lack a grant. */
     listUngranted(): { host: PeerName; subject: string; address: string | null }[];
+    listOwnSubjects(): string[];
     onChange: () => void;
   } | null;
 }

@@ -8,6 +8,7 @@ import {
   coversSubject,
   EVERY_SUBJECT,
   formatGrantCommand,
+  isGrantSubject,
   networkSubject,
 } from '../../lib/core/grant.js';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
@@ -181,6 +182,25 @@ export class GrantService implements Committable {
       this.change(formatPeerName(host), [subject], true);
       return `${subject} on ${this.#nameOf(host)}`;
     });
+  }
+
+  /**
+   * Grants this admin what it runs now, so that its workloads keep running once it is a worker.
+   * @throws {RequestError} `not-admin` or `membership-full`.
+   */
+  grantOwnWorkloads(): void {
+    const { members } = this.#authority;
+    const key = members.store.acceptedKeyOf(members.name);
+    if (key === null) return;
+    const subjects = new Set([
+      ...(this.#context.dockerNetworks?.listOwnSubjects() ?? []),
+      ...(this.#names?.listOwnRuleNames() ?? []),
+    ]);
+    members.setPolicies(
+      [...subjects]
+        .filter(isGrantSubject)
+        .map((each) => ({ type: 'grant', text: `${each} ${hostHolder(key)}`, isActive: true })),
+    );
   }
 
   /** Explains why the workload with this name or address is refused, or returns null. */

@@ -104,6 +104,16 @@ export class GuardedNames {
     });
   }
 
+  /** Lists the names in rules that this host has published. */
+  listOwnRuleNames(): string[] {
+    const { enforcement, localPeer } = this.#context;
+    const isOwn = ({ origin }: DnsNameEntry): boolean => origin === localPeer;
+    return [...this.#followAliases(enforcement.ruleNames.all, isOwn)].filter(
+      (name) =>
+        name !== this.#members.hostNames.nameOf(localPeer) && this.#lookUp(name).some(isOwn),
+    );
+  }
+
   /** Follows the rules, the grants and the name table. Returns whether other names need a grant. */
   update(): boolean {
     const { enforcement, localPeer, dockerNetworks } = this.#context;

@@ -26,7 +26,7 @@ const MEMBER_CHECK_INTERVAL_MS = 30_000;
  */
 export function startMembership(
   context: MembershipContext & { readonly networkOptions: NetworkWideOptions },
-  features: Pick<MemberChangeContext, 'rules' | 'onRemoved'>,
+  features: Pick<MemberChangeContext, 'rules' | 'grants' | 'onRemoved'>,
 ): RemovalAndRotationService | null {
   const { config, env, runner, membershipStore } = context;
   const joinService = new JoinService(context, context.networkOptions);

@@ -57,12 +57,17 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
       commit: () => state.commit(),
     },
     listLans: () => lans,
-    dockerNetworks: { claims: NETWORKS, listUngranted: () => [] },
+    dockerNetworks: {
+      claims: NETWORKS,
+      listUngranted: () => [],
+      listOwnSubjects: () => ['network:shop'],
+    },
   });
   const service = new GrantService(context, authorityOf(members));
   let version = 0;
   return {
     service,
+    members,
     state,
     table,
     async publish(origin: PeerName, name: string, data: string, fields = {}) {
@@ -205,4 +210,15 @@ test('the gateway of one machine does not get the LAN around it', () => {
   ]);
   assert.deepEqual(usersOf('192.168.1.9'), [SERVER, OTHER]);
   for (const last of [0, 8, 10, 255]) assert.deepEqual(usersOf(`192.168.1.${last}`), [OTHER]);
+});
+
+test('an admin grants itself its networks, and only the rule names that it runs', async () => {
+  const { service, members, state, publish } = setUp();
+  await publish(HOME, 'web', '10.32.0.2');
+  await publish(HOME, 'wiki', '10.32.0.3');
+  await publish(CABIN, 'db', '10.32.0.4');
+  state.rules.push('web', 'db');
+  service.grantOwnWorkloads();
+  const subjects = members.policies('grant').map(({ text }) => text.split(' ')[0]);
+  assert.deepEqual(subjects.sort(), ['network:shop', 'web']);
 });

@@ -210,6 +210,7 @@ export class MemberRig {
     });
     return {
       ...context,
+      grants: null,
       rules: { describeRemoval: () => [] },
       joinService: fake<JoinService>({ listTokens: () => this.listTokens() }),
       get kubernetes() {
