@@ -189,7 +189,7 @@ export class AddressGuard {
  * Returns the offset that follows a frame's innermost EtherType. Unlike `parseFrame`, it validates
  * nothing and skips any number of VLAN tags, as Linux does with priority tags.
  */
-function findNetworkHeader({ buffer, offset, bytes }: FrameBytes): number {
+export function findNetworkHeader({ buffer, offset, bytes }: FrameBytes): number {
   let at = offset + 14;
   while (at < offset + bytes) {
     const type = readU16(buffer, at - 2);
@@ -237,16 +237,28 @@ export class RefusalRateLimiter {
 function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boolean {
   const ip = offset + ipOffset;
   if (kind === FrameKind.ipv4) {
-    const group = readU32(buffer, ip + 16);
-    const isIgmp = buffer[ip + 9] === 2;
-    return group >>> 28 === 0xe && (isIgmp || group > 0xe000_0002);
+    const isIgmp = buffer[ip + 9] === 2 && (buffer[ip + 16] as number) >>> 4 === 0xe;
+    return isIgmp || isToVoluntaryGroup(buffer, ip, false);
   }
   if (kind !== FrameKind.ipv6) return readU16(buffer, ip - 2) === ETHERTYPE_ARP;
   const icmpType = buffer[ip + 6] === 58 ? buffer[ip + 40] : 0;
-  // The all-nodes and all-routers groups end in ::1 and ::2, and solicited-node groups in
-  // 1:ffxx:xxxx.
+  const isNdp = buffer[ip + 24] === 0xff && (icmpType === 135 || icmpType === 136);
+  return isNdp || isToVoluntaryGroup(buffer, ip, true);
+}
+
+/**
+ * Returns whether the IP packet at `ip` is for a multicast group that hosts do not join
+ * automatically. Those are the groups of all nodes, all routers and solicited nodes, and that of all
+ * snoopers (RFC 4286), which a Linux bridge joins.
+ */
+export function isToVoluntaryGroup(buffer: Uint8Array, ip: number, isIpv6: boolean): boolean {
+  if (!isIpv6) {
+    const group = readU32(buffer, ip + 16);
+    return group >>> 28 === 0xe && group > 0xe000_0002 && group !== 0xe000_006a;
+  }
+  const id = readU32(buffer, ip + 36);
   const isAutomatic =
     (buffer[ip + 25] as number) <= 5 &&
-    (readU32(buffer, ip + 36) <= 2 || readU16(buffer, ip + 35) === 0x01ff);
-  return buffer[ip + 24] === 0xff && (icmpType === 135 || icmpType === 136 || !isAutomatic);
+    (id <= 2 || id === 0x6a || readU16(buffer, ip + 35) === 0x01ff);
+  return buffer[ip + 24] === 0xff && !isAutomatic;
 }

@@ -37,6 +37,8 @@ import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-port
 import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ForwardingLoopDetector } from './forwarding-loop-detector.js';
 import { ForwardingTable } from './forwarding-table.js';
+import type { GateTable } from './gate/gate-table.js';
+import { type GateRefusalSink, WorkerGate } from './gate/worker-gate.js';
 import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
 import { PieceReassembler } from './inbound/piece-reassembler.js';
 import { InboundPipeline } from './inbound/pipeline.js';
@@ -66,7 +68,7 @@ import { MulticastLinkSelector } from './outbound/multicast-link-selector.js';
 import { OutboundPipeline } from './outbound/pipeline.js';
 import { Frame, parseFrame } from './packet/frame.js';
 import type { GsoFrame } from './packet/gso-frame.js';
-import type { IcmpErrorSink } from './packet/icmp-too-big.js';
+import type { IcmpErrorSink } from './packet/icmp-errors.js';
 import { buildMembershipQuery } from './packet/igmp-mld.js';
 import { isRunOfPieces } from './packet/pieces.js';
 import type { PublishedPortTable } from './published-port-guard.js';
@@ -109,6 +111,7 @@ export interface DataPlaneDeps extends AeadCiphers {
   readonly counters?: DataPlaneCounters;
   readonly log?: Logger;
   readonly onAddressRefused?: AddressRefusalSink;
+  readonly onWorkerRefused?: GateRefusalSink;
   /**
    * Returns a high-resolution time in milliseconds, for measuring RTTs. If omitted, the data plane
    * uses the `nowMs` argument of the method that is running.
@@ -148,6 +151,7 @@ export class DataPlane {
     this.#events.push({ type: 'active', peer }),
   );
   readonly #guard: AddressGuard;
+  readonly #gate: WorkerGate;
   readonly #macs: MacTable;
   readonly #links: LinkSupervisor;
   readonly #pairKeys: RelayedPeerKeyStore;
@@ -228,7 +232,9 @@ export class DataPlane {
       multicastSelector.snooping.handleNewLocalMac(mac, nowMs);
     const guard = new AddressGuard(routes, deps.onAddressRefused);
     this.#guard = guard;
-    const common = { guard, macs, counters, activePeers, arpConverter, multicastSelector };
+    const gate = new WorkerGate(routes, deps.onWorkerRefused);
+    this.#gate = gate;
+    const common = { guard, gate, macs, counters, activePeers, arpConverter, multicastSelector };
     const onKeyNeeded = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
     const pairKeys = new RelayedPeerKeyStore(options, { ...ciphers, counters, onKeyNeeded });
@@ -287,7 +293,12 @@ export class DataPlane {
     this.#guard.setPublishedPorts(table);
   }
 
+  setWorkerGate(table: GateTable | null): void {
+    this.#gate.setTable(table);
+  }
+
   setForwarding(tables: ForwardingTables): void {
+    this.#gate.forgetPeers();
     this.#dispatcher.invalidateFlowCache();
     this.#routes.setTables(tables);
     this.#shortIds = tables.shortIds ?? this.#shortIds;

@@ -131,6 +131,8 @@ export const DropReason = {
    * not use its destination address. See address-guard.ts.
    */
   notGranted: 46,
+  /** A worker has tried to open a connection to this admin. See gate/worker-gate.ts. */
+  closedToWorkers: 47,
 } as const;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];

@@ -1,7 +1,7 @@
 /** The steps that come before the router changes the host or replaces a running router. */
 
 import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
-import { assertNoSavedRules } from '../features/rules/index.js';
+import { assertNoSavedRules, findCutConnections } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { addHostNetwork, readBridgeMac } from '../host/index.js';
 import { removeStateFiles } from '../lib/api/io/state-files.js';
@@ -111,6 +111,7 @@ function chooseName({ config, store, env }: RouterContext, bridgeMac: Mac | null
 export function createTakeOverChecks(context: RouterContext & HostContext): TakeOverChecks {
   let probeOptions: HandshakeProbeOptions | null = null;
   return {
+    findCutConnections: (running) => findCutConnections(context, running),
     dryRun: () => tryDryRun(context),
     // The node list is not a setting that could be wrong, and its nodes may all be behind NAT.
     newPeers: () => (context.kubernetes?.connectsToNodes ? [] : newPeers(context)),

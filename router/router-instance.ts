@@ -18,7 +18,7 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
-import { startPublications } from '../features/publications/index.js';
+import { listPublications, startPublications } from '../features/publications/index.js';
 import { RuleEnforcement, startRules } from '../features/rules/index.js';
 import type { HostContext, MeshContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
@@ -121,7 +121,11 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     listLans,
     dockerNetworks: docker?.directory ?? null,
   });
-  const rules = startRules({ ...context, lans, docker, grants }, enforcement);
+  const published = () => (context.members ? listPublications(context.members) : []);
+  const rules = startRules(
+    { ...context, sleeve, lans, docker, grants, listPublications: published },
+    enforcement,
+  );
   const publications = startPublications({ ...context, sleeve, lans, listLans, rules });
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {

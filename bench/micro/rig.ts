@@ -8,6 +8,7 @@ import { AddressGuard } from '../../fastdp/address-guard.js';
 import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js';
 import { ForwardingTable } from '../../fastdp/forwarding-table.js';
+import { WorkerGate } from '../../fastdp/gate/worker-gate.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
 import { ArpUnicastConverter } from '../../fastdp/outbound/arp-unicast-converter.js';
@@ -80,6 +81,7 @@ export interface DataPathFixture {
   readonly datagramBuilder: OutboundDatagramBuilder;
   readonly routes: ForwardingTable;
   readonly guard: AddressGuard;
+  readonly gate: WorkerGate;
   readonly macs: MacTable;
   readonly forwarder: FrameForwarder;
   readonly activePeers: ActivePeerTracker;
@@ -124,6 +126,7 @@ export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPa
   guard.setTable(GUARD_TABLE);
   const deps = {
     guard,
+    gate: new WorkerGate(routes),
     routes,
     macs,
     datagramBuilder,

@@ -15,7 +15,7 @@ export function createTapWriteBenchmarks(): BenchmarkStage[] {
   rig.macs.learnLocal(info.destinationMac, 0);
   const run = (): void => {
     for (let i = 0; i < PACKETS; i++) {
-      deliverInboundFrame(rig, info, BENCH_LOCAL_PEER, rig.link, 1);
+      deliverInboundFrame(rig, info, BENCH_LOCAL_PEER, rig.link, 1, false, true);
     }
   };
   return [{ name: 'write', packets: PACKETS, run }];

@@ -33,6 +33,8 @@ interface Variant {
   readonly isOverIpv6?: boolean;
   /** Whether both routers check every frame against 100 guarded ranges. */
   readonly isGuarded?: boolean;
+  /** Whether the sender is a worker, and the receiver a closed admin with a rule for its workload. */
+  readonly isToAdmin?: boolean;
 }
 
 const AEGIS = ['--cipher', 'aegis-256'];
@@ -62,6 +64,14 @@ const VARIANTS: readonly Variant[] = [
     flags: [AES],
     optional: true,
     isGuarded: true,
+  },
+  {
+    id: 'ours-aes-worker',
+    label: 'Weave Net, AES-256-GCM, from a worker to an admin',
+    cipher: 'aes-256-gcm',
+    flags: [AES],
+    optional: true,
+    isToAdmin: true,
   },
   ...engine('no-groups', ['--disable=udp-segment,udp-gro,tap-segmentation,tap-join']),
   ...engine('no-vnet', ['--disable=tap-checksum']),
@@ -155,19 +165,24 @@ async function startVariant(
     );
   }
   // Each build needs its own CLI, because the API between the two can change.
+  const weave = async (host: Host, ...words: string[]): Promise<void> => {
+    const cli = [process.execPath, join(program, '../../cli/weave.js'), ...words];
+    const env = { WEAVE_SOCKET: host.socketPath };
+    const { code, stderr } = await network.lab.exec(host.netns, cli, { env });
+    if (code !== 0) throw new Error(`weave ${words[0]} failed: ${stderr}`);
+  };
   const attach = async (host: Host, label: string, cidr: string): Promise<Workload> => {
     const workload = new Workload(host, label, cidr);
-    const cli = [process.execPath, join(program, '../../cli/weave.js')];
-    const { code, stderr } = await network.lab.exec(
-      host.netns,
-      [...cli, 'attach', cidr, workload.netns, '--no-gateway'],
-      { env: { WEAVE_SOCKET: host.socketPath } },
-    );
-    if (code !== 0) throw new Error(`weave attach failed: ${stderr}`);
+    await weave(host, 'attach', cidr, workload.netns, '--no-gateway');
     return workload;
   };
   const from = await attach(h1, 'w1', '10.77.0.1/24');
   const to = await attach(h2, 'w2', '10.77.0.2/24');
+  if (variant.isToAdmin) {
+    await weave(h2, 'password', 'rotate', '--yes');
+    await weave(h2, 'grant', '--remove', h1.name, '*');
+    await weave(h2, 'allow', '--yes', from.address, to.address);
+  }
   return {
     from,
     to,

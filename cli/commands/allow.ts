@@ -29,7 +29,7 @@ import {
  * and report whether they applied it.
  */
 const PROPAGATION_DELAY_MS = 1200;
-const NO_RULES = 'There are no rules, so all traffic is allowed.';
+const FLAT_COMMAND = 'weave allow any-worker any-admin';
 const NO_EGRESS_RULES =
   'Rules restrict incoming traffic only. Do not rely on them to limit where a workload connects to.';
 const indented = (lines: readonly string[]): string[] => lines.map((line) => `  ${line}`);
@@ -45,6 +45,7 @@ const RESULT_FIELDS = [
   'unmatched',
   'unenforced',
   'refused',
+  'closedAdmins',
   'deniedConnections',
   'file',
 ] as const;
@@ -61,6 +62,7 @@ function describeRules(report: RouterStatusReport) {
     unmatched: section?.unmatched ?? [],
     unenforced: section?.unenforced ?? [],
     refused: section?.denied ?? [],
+    closedAdmins: report.closedAdmins ?? [],
     deniedConnections: [],
     file: null,
   };
@@ -68,7 +70,7 @@ function describeRules(report: RouterStatusReport) {
 
 export const allow = defineChangeCommand({
   command: 'allow [FROM] [TO]',
-  describe: 'restrict access to a workload or host, or list the rules',
+  describe: 'say who may connect to a workload or host, or list the rules',
   builder: (yargs) =>
     yargs
       .positional(
@@ -80,10 +82,13 @@ export const allow = defineChangeCommand({
       .positional(
         'TO',
         optional(
-          'destination name, address or network, optionally followed by a port or range, such as db:5432, dns:53/udp or web:8000-8010 (default: all ports and protocols); a destination without rules accepts all traffic',
+          'destination name, address or network, optionally followed by a port or range, such as db:5432, dns:53/udp or web:8000-8010 (default: all ports and protocols); a destination with rules accepts only what they allow',
         ),
       )
-      .option('remove', flag('remove the rule'))
+      .option(
+        'remove',
+        flag("remove the rule; a destination stays closed until you remove 'nobody TO'"),
+      )
       .option(
         'file',
         singleValue(
@@ -142,12 +147,20 @@ export const allow = defineChangeCommand({
     const outside = unmatched.find(
       ({ cause, endpoint }) => cause === 'unseen' && endpoint.includes('/'),
     );
+    const now = changed ? 'now' : 'already';
     const heading = outside
       ? `${outside.reason}, so these rules do not protect it:`
-      : `${target} ${changed ? 'now' : 'already'} accepts only:`;
+      : `${target} ${now} accepts only:`;
+    const summary =
+      `weave allow ${from} ${to}` === FLAT_COMMAND
+        ? [`Admins are ${now} ${isNew ? 'open' : 'closed'} to workers, wherever no rule applies.`]
+        : reply.openCommand !== null
+          ? [`${target} stays closed to everyone. To open it, run '${reply.openCommand}'.`]
+          : rules.length === 0
+            ? [`${target} has no rules${changed ? ' now' : ''}.`]
+            : [heading, ...indented(rules)];
     const lines = [
-      rules.length === 0 ? `${target} has no rules${changed ? ' now' : ''}.` : heading,
-      ...indented(rules),
+      ...summary,
       ...(outside && rules.length > 0 ? [NO_EGRESS_RULES] : []),
       ...formatUnmatchedEnds(isNew ? unmatched.filter((end) => end !== outside) : []),
       ...listed(GRANTED, reply.granted),
@@ -166,17 +179,22 @@ async function readRuleFile(file: string, { host }: CommandContext): Promise<str
   // A command that fails at the start of a pipeline leaves stdin empty, which must not remove all
   // rules.
   if (file !== '-' || text.trim() !== '') return text;
-  const message = 'stdin is empty; to remove all rules, pass a file that contains only a comment';
+  const message = 'stdin is empty; to close all targets, pass a file that contains only a comment';
   throw new CliCommandError(message, EXIT_CODES.badInput);
 }
 
 const countRules = (count: number): string => `${count} ${count === 1 ? 'rule' : 'rules'}`;
 
-const formatDifference = ({ added, removed, opened }: RuleFileReply): string[] => [
+const formatDifference = ({ added, removed }: RuleFileReply): string[] => [
   ...removed.map((line) => `- ${line}`),
   ...added.map((line) => `+ ${line}`),
-  ...listed('Targets that lose their last rule', opened),
 ];
+
+const formatClosed = ({ closed }: RuleFileReply): string[] =>
+  listed(
+    "Targets that are not in the file stay closed until you run 'weave allow --remove nobody TARGET'",
+    closed,
+  );
 
 const GRANTED = 'Names granted to the workers that run them now';
 const MATCH_NOTHING = 'Rules that currently match nothing:';
@@ -228,7 +246,11 @@ async function checkRuleFile(
     changed: false,
     text: joinLines(lines),
     fields: { ...describeRules(report), ...reply },
-    notes: [...formatUnmatched(reply.unmatched), ...enforcementGaps(report)],
+    notes: [
+      ...formatClosed(reply),
+      ...formatUnmatched(reply.unmatched),
+      ...enforcementGaps(report),
+    ],
   };
 }
 
@@ -241,7 +263,7 @@ async function applyRuleFile(
   if (!isConfirmed) {
     const preview = await router.call(AllowRuleEndpoints.applyFile, { text, mode: 'preview' });
     if (preview.count === 0 && preview.removed.length > 0) {
-      context.printNote('The file contains no rules, so all traffic will be allowed.');
+      context.printNote('The file contains no rules, so every current target will be closed.');
       await requireConsent(`Remove ${countRules(preview.removed.length)}?`, context);
     }
     await confirmRestriction(preview, context);
@@ -253,6 +275,7 @@ async function applyRuleFile(
   const lines = [
     ...difference,
     `The rules ${changed ? 'now' : 'already'} match the file (${countRules(reply.count)}).`,
+    ...formatClosed(reply),
     ...formatUnmatched(reply.unmatched),
     ...listed(GRANTED, reply.granted),
     ...listed('Existing connections that are now denied', reply.deniedConnections),
@@ -338,7 +361,10 @@ async function listRules(context: CommandContext): Promise<AllowOutcome> {
     origins[rule] === undefined ? rule : `${rule} (${origins[rule]})`;
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
-    ...(hasRules ? [...rules.map(withOrigin), ...enforcementGaps(report)] : [NO_RULES]),
+    ...(hasRules
+      ? [...rules.map(withOrigin), ...enforcementGaps(report)]
+      : [describeNoRules(report)]),
+    ...describeClosedAdmins(report),
     ...(report.rules?.nameWarnings ?? []).map((text) => `Warning: ${text}`),
     ...formatUnmatched(unmatched),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
@@ -348,3 +374,14 @@ async function listRules(context: CommandContext): Promise<AllowOutcome> {
     context.printNote('Access rules need a network password, and this network has none.');
   return { changed: false, text: joinLines(lines), fields };
 }
+
+const describeNoRules = ({ closedAdmins = [] }: RouterStatusReport): string =>
+  `There are no rules${closedAdmins.length === 0 ? ', so all traffic is allowed' : ''}.`;
+
+const describeClosedAdmins = ({ closedAdmins = [] }: RouterStatusReport): string[] =>
+  listed('Admins that are closed to workers, with their workloads', closedAdmins).flatMap(
+    (line) => [
+      line,
+      `  -> open a port with 'weave allow FROM TO:PORT', or everything with '${FLAT_COMMAND}'`,
+    ],
+  );

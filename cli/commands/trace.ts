@@ -370,7 +370,7 @@ async function explainPolicies(
 ): Promise<PolicyExplanationReply> {
   const from = source.address ?? source.peer ?? '';
   const to = destination.address ?? destination.peer ?? '';
-  const hasRules = report.rules !== undefined;
+  const hasRules = !report.dns && report.rules !== undefined;
   const isBetweenHosts = source.address === null && destination.address === null;
   try {
     if (isBetweenHosts || report.podNetwork == null) {
@@ -378,8 +378,10 @@ async function explainPolicies(
         from,
         to,
         port,
+        fromHost: source.peer ?? '',
+        toHost: destination.peer ?? '',
       });
-      // A missing grant is explained even without rules.
+      // A missing grant and a closed admin are explained even without rules.
       if (byRules !== null) return byRules;
       if (hasRules) return notChecked('DNS is disabled on this host, and access rules need it');
     }

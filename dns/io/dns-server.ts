@@ -62,6 +62,8 @@ export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   /** The name table from which queries are answered. */
   readonly nameTable: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
+  /** Returns whether a client may resolve only the overlay's own names. */
+  readonly isOverlayOnly?: (client: string) => boolean;
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
@@ -214,6 +216,10 @@ export class DnsServer {
     return this.#listeners.port;
   }
 
+  get addresses(): readonly string[] {
+    return this.#listeners.addresses;
+  }
+
   status(): DnsServerStatus {
     const { addresses, loopingAddresses } = this.#upstreams;
     return {
@@ -299,10 +305,9 @@ export class DnsServer {
   }
 
   #askUpstream(message: Buffer, client: DnsQueryClient, maxResponseBytes: number) {
-    return (
-      client.container?.forward(message) ??
-      this.#forwarder.forward(message, { ...client, maxResponseBytes })
-    );
+    if (client.container !== undefined) return client.container.forward(message);
+    if (this.#deps.isOverlayOnly?.(client.address)) return Promise.resolve<Rcode>('REFUSED');
+    return this.#forwarder.forward(message, { ...client, maxResponseBytes });
   }
 
   #sendAnswer(

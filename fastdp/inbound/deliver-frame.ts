@@ -11,6 +11,7 @@ import type { DataPlaneCounters } from '../counters.js';
 import type { TapPort } from '../datagram-and-tap-ports.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
+import type { WorkerGate } from '../gate/worker-gate.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
 import {
@@ -25,6 +26,7 @@ import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.j
 
 export interface BridgeWriteDeps {
   readonly guard: AddressGuard;
+  readonly gate: WorkerGate;
   readonly macs: MacLookup;
   readonly tap: TapPort;
   readonly forwarder: FrameForwarder;
@@ -43,6 +45,7 @@ export const NO_CONNECTION_ID = -0x4000_0000;
  * true if the frame was for the local bridge only.
  * @param from The link that received the frame, or null for VXLAN frames and local ICMP errors.
  * @param isPrivate Whether the frame was sealed, and so must not be forwarded.
+ * @param isGated Whether the worker gate decides if the frame reaches the bridge.
  */
 export function deliverInboundFrame(
   deps: BridgeWriteDeps,
@@ -50,7 +53,8 @@ export function deliverInboundFrame(
   source: PeerName,
   from: Link | null,
   nowMs: number,
-  isPrivate = false,
+  isPrivate: boolean,
+  isGated: boolean,
 ): boolean {
   const { macs, forwarder } = deps;
   // Learn the source MAC address before writing to the bridge. If the bridge sends the frame back,
@@ -69,7 +73,10 @@ export function deliverInboundFrame(
     deps.counters.countDrop(DropReason.looping);
     return false;
   }
-  if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
+  if (isGated && !deps.gate.admits(source, frame, nowMs)) {
+    // A flooded frame is usually meant for another host, so only a local destination answers.
+    if (isLocalDestination) refuseFrame(deps, frame, source, nowMs);
+  } else if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
     writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayHavePartialChecksum);
   } else writeToGroup(deps, frame);
   if (isLocalDestination) {
@@ -78,6 +85,18 @@ export function deliverInboundFrame(
   }
   if (!isPrivate) forwarder.broadcast(frame, source, from, nowMs);
   return false;
+}
+
+/** Counts a frame that the worker gate has stopped, and tells its sender. */
+export function refuseFrame(
+  { gate, counters, forwarder }: BridgeWriteDeps,
+  frame: Frame,
+  source: PeerName,
+  nowMs: number,
+): void {
+  counters.countDrop(DropReason.closedToWorkers);
+  const answer = gate.refuse(frame, nowMs);
+  if (answer !== null) forwarder.sendToPeer(answer, source, nowMs);
 }
 
 /** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */

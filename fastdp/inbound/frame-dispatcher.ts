@@ -116,7 +116,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
-    const { counters, macs, guard } = this.#deps;
+    const { counters, macs, guard, gate } = this.#deps;
     const link = this.#datagram.link as Link;
     decapsulateEcn(buffer, offset, frameBytes, this.#datagram.ecn);
     const segmentBytes = this.#segmentBytes;
@@ -139,14 +139,15 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
       return;
     }
     const cache = this.#flowCache;
-    // The guard needs only the frame's location, so a cached flow is not parsed.
+    // The guard and the gate need only the frame's location, so a cached flow is not parsed.
     const frame = this.#frame;
     frame.buffer = buffer;
     frame.offset = offset;
     frame.bytes = frameBytes;
     if (
       cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount) &&
-      guard.allowsSource(link.remotePeer, frame)
+      guard.allowsSource(link.remotePeer, frame) &&
+      (!link.isEncrypted || gate.admits(link.remotePeer, frame, this.#datagram.nowMs))
     ) {
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
@@ -168,7 +169,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     const frame = parseFrame(new Frame(), buffer, 0, frameBytes);
     const { localPeer } = this.#options;
     if (destination === localPeer) {
-      deliverInboundFrame(this.#deps, frame, source, null, nowMs);
+      deliverInboundFrame(this.#deps, frame, source, null, nowMs, false, false);
     } else {
       // Sending this ICMP error cannot trigger a second "packet too big" error. The ICMP packet is
       // either a small IPv4 packet without the DF bit, or an IPv6 packet of at most 1,280 bytes.
@@ -197,7 +198,8 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
     if (isFloodNotice(frame) || (isRelayed && this.#needsSeal(source)))
       return this.#refuseUnsealed(source, null, nowMs);
-    deliverInboundFrame(this.#deps, frame, source, null, nowMs);
+    // The kernel forwards most frames of a trusted subnet, so neither guard nor gate applies there.
+    deliverInboundFrame(this.#deps, frame, source, null, nowMs, false, false);
     return DropReason.none;
   }
 
@@ -257,6 +259,10 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
         : guard.hasLocalSource(frame);
       if (isDoubtful) toFloodNotice(frame, frame);
     }
+    if (source !== link.remotePeer && this.#mayPoseAsAdmin(link, source)) {
+      if (destination !== localPeer) return DropReason.closedToWorkers;
+      toFloodNotice(frame, frame);
+    }
     if (destination !== localPeer) return this.#relay(frame, source, destination, link, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) {
       return isLane === true ? DropReason.notForLane : this.#openFrame(source, link, nowMs);
@@ -266,11 +272,25 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     }
     const deps = this.#deps;
     // A shortcut is in no broadcast tree. A flooded frame on it is a requested copy.
-    const isLocal = deliverInboundFrame(deps, frame, source, link, nowMs, routes.isShortcut(link));
+    const isCopy = routes.isShortcut(link);
+    const isGated = link.isEncrypted || source !== link.remotePeer;
+    const isLocal = deliverInboundFrame(deps, frame, source, link, nowMs, isCopy, isGated);
     // For a cached flow, the guard checks only the last hop, which is not enough behind a relay.
     if (isLocal && (source === link.remotePeer || routes.sealingPolicy === undefined))
       this.#flowCache.store(buffer, offset, datagram, deps.macs.changeCount);
     return DropReason.none;
+  }
+
+  /**
+   * Returns whether the current frame would pass a worker gate only because the worker that relayed
+   * it names another source.
+   */
+  #mayPoseAsAdmin({ remotePeer }: Link, source: PeerName): boolean {
+    const { gate } = this.#deps;
+    const frame = this.#frame;
+    if (!gate.restricts(remotePeer) || isSealedFrame(frame.buffer, frame.offset, frame.bytes))
+      return false;
+    return !gate.restricts(source) && !isFloodNotice(frame) && gate.dependsOnSender(frame);
   }
 
   /**
@@ -337,7 +357,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     }
     if (!guard.allowsSource(source, frame)) return guard.refuse(source, nowMs);
     frame.mayHavePartialChecksum = true;
-    deliverInboundFrame(this.#deps, frame, source, from, nowMs, true);
+    deliverInboundFrame(this.#deps, frame, source, from, nowMs, true, true);
     return DropReason.none;
   }
 

@@ -20,7 +20,7 @@ import {
 import { Frame, FrameKind, parseFrame } from '../packet/frame.js';
 import { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport-protocol.js';
-import { type BridgeWriteDeps, deliverInboundFrame } from './deliver-frame.js';
+import { type BridgeWriteDeps, deliverInboundFrame, refuseFrame } from './deliver-frame.js';
 
 export interface GsoFrameReceiverDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;
@@ -57,7 +57,7 @@ export class GsoFrameReceiver {
     segmentBytes: number,
     nowMs: number,
   ): DropReason {
-    const { routes, guard, macs, tap, forwarder, counters, activePeers } = this.#deps;
+    const { routes, guard, gate, macs, tap, forwarder, counters, activePeers } = this.#deps;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     if (!this.#parse(frame, segmentBytes)) return DropReason.gsoFrameInvalid;
     if (!routes.isKnownPeer(source)) return DropReason.unknownPeer;
@@ -74,6 +74,10 @@ export class GsoFrameReceiver {
       link.traffic.bytesReceived += segmentedBytes;
     }
     if (!isAllowed) return guard.refuse(source, nowMs);
+    if (link?.isEncrypted !== false && !gate.admits(source, frame, nowMs)) {
+      refuseFrame(this.#deps, frame, source, nowMs);
+      return DropReason.none;
+    }
     macs.learnRemote(frame.sourceMac, source, nowMs);
     activePeers.noteTraffic(source, nowMs);
     if (!tap.writeGsoFrame?.(this.#gsoFrame)) return DropReason.tapRefused;
@@ -110,7 +114,7 @@ export class GsoFrameReceiver {
       );
       if (wasSealed) {
         parseFrame(this.#frame, segment, at, bytes).mayHavePartialChecksum = true;
-        deliverInboundFrame(this.#deps, this.#frame, source, null, nowMs, true);
+        deliverInboundFrame(this.#deps, this.#frame, source, null, nowMs, true, true);
       } else this.#segmentSink.handleRecord(segment, at, bytes);
     }
   }

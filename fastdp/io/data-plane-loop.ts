@@ -260,6 +260,7 @@ export class DataPlaneLoop {
         log: deps.log,
         onAddressRefused: (peer, address) =>
           deps.report({ type: 'address-refused', peer, address }),
+        onWorkerRefused: (packet) => deps.report({ type: 'worker-refused', packet }),
         preciseMs: () => performance.now(),
       },
     );
@@ -495,6 +496,9 @@ export class DataPlaneLoop {
         return;
       case 'published-ports':
         dataPlane.setPublishedPorts(command.table);
+        return;
+      case 'worker-gate':
+        dataPlane.setWorkerGate(command.table);
         return;
       case 'address-guard':
         dataPlane.setAddressGuard(command.table);

@@ -27,6 +27,8 @@ import {
   type AddressRefusalSink,
   RefusalRateLimiter,
 } from '../address-guard.js';
+import type { GateTable } from '../gate/gate-table.js';
+import type { GateRefusalSink } from '../gate/worker-gate.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
 import type { PublishedPortTable } from '../published-port-guard.js';
@@ -70,6 +72,8 @@ export class SleeveTransport implements OverlayTransport {
    * Called at most once per second and peer for a frame whose source address that peer may not use.
    */
   onAddressRefused: AddressRefusalSink = () => {};
+  /** Called for up to 50 packets per second and thread that the worker gate has refused. */
+  onWorkerRefused: GateRefusalSink = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onSnoopingEvent: (message: MulticastSnoopingEvent) => void = () => {};
   /** Called when a lane sees a source MAC address that the primary thread should learn. */
@@ -250,6 +254,11 @@ export class SleeveTransport implements OverlayTransport {
   /** Like `setAddressGuard`, for the published ports. */
   setPublishedPorts(table: PublishedPortTable | null): void {
     for (const plane of [this, ...this.lanes]) plane.#send({ type: 'published-ports', table });
+  }
+
+  /** Like `setAddressGuard`, for the worker gate. */
+  setWorkerGate(table: GateTable | null): void {
+    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'worker-gate', table });
   }
 
   /** Calls `onAddressRefused`, unless another thread has just reported the same peer. */
@@ -435,6 +444,9 @@ export class SleeveTransport implements OverlayTransport {
         return;
       case 'address-refused':
         this.reportRefusedAddress(report.peer, report.address);
+        return;
+      case 'worker-refused':
+        this.onWorkerRefused(report.packet);
         return;
       case 'group-message':
         if (this.#state === 'running') this.onSnoopingEvent(report.message);

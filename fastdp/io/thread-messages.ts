@@ -20,6 +20,7 @@ import type {
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import type { AddressGuardTable } from '../address-guard.js';
+import type { GateTable } from '../gate/gate-table.js';
 import type { PublishedPortTable } from '../published-port-guard.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
@@ -79,6 +80,7 @@ export type DataPlaneCommand =
   | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
   | { readonly type: 'workload-mtu'; readonly mtu: number }
   | { readonly type: 'address-guard'; readonly table: AddressGuardTable | null }
+  | { readonly type: 'worker-gate'; readonly table: GateTable | null }
   | { readonly type: 'published-ports'; readonly table: PublishedPortTable | null }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {
@@ -181,6 +183,7 @@ export type DataPlaneThreadMessage =
   | { readonly type: 'event'; readonly event: TransportEvent }
   | { readonly type: 'device'; readonly event: DataPlaneDeviceEvent }
   | { readonly type: 'heard'; readonly heard: ObservedMac }
+  | { readonly type: 'worker-refused'; readonly packet: Uint8Array }
   | { readonly type: 'address-refused'; readonly peer: PeerName; readonly address: Ip }
   /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }

@@ -15,7 +15,7 @@ import {
   buildIcmpTooBig,
   type IcmpErrorSink,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../packet/icmp-too-big.js';
+} from '../packet/icmp-errors.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import {
   GSO_WRAPPER_BYTES,

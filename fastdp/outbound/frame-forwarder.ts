@@ -21,6 +21,7 @@ import type { AddressGuard } from '../address-guard.js';
 import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { ForwardingTable } from '../forwarding-table.js';
+import type { WorkerGate } from '../gate/worker-gate.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
@@ -30,7 +31,7 @@ import {
   buildIcmpTooBig,
   type IcmpErrorSink,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../packet/icmp-too-big.js';
+} from '../packet/icmp-errors.js';
 import { PartialChecksum } from '../packet/partial-checksum.js';
 import {
   isSealedFrame,
@@ -63,6 +64,7 @@ const UNKNOWN_PEER = -1;
 export interface FrameForwarderDeps {
   readonly routes: ForwardingTable;
   readonly guard: AddressGuard;
+  readonly gate: WorkerGate;
   readonly macs: MacLookup;
   readonly datagramBuilder: OutboundDatagramBuilder;
   readonly counters: DataPlaneCounters;
@@ -77,6 +79,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: ForwardingTable;
   readonly #guard: AddressGuard;
+  readonly #gate: WorkerGate;
   readonly #macs: MacLookup;
   readonly #datagramBuilder: OutboundDatagramBuilder;
   readonly #counters: DataPlaneCounters;
@@ -117,6 +120,7 @@ export class FrameForwarder implements FragmentSink {
     this.#localPeer = options.localPeer;
     this.#routes = deps.routes;
     this.#guard = deps.guard;
+    this.#gate = deps.gate;
     this.#macs = deps.macs;
     this.#datagramBuilder = deps.datagramBuilder;
     this.#counters = deps.counters;
@@ -140,6 +144,7 @@ export class FrameForwarder implements FragmentSink {
     const peer = this.#macs.lookup(frame.destinationMac);
     target.link = null;
     if (peer === this.#localPeer) return this.#counters.countDrop(DropReason.localDestination);
+    this.#gate.noteOutbound(frame, nowMs);
     if (peer === UNKNOWN_PEER) {
       // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
       // workload's bridge port.
@@ -150,8 +155,10 @@ export class FrameForwarder implements FragmentSink {
       if (!isGroup && !this.#floodLimiter.allows(frame.sourceMac, nowMs)) {
         return this.#counters.countDrop(DropReason.unknownFlood);
       }
-      if (isGroup ? this.#guard.restrictsFlood(frame) : this.#routes.sealingPolicy !== undefined)
-        this.#resendBuffer.add(frame, nowMs);
+      const mayBeRequested = isGroup
+        ? this.#guard.restrictsFlood(frame) || this.#gate.dependsOnSender(frame)
+        : this.#routes.sealingPolicy !== undefined;
+      if (mayBeRequested) this.#resendBuffer.add(frame, nowMs);
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
       // `broadcast` counts a drop for each neighbour that it fails to send to. If there are no
       // neighbours, it counts nothing, so count the drop here.
@@ -269,6 +276,7 @@ export class FrameForwarder implements FragmentSink {
     if (peer === this.#localPeer || peer === UNKNOWN_PEER) return false;
     const destination = peer as PeerName;
     this.#activePeers.noteTraffic(destination, nowMs);
+    this.#gate.noteOutbound(segment, nowMs);
     const link = this.#routes.nextHopLink(destination);
     if (link === null || link.lifecycle.sendPath === null) return false;
     target.destination = destination;

@@ -19,6 +19,7 @@ import {
   type NetworkKind,
   withoutNames,
 } from './network-entry.js';
+import { getMacRange } from './networks/container-macs.js';
 
 interface ListedNetworkEntry extends NetworkEntry {
   readonly origin: PeerName;
@@ -57,8 +58,7 @@ interface Index {
 }
 
 export class NetworkDirectory {
-  /** Called when the entries of any host have changed. */
-  onChange = (): void => {};
+  readonly #listeners: (() => void)[] = [];
   readonly #deps: NetworkDirectoryDeps;
   /** The record store limits the number of hosts. */
   readonly #entriesByHost = new Map<PeerName, readonly ListedNetworkEntry[]>();
@@ -95,6 +95,27 @@ export class NetworkDirectory {
         onRemoteChange();
       },
     });
+  }
+
+  /** Registers a function that is called when the entries of any host have changed. */
+  subscribe(listener: () => void): void {
+    this.#listeners.push(listener);
+  }
+
+  /**
+   * Lists a host's closed networks. `macs` is the range of MAC addresses whose frames reach no other
+   * port, or null if there is none.
+   */
+  listClosedNetworks(host: PeerName) {
+    const entries = this.#entriesByHost.get(host) ?? [];
+    return this.claims
+      .filter(({ origin, kind }) => origin === host && kind !== 'open')
+      .map(({ network: name, kind, subnet }) => ({
+        name,
+        subnet,
+        addresses: entries.flatMap((each) => (each.network === name && each.address) || []),
+        macs: kind === 'automatic' ? getMacRange({ kind, network: name }, subnet) : null,
+      }));
   }
 
   /** The subnets of every host's networks, once for each host. */
@@ -202,7 +223,7 @@ export class NetworkDirectory {
     if (listed.length === 0) this.#entriesByHost.delete(origin);
     else this.#entriesByHost.set(origin, listed);
     this.#cachedIndex = null;
-    this.onChange();
+    for (const listener of this.#listeners) listener();
   }
 
   get #index(): Index {

@@ -20,7 +20,7 @@ import {
   createOverlapError,
 } from './network-advice.js';
 import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.js';
-import { deriveMac } from './networks/isolation-rules.js';
+import { deriveMac } from './networks/container-macs.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { PortBinder } from './networks/port-binder.js';
 import type { DockerEndpoint } from './state.js';

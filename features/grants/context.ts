@@ -34,7 +34,7 @@ export interface GrantsContext extends FeatureContext<unknown, GrantsState> {
     /** Lists the containers whose hosts lack a grant. */
     listUngranted(): { host: PeerName; subject: string; address: string | null }[];
     listOwnSubjects(): string[];
-    onChange: () => void;
+    subscribe(listener: () => void): void;
   } | null;
 }
 

@@ -77,7 +77,7 @@ export class GrantService implements Committable {
     authority.members.subscribe(() => this.#scheduleUpdate());
     // An address must be guarded before nftables trusts it.
     enforcement.onCompile = () => this.update();
-    if (dockerNetworks !== null) dockerNetworks.onChange = () => this.#scheduleUpdate();
+    dockerNetworks?.subscribe(() => this.#scheduleUpdate());
     sleeve.onAddressRefused = (host, address) => {
       const atMs = env.clock.nowMs();
       const last = this.#refusals.get(host);

@@ -7,6 +7,8 @@ import { PublicationChecker } from './publication-checker.js';
 import { PublicationCommands } from './publication-commands.js';
 import { PublicationService } from './publication-service.js';
 
+export { listPublications } from './publication.js';
+
 /**
  * Call this before the mesh starts, so that no frame passes unchecked. Stopping the returned scope
  * leaves the routes and rules in the kernel.

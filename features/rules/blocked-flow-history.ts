@@ -1,15 +1,17 @@
 /**
- * Summarises the connections that `weave allow` rules recently blocked on this host, from the
- * packets that the kernel logs.
+ * Summarises the connections that were recently blocked on this host, from the packets that the
+ * kernel and the worker gate report.
  */
 
 import { LRUCache } from 'lru-cache';
+import type { Protocol } from '../../host/filter/filter-rule.js';
 import { type PacketFlow, parseFlow } from '../../host/filter/parse-flow.js';
 import { isFirewallProbePacket } from '../../host/firewall/probe-packet.js';
 import type { AllowRulesReport } from '../../lib/api/allow-and-route-endpoints.js';
 import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
 import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';
 import type { DenialCounter } from './metrics.js';
+import { formatAllowCommand } from './rule.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 
 const MAX_LINES = 20;
@@ -17,22 +19,18 @@ const RETENTION_MS = 3600_000;
 /** How long after a packet its source's name may arrive and still remove it from the list. */
 const LATE_NAME_MS = 5000;
 
+interface BlockedFlow {
+  readonly packets: number;
+  readonly atMs: number;
+  /** The latest packet's flow if its source had no name, or else null. */
+  readonly unnamed: PacketFlow | null;
+  /** The command that opens the connection, if the worker gate has refused it. */
+  readonly fix?: string;
+}
+
 export class BlockedFlowHistory {
-  /**
-   * The number of blocked packets for each flow, keyed by a description such as `web -> db
-   * tcp/5432`.
-   */
-  readonly #packetsByFlow = new LRUCache<
-    string,
-    {
-      readonly packets: number;
-      readonly atMs: number;
-      /** The latest packet's flow if its source had no name, or else null. */
-      readonly unnamed: PacketFlow | null;
-    }
-  >({
-    max: MAX_LINES,
-  });
+  /** The flows, keyed by a description such as `web -> db tcp/5432`. */
+  readonly #packetsByFlow = new LRUCache<string, BlockedFlow>({ max: MAX_LINES });
   readonly #denials: DenialCounter;
 
   constructor(denials: DenialCounter) {
@@ -47,7 +45,7 @@ export class BlockedFlowHistory {
       (!flow.opensConnection && prefix !== SPOOFED_LOG_PREFIX)
     )
       return;
-    const { source, destination, protocol, destinationPort: port } = flow;
+    const { source, destination } = flow;
     if (parseUnicastIpOrNull(destination) === null) return;
     const from = evaluator.displayName(source);
     const to = evaluator.displayName(destination);
@@ -60,14 +58,36 @@ export class BlockedFlowHistory {
       reason: prefix === SPOOFED_LOG_PREFIX ? 'spoofed' : 'no-rule',
     });
     const sender = prefix === SPOOFED_LOG_PREFIX ? `spoofed source ${from}` : from;
-    const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
-    const text = `${sender} -> ${to} ${service}`;
-    const packets = (this.#packetsByFlow.get(text)?.packets ?? 0) + 1;
-    this.#packetsByFlow.set(text, {
-      packets,
+    this.#add(`${sender} -> ${to}`, flow, {
       atMs: nowMs,
       unnamed: sender === source ? flow : null,
     });
+  }
+
+  /** Records a packet that this admin has refused because it came from a worker. */
+  handleWorkerRefused(
+    packet: Uint8Array,
+    evaluator: RuleEvaluator,
+    domain: string,
+    atMs: number,
+  ): void {
+    const flow = parseFlow(packet);
+    if (flow === null || parseUnicastIpOrNull(flow.destination) === null) return;
+    const { source, destination, destinationPort: port } = flow;
+    const [from, to] = [source, destination].map((address) => evaluator.displayName(address));
+    this.#denials.count({ target: to === destination ? null : (to as string), reason: 'no-rule' });
+    // A protocol without ports has the port 0, for which the rule ignores the protocol.
+    const protocol = flow.protocol as Protocol;
+    const rule = evaluator.suggestRule({ from: source, to: destination, protocol, port });
+    const fix = formatAllowCommand(rule, domain);
+    this.#add(`${from} -> ${to}`, flow, { atMs, unnamed: null, fix });
+  }
+
+  #add(ends: string, flow: PacketFlow, details: Omit<BlockedFlow, 'packets'>): void {
+    const { protocol, destinationPort: port } = flow;
+    const text = `${ends} ${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
+    const packets = (this.#packetsByFlow.get(text)?.packets ?? 0) + 1;
+    this.#packetsByFlow.set(text, { packets, ...details });
   }
 
   /** Removes the flows that were blocked only because their source's name had not arrived yet. */
@@ -81,7 +101,13 @@ export class BlockedFlowHistory {
 
   list(nowMs: number): AllowRulesReport['denied'] {
     const recent = [...this.#packetsByFlow].filter(([, { atMs }]) => nowMs - atMs < RETENTION_MS);
-    return recent.map(([text, { packets }]) => ({ text, packets }));
+    return recent.map(([text, { packets, fix }]) => ({ text, packets, ...(fix && { fix }) }));
+  }
+
+  /** Forgets the flows that the worker gate has refused and that a rule now allows. */
+  handleRulesChanged(commands: ReadonlySet<string> | 'all'): void {
+    for (const [text, { fix }] of [...this.#packetsByFlow])
+      if (fix && (commands === 'all' || commands.has(fix))) this.#packetsByFlow.delete(text);
   }
 }
 

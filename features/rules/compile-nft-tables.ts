@@ -157,8 +157,8 @@ const ALWAYS = [
   // Accept multicast, but not for the groups that every network stack joins automatically, such as
   // the all-hosts group. A sender could use those groups to reach any UDP port of a protected
   // workload.
-  'ip daddr 224.0.0.3-239.255.255.255 accept',
-  'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::1:ff00:0/104, ff05::2 } accept',
+  'ip daddr 224.0.0.3-239.255.255.255 ip daddr != 224.0.0.106 accept',
+  'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::6a, ff02::1:ff00:0/104, ff05::2 } accept',
 ];
 
 const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
@@ -238,6 +238,21 @@ export function compileAllowTables(
     { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
     { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains, routed) },
   ];
+}
+
+/** Returns the addresses and networks for which the tables accept only what a rule allows. */
+export function listProtectedTargets(
+  evaluator: RuleEvaluator,
+  { hostIdentity, ports, vms }: AllowRuleCompilerInput,
+): string[] {
+  if (hostIdentity === null) return [];
+  const identities = [hostIdentity, ...ports, ...vms];
+  const targets = [
+    ...identities.flatMap((each) => (evaluator.targetsOf(each).length > 0 ? each.addresses : [])),
+    ...evaluator.namedTargets.flatMap((to) => evaluator.targetAddresses(to)),
+    ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(formatCidr)),
+  ];
+  return [...new Set(targets)].sort();
 }
 
 /**

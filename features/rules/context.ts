@@ -1,10 +1,11 @@
 /** The contexts of the access rules, and what they say about the identities of hosts. */
 import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { HostContext } from '../../host/context.js';
 import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Ip } from '../../lib/core/ip.js';
+import type { Cidr, Ip } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { NameService } from '../../workloads/names/name-service.js';
@@ -14,7 +15,23 @@ import type { AllowRulesState } from './state.js';
 /** What exists when enforcement starts, which is before the mesh and DNS do. */
 export type EnforcementContext = HostContext<unknown, AllowRulesState>;
 
-export interface RulesContext extends FeatureContext<unknown, AllowRulesState> {
+/** One end of a publication of features/publications. */
+interface PublicationEnd {
+  readonly host: PeerName;
+  readonly ports: {
+    readonly protocol: 'tcp' | 'udp';
+    readonly first: number;
+    readonly last: number;
+  };
+}
+
+export interface RulesContext
+  extends FeatureContext<unknown, AllowRulesState & { readonly isExitNode: boolean }> {
+  readonly sleeve: Pick<SleeveTransport, 'setWorkerGate' | 'onWorkerRefused'>;
+  listPublications(): readonly {
+    readonly server: PublicationEnd;
+    readonly target: PublicationEnd;
+  }[];
   /** The LAN routes of features/gateway. */
   readonly lans: {
     readonly plan: { readonly routedNetworks: readonly RoutedNetwork[] };
@@ -25,7 +42,18 @@ export interface RulesContext extends FeatureContext<unknown, AllowRulesState> {
       listOffers(): ReadonlyMap<PeerName, readonly string[]>;
     };
   };
-  readonly docker: { hasLostLease(port: string, workloadId: string): boolean } | null;
+  readonly docker: {
+    hasLostLease(port: string, workloadId: string): boolean;
+    readonly directory: {
+      subscribe(listener: () => void): void;
+      listClosedNetworks(host: PeerName): readonly {
+        readonly name: string;
+        readonly subnet: Cidr;
+        readonly addresses: readonly Ip[];
+        readonly macs: { readonly first: number; readonly last: number } | null;
+      }[];
+    };
+  } | null;
   /** The service of features/grants, or null if grants do not apply. */
   readonly grants: {
     grantToHolders(names: readonly string[]): string[];

@@ -46,7 +46,7 @@ export const createAllowRuleRoutes = ({
     { mayBlock: true },
   ),
   createGetRoute(AllowRuleEndpoints.confirmations, () => ({ count: countConfirmations() })),
-  createGetRoute(AllowRuleEndpoints.explain, ({ from = '', to = '', port = '' }) =>
-    diagnostics.explain(from, to, port),
+  createGetRoute(AllowRuleEndpoints.explain, ({ from = '', to = '', port = '', ...hosts }) =>
+    diagnostics.explain(from, to, port, hosts),
   ),
 ];

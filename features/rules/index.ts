@@ -1,6 +1,7 @@
-/** The entry point of `weave allow`: access rules between named workloads and hosts. */
+/** The entry point of `weave allow`: access rules, and the closing of admins to workers. */
 
 import { RequestError, WeaveError } from '../../lib/core/errors.js';
+import { AdminGate } from './admin-gate.js';
 import { describeLostVmName } from './bridge-port-tracker.js';
 import { hasDns, type RulesContext } from './context.js';
 import { createAllowRuleRoutes } from './http-routes.js';
@@ -13,6 +14,7 @@ import { listSavedRules, RuleSource } from './rule-source.js';
 import type { AllowRulesState } from './state.js';
 import { createPublisherCheck } from './target-record-trust.js';
 
+export { findCutConnections } from './upgrade-check.js';
 export { RuleEnforcement };
 
 const CHECK_INTERVAL_MS = 500;
@@ -44,13 +46,20 @@ export function startRules(
     startWithoutPassword(context, enforcement);
     return null;
   }
-  const source = new RuleSource(context, authority, () => enforcement.applySavedRules());
-  const faults = new RuleFaultExchange(mesh, () => {
+  const source = new RuleSource(context, authority, () => {
+    enforcement.applySavedRules();
+    gate.update();
+  });
+  const faults: RuleFaultExchange = new RuleFaultExchange(mesh, () => {
+    // Other hosts must know that a node is not closed to workers.
+    if (enforcement.exemption?.code === 'kubernetes' && gate.hasWorkers)
+      return enforcement.exemption;
     const versionFault = source.hasUnparsableRules ? createRuleFault('version') : null;
     if (enforcement.rules.length === 0 && versionFault === null) return null;
     return enforcement.exemption ?? enforcement.enforcer?.fault ?? versionFault;
   });
-  const parts = { ...context, authority, enforcement, source, faults };
+  const gate = new AdminGate({ ...context, authority, enforcement, faults });
+  const parts = { ...context, authority, enforcement, source, faults, gate };
   const commands = hasDns(parts) ? new RuleCommands(parts) : null;
   const diagnostics = new RuleDiagnostics(parts);
 
@@ -70,6 +79,7 @@ export function startRules(
   enforcement.rebuild();
   env.scheduler.every(CHECK_INTERVAL_MS, 'rules', async () => {
     source.check();
+    gate.update();
     await enforcement.check().finally(() => faults.update());
   });
 
@@ -82,7 +92,8 @@ export function startRules(
     }),
     report: () => {
       const rules = diagnostics.report();
-      return rules === null ? {} : { rules };
+      const closedAdmins = gate.listClosedHosts().map(authority.nicknameOf).sort();
+      return { closedAdmins, ...(rules && { rules }) };
     },
     registerMetrics: (metrics) => registerRuleMetrics(metrics, enforcement.denials),
   });

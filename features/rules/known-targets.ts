@@ -9,6 +9,7 @@ import { stripDnsDomain, toDnsLabel } from '../../lib/core/domain-name.js';
 import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { AdminGate } from './admin-gate.js';
 import { getHostIdentity, type RulesContext, type WithDns } from './context.js';
 import type { RuleEnforcement } from './rule-enforcement.js';
 import type { RuleFaultExchange } from './rule-faults.js';
@@ -21,6 +22,7 @@ export interface CommandContext extends RulesContext {
   readonly enforcement: RuleEnforcement;
   readonly source: RuleSource;
   readonly faults: RuleFaultExchange;
+  readonly gate: AdminGate;
 }
 
 /**
@@ -32,6 +34,7 @@ export class KnownTargets {
   readonly ruleNames: RuleEnforcement['names'];
   readonly #context: WithDns<CommandContext>;
   #names?: ReadonlySet<string>;
+  #allNames?: ReadonlySet<string>;
   #networks?: readonly Cidr[];
   #projects?: ReadonlyMap<string, ReadonlySet<string>>;
   #idle?: ReadonlyMap<string, PeerName>;
@@ -47,6 +50,27 @@ export class KnownTargets {
   names(): ReadonlySet<string> {
     this.#names ??= listKnownNames(this.#context);
     return this.#names;
+  }
+
+  /** Returns every name that a host or a workload has, including the stopped ones. */
+  allNames(): ReadonlySet<string> {
+    const { names } = this.#context;
+    this.#idle ??= listIdleNames(this.#context);
+    this.#allNames ??= new Set([
+      ...[...names.table.all()]
+        .filter(isLiveNameEntry)
+        .map(({ hostname }) => stripDnsDomain(hostname, this.domain)),
+      ...this.names(),
+      ...this.#idle.keys(),
+      ...this.absentHosts().keys(),
+    ]);
+    return this.#allNames;
+  }
+
+  /** Returns the names of Compose services without their projects, such as `db` for `db.shop`. */
+  serviceNames(): Iterable<string> {
+    this.#projects ??= indexProjects(this.#context.names.table.all(), this.domain);
+    return this.#projects.keys();
   }
 
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */

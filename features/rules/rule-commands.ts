@@ -1,6 +1,5 @@
 /** Changes and exports the access rules for `weave allow`, and predicts the effect of a change. */
 
-import { type NetnsManager, runInsideNetns } from '../../host/linux/netns-manager.js';
 import type {
   AllowRuleChangeEffect,
   AllowRuleChangeReply,
@@ -10,34 +9,35 @@ import type {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { commitChanges } from '../../lib/core/io/commit-barrier.js';
-import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { type Ip, parseCidr } from '../../lib/core/ip.js';
+import { checkNewRule } from './check-new-rule.js';
 import { getHostIdentity, listHostEntries, type WithDns } from './context.js';
+import { listIncomingTcpConnections } from './incoming-connections.js';
 import { type CommandContext, KnownTargets } from './known-targets.js';
 import {
   type AllowRule,
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
+  formatAllowCommand,
   formatAllowRule,
   formatCanonicalRule,
   formatRuleFile,
   formatRuleFileLine,
+  isFlatRule,
   listRuleNames,
   MAX_RULES,
   parseAndSortRules,
   parseRule,
   parseRuleFile,
+  toClosingRule,
 } from './rule.js';
 import type { AllowRuleIdentity, RuleEvaluator } from './rule-evaluator.js';
 import { createRuleFault } from './rule-faults.js';
 import type { RuleChange } from './rule-source.js';
-import {
-  assertTargetInOverlay,
-  findUnmatchedEnds,
-  findUnmatchedRules,
-  isTargetMatched,
-} from './unmatched-rules.js';
+import { findUnmatchedEnds, findUnmatchedRules } from './unmatched-rules.js';
+
+/** A documentation address (RFC 5737), which stands for any client on the Internet. */
+const PUBLIC_CLIENT = '203.0.113.255' as Ip;
 
 export class RuleCommands {
   readonly #context: WithDns<CommandContext>;
@@ -47,7 +47,8 @@ export class RuleCommands {
   }
 
   /**
-   * Adds or removes a rule, and reports the effect. A dry run only reports the effect.
+   * Adds or removes a rule, and reports the effect. A dry run only reports the effect. A target's
+   * last rule makes way for `nobody TARGET`, so that only removing that rule opens the target.
    * @throws {RequestError} If the rule is invalid, this host is a worker, or the change cannot be
    *   saved.
    */
@@ -62,49 +63,67 @@ export class RuleCommands {
     const rule =
       action === 'add' ? this.#createRuleParser()(from, to) : this.#parseRuleToRemove(from, to);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
-    const others = enforcement.rules.filter(
-      (other) => formatAllowRule(other) !== formatAllowRule(rule),
-    );
-    if (source.isNeeded(change) && change.isActive && others.length >= MAX_RULES) {
+    const listOthers = (): AllowRule[] =>
+      enforcement.rules.filter((other) => formatAllowRule(other) !== formatAllowRule(rule));
+    if (source.isNeeded(change) && change.isActive && listOthers().length >= MAX_RULES) {
       const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
       throw new RequestError('too-many-rules', text, 409);
     }
-    const effect = await this.#predictEffect(change.isActive ? [...others, rule] : others);
+    const listClosing = (): AllowRule[] =>
+      change.isActive || rule.from === DENY_ALL_SOURCE_KEYWORD
+        ? []
+        : this.#listClosingRules(listOthers());
+    const effect = await this.#predictEffect([
+      ...listOthers(),
+      ...(change.isActive ? [rule] : listClosing()),
+    ]);
     // Decide again, because a concurrent request may have made the change during the prediction.
-    const changes = source.isNeeded(change) ? [change] : [];
+    const closing = listClosing().map((each) => ({
+      text: formatCanonicalRule(each),
+      isActive: true,
+    }));
+    const changes = source.isNeeded(change) ? [change, ...closing] : [];
+    // A worker may discard an unsigned rule, but not if that would open its target.
+    if (changes.length > 1) this.#context.authority.assertAdmin();
     const granted = isDryRun ? [] : await this.#commit(changes);
     const evaluator = this.#createEvaluator();
     const known = new KnownTargets(this.#context);
+    const remaining = enforcement.allRules.filter(({ to }) => to === rule.to);
+    const isClosed = remaining.length === 1 && remaining[0]?.from === DENY_ALL_SOURCE_KEYWORD;
     return {
       ...effect,
       ...this.#describeChanges(changes),
       granted,
       target: rule.to,
-      rules: enforcement.rules.filter(({ to }) => to === rule.to).map(formatAllowRule),
-      unmatched: findUnmatchedEnds(rule, evaluator, known),
+      rules: remaining.map(formatAllowRule),
+      openCommand:
+        !change.isActive && isClosed
+          ? formatAllowCommand(toClosingRule(rule.to), known.domain, '--remove')
+          : null,
+      unmatched: isFlatRule(rule) ? [] : findUnmatchedEnds(rule, evaluator, known),
     };
   }
 
   /**
-   * Compares the rules with a rule file. In `apply` mode, makes them equal to it in one change.
+   * Compares the rules with a rule file. In `apply` mode, makes them equal to it in one change,
+   * except that the targets which it does not name stay closed.
    * @throws {RequestError} If the file is invalid, or for the same reasons as `change`.
    */
   async applyFile({ text, mode }: RuleFileRequest): Promise<RuleFileReply> {
-    const { enforcement, source, authority } = this.#context;
+    const { source, authority } = this.#context;
     source.check();
     this.#assertAllRulesParsed();
     const rules = parseRuleFile(text, this.#createRuleParser());
     if (mode !== 'check') authority.assertAdmin();
-    const effect = await this.#predictEffect(rules);
-    const changes = source.diff(new Set(rules.map(formatCanonicalRule)));
-    const targets = new Set(rules.map(({ to }) => to));
-    const opened = new Set(enforcement.rules.flatMap(({ to }) => (targets.has(to) ? [] : to)));
+    const effect = await this.#predictEffect([...rules, ...this.#listClosingRules(rules)]);
+    const closing = this.#listClosingRules(rules);
+    const changes = source.diff(new Set([...rules, ...closing].map(formatCanonicalRule)));
     const granted = mode === 'apply' ? await this.#commit(changes) : [];
     return {
       ...effect,
       ...this.#describeChanges(changes),
       granted,
-      opened: [...opened],
+      closed: closing.map(({ to }) => to),
       count: rules.length,
       unmatched: findUnmatchedRules(this.#createEvaluator(rules), new KnownTargets(this.#context)),
     };
@@ -116,7 +135,14 @@ export class RuleCommands {
    */
   exportFile(): string {
     this.#assertAllRulesParsed();
-    return formatRuleFile(this.#context.enforcement.rules, this.#context.names.domain);
+    return formatRuleFile(this.#context.enforcement.allRules, this.#context.names.domain);
+  }
+
+  /** Returns `nobody TARGET` for each current target that has none of the remaining rules. */
+  #listClosingRules(remaining: readonly AllowRule[]): AllowRule[] {
+    const kept = new Set([EVERY_TARGET, ...remaining.map(({ to }) => to)]);
+    const targets = new Set(this.#context.enforcement.rules.map(({ to }) => to));
+    return [...targets].filter((to) => !kept.has(to)).map(toClosingRule);
   }
 
   #describeChanges(changes: readonly RuleChange[]): Pick<RuleFileReply, 'added' | 'removed'> {
@@ -138,18 +164,14 @@ export class RuleCommands {
     return parseRule(from, to, this.#context.names.domain);
   }
 
-  /** Returns a function that parses the rules to be added, and refuses external targets. */
+  /** Returns a function that parses and checks the rules to be added. */
   #createRuleParser(): (from: string, to: string) => AllowRule {
     const { domain } = this.#context.names;
     const evaluator = this.#createEvaluator();
     const known = new KnownTargets(this.#context);
-    const isKnown = (to: string): boolean =>
-      evaluator.targets.includes(to) ||
-      isTargetMatched(to, evaluator, known) ||
-      known.findLastHost(to) !== null;
     return (from, to) => {
       const rule = parseRule(from, to, domain);
-      assertTargetInOverlay(rule, to, domain, isKnown);
+      checkNewRule(rule, { from, to }, evaluator, known);
       return rule;
     };
   }
@@ -164,7 +186,9 @@ export class RuleCommands {
       changes.flatMap(({ text, isActive }) => (isActive ? text : [])),
     );
     const known = new Set(enforcement.ruleNames.all);
-    const granted = grants?.grantToHolders(listRuleNames(added).filter((name) => !known.has(name)));
+    const granted = grants?.grantToHolders(
+      listRuleNames(added.filter((rule) => !isFlatRule(rule))).filter((name) => !known.has(name)),
+    );
     if (changes.length > 0) source.set(changes);
     else enforcement.rebuild();
     await commitChanges();
@@ -227,10 +251,23 @@ export class RuleCommands {
     const thisHost = isNarrowed(self)
       ? [{ name: mesh.topology.self.nickname, isThisHost: true }]
       : [];
+    // A rule for this host also applies to the clients of its published ports.
+    const blockedPublications = (isNarrowed(self) ? this.#context.listPublications() : [])
+      .filter(({ target }) => target.host === localPeer)
+      .filter(({ target: { ports } }) => {
+        const protocol = ports.protocol === 'tcp' ? 'TCP' : 'UDP';
+        const attempt = { from: PUBLIC_CLIENT, protocol, port: ports.first } as const;
+        return before.evaluate(self, attempt).isAllowed && !after.evaluate(self, attempt).isAllowed;
+      })
+      .map(({ target }) => `the clients of a publication (port ${target.ports.first})`);
     return {
       isSigned: authority.members.isAdmin,
       deniedConnections: [
-        ...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections]),
+        ...new Set([
+          ...blockedConnections(null, self),
+          ...blockedWorkloadConnections,
+          ...blockedPublications,
+        ]),
       ],
       restrictedHosts: [...thisHost, ...others],
     };
@@ -238,27 +275,7 @@ export class RuleCommands {
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
   #createEvaluator(rules = this.#context.enforcement.rules): RuleEvaluator {
-    return this.#context.enforcement.names.createEvaluator(rules, 'predict');
+    const restricting = rules.filter((rule) => !isFlatRule(rule));
+    return this.#context.enforcement.names.createEvaluator(restricting, 'predict');
   }
-}
-
-/**
- * Returns the established connections to listening ports in a network namespace.
- * @param path The namespace's path, or null for the host's namespace.
- */
-function listIncomingTcpConnections(
-  path: string | null,
-  netns: NetnsManager,
-): { from: Ip; to: Ip; port: number }[] {
-  const target = { ...netns.host, path: path ?? netns.host.path };
-  // The namespace disappears when its workload exits.
-  const sockets = readOrNull(() => runInsideNetns(target, () => readSockets('tcp'))) ?? [];
-  const listeningPorts = new Set(
-    sockets.flatMap(({ state, localPort }) => (state === SocketState.listening ? localPort : [])),
-  );
-  return sockets
-    .filter(
-      ({ state, localPort }) => state === SocketState.established && listeningPorts.has(localPort),
-    )
-    .map((socket) => ({ from: socket.remoteIp(), to: socket.localIp(), port: socket.localPort }));
 }

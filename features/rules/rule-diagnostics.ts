@@ -10,12 +10,12 @@ import type {
 import { type PolicyExplanationReply, parsePort } from '../../lib/api/network-policy-endpoints.js';
 import { RequestError } from '../../lib/core/errors.js';
 import { type Ip, parseCidr, parseIpOrNull } from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
 import { SerialQueue } from '../../lib/core/promises.js';
-import { truncateText } from '../../lib/core/untrusted-text.js';
+import { parseOrNull, truncateText } from '../../lib/core/untrusted-text.js';
 import { getHostIdentity, hasDns, listHostEntries } from './context.js';
 import { type CommandContext, KnownTargets } from './known-targets.js';
-import { formatAllowRule, isNamedEndpoint } from './rule.js';
+import { formatAllowCommand, formatAllowRule, isNamedEndpoint } from './rule.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 import { createRuleFault } from './rule-faults.js';
 import {
@@ -24,7 +24,11 @@ import {
   planTargetProbes,
   runTargetProbes,
 } from './target-probe.js';
+import { isStaticEntry } from './target-record-trust.js';
 import { findUnmatchedRules } from './unmatched-rules.js';
+
+/** The peer names of the hosts of a connection's ends, as far as the caller knows them. */
+type EndHosts = Partial<Record<'fromHost' | 'toHost', string | undefined>>;
 
 export class RuleDiagnostics {
   readonly #context: CommandContext;
@@ -34,20 +38,22 @@ export class RuleDiagnostics {
     this.#context = context;
   }
 
-  /** Builds the rules section of the status report. Returns null if there are no rules. */
+  /** Builds the rules section of the status report. Returns null if it would be empty. */
   report(): AllowRulesReport | null {
     const { enforcement, source, faults, hasWaitedForPeers, env } = this.#context;
-    if (enforcement.rules.length === 0 && !source.hasUnparsableRules) return null;
+    const denied = enforcement.blockedFlows.list(env.clock.nowMs());
+    const hasRules = enforcement.rules.length > 0 || source.hasUnparsableRules;
+    if (!hasRules && !enforcement.isFlat && denied.length === 0) return null;
     return {
-      rules: enforcement.rules.map(formatAllowRule),
+      rules: enforcement.allRules.map(formatAllowRule),
       origins: source.describeOrigins(),
       unmatched:
         hasDns(this.#context) && hasWaitedForPeers()
           ? findUnmatchedRules(this.#createEvaluator(), new KnownTargets(this.#context))
           : [],
-      unenforced: faults.listUnenforcingHosts(),
+      unenforced: hasRules ? faults.listUnenforcingHosts() : [],
       nameWarnings: enforcement.names.listWarnings(),
-      denied: enforcement.enforcer?.blockedFlows.list(env.clock.nowMs()) ?? [],
+      denied,
     };
   }
 
@@ -93,19 +99,53 @@ export class RuleDiagnostics {
   }
 
   /**
-   * Explains whether the rules allow a connection. Returns null if there are no rules.
+   * Explains whether a connection is allowed. Returns null if nothing restricts the network.
    * @param from The source, as an IP address or a host's peer name. `to` has the same form.
    * @param port The destination port, in the syntax of `parsePort`.
    * @throws {RequestError} If an endpoint or the port is invalid.
    */
-  explain(from: string, to: string, port: string): PolicyExplanationReply | null {
+  explain(
+    from: string,
+    to: string,
+    port: string,
+    hosts: EndHosts = {},
+  ): PolicyExplanationReply | null {
     const { grants } = this.#context;
-    const byRules = this.#explainRules(from, to, port);
+    const byRules = this.#explainGate(from, to, port, hosts) ?? this.#explainRules(from, to, port);
     const missing = grants?.explain(from) ?? grants?.explain(to);
     if (!missing) return byRules;
     // Whether a missing grant for a name matters depends on the host that applies the rules.
     const allowed = missing.blocksTraffic || byRules?.allowed === false ? false : null;
     return { allowed, lines: [`${allowed === null ? 'unknown' : 'refused'}: ${missing.text}`] };
+  }
+
+  /** Returns null unless the connection leads from a worker to a closed admin's target without rules. */
+  #explainGate(from: string, to: string, port: string, hosts: EndHosts) {
+    const { gate, names, source: rules } = this.#context;
+    const { number, protocol } = parsePort(port);
+    if (gate.listClosedHosts().length === 0 || names === null || number === null) return null;
+    const [source, target] = [from, to].map((end) => this.#findAddress(end));
+    if (!source || !target || rules.hasUnparsableRules) return null;
+    const [fromHost, toHost] = [
+      this.#hostOf(source, hosts.fromHost),
+      this.#hostOf(target, hosts.toHost),
+    ];
+    const evaluator = this.#createEvaluator();
+    const hasRules = evaluator.targetsOf(evaluator.identityAt(target)).length > 0;
+    if (fromHost === null || toHost === null || hasRules) return null;
+    const attempt = { from: source, to: target, protocol, port: number };
+    const command = formatAllowCommand(evaluator.suggestRule(attempt), names.domain);
+    return gate.explain({ from: fromHost, to: toHost }, attempt, command);
+  }
+
+  /** @param given The peer name that the caller has found, if any. */
+  #hostOf(address: Ip, given = ''): PeerName | null {
+    const entries = this.#createEvaluator().entriesAt(address);
+    return (
+      parseOrNull(parsePeerName, given) ??
+      entries.find((each) => !isStaticEntry(each))?.origin ??
+      null
+    );
   }
 
   #explainRules(from: string, to: string, port: string): PolicyExplanationReply | null {
@@ -154,11 +194,15 @@ export class RuleDiagnostics {
     return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
   }
 
-  #addressOf(end: string): Ip {
+  #findAddress(end: string): Ip | null {
     const host = listHostEntries(this.#context).find(
       ({ origin }) => formatPeerName(origin) === end,
     );
-    const address = parseIpOrNull(host?.data ?? end);
+    return parseIpOrNull(host?.data ?? end);
+  }
+
+  #addressOf(end: string): Ip {
+    const address = this.#findAddress(end);
     if (address !== null) return address;
     throw new RequestError(
       'endpoint-invalid',

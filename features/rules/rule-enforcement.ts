@@ -6,15 +6,25 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
+import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
+import { BlockedFlowHistory } from './blocked-flow-history.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
 import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type EnforcementContext, hasDns, type RulesContext } from './context.js';
 import { DenialCounter } from './metrics.js';
-import { type AllowRule, formatAllowRule, listRuleNames, parseAndSortRules } from './rule.js';
+import {
+  type AllowRule,
+  FLAT_RULE,
+  formatAllowCommand,
+  formatAllowRule,
+  isFlatRule,
+  listRuleNames,
+  parseAndSortRules,
+} from './rule.js';
 import { AllowRuleEnforcer } from './rule-enforcer.js';
 import { createRuleFault, type RuleFault } from './rule-faults.js';
 import { RuleNameTracker } from './rule-name-tracker.js';
@@ -26,6 +36,12 @@ export class RuleEnforcement implements WorkloadRules, Committable {
   readonly medium = 'firewall';
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
+  readonly blockedFlows = new BlockedFlowHistory(this.denials);
+  /** Whether `FLAT_RULE` is saved. It has no part in the tables. */
+  isFlat = false;
+  /** The addresses and networks that the kernel's tables protect now, and after their next update. */
+  protectedTargets: readonly string[] = [];
+  onProtectedChange = (): void => {};
   /** The ports of the VMs whose names were lost, as of the last `check`. */
   lostVmPorts: readonly LinkState[] = [];
   /** Called before each compilation of the tables. */
@@ -56,9 +72,42 @@ export class RuleEnforcement implements WorkloadRules, Committable {
     return dns === null ? createRuleFault('no-dns') : null;
   }
 
-  /** The saved rules that this version can parse, sorted. */
+  /** The saved rules that restrict a target, sorted. */
   get rules(): readonly AllowRule[] {
     return this.#rules;
+  }
+
+  /** All saved rules, as they are listed and exported. */
+  get allRules(): readonly AllowRule[] {
+    return this.isFlat ? [FLAT_RULE, ...this.#rules] : this.#rules;
+  }
+
+  /** Whether `protectedTargets` follows from the current rules, and not from the previous run's. */
+  get isCurrent(): boolean {
+    return this.#enforcer?.isEnforcing ?? true;
+  }
+
+  handleProtected(targets: readonly string[], isApplied: boolean): void {
+    const before = this.protectedTargets;
+    const kept = new Set(targets);
+    this.protectedTargets = isApplied ? targets : before.filter((each) => kept.has(each));
+    if (`${before}` !== `${this.protectedTargets}`) this.onProtectedChange();
+  }
+
+  handleWorkerRefused(packet: Uint8Array): void {
+    const evaluator = this.names.createEvaluator(this.#rules, 'enforce');
+    const nowMs = this.#context.env.clock.nowMs();
+    this.blockedFlows.handleWorkerRefused(packet, evaluator, this.#domain, nowMs);
+  }
+
+  get #domain(): string {
+    return this.#network?.names?.domain ?? ROOT_DOMAIN;
+  }
+
+  #loadRules(): void {
+    const all = parseAndSortRules(listSavedRules(this.#context.store.state));
+    this.#rules = all.filter((rule) => !isFlatRule(rule));
+    this.isFlat = all.length > this.#rules.length;
   }
 
   /** The DNS names in the rules: those that are sources, and all of them. */
@@ -88,7 +137,8 @@ export class RuleEnforcement implements WorkloadRules, Committable {
     });
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
-    this.#rules = parseAndSortRules(listSavedRules(store.state));
+    this.#loadRules();
+    if (!isFresh && this.#rules.length > 0) this.protectedTargets = store.state.protectedTargets;
     // Tables without saved rules show that `state.json` was lost.
     this.#hasOrphanedTables = !isFresh && this.#rules.length === 0;
     if (this.#hasOrphanedTables) recordLostVmNames(this.#context);
@@ -184,10 +234,12 @@ export class RuleEnforcement implements WorkloadRules, Committable {
 
   /** Applies the rules in `state.json`. Call this whenever they change. */
   applySavedRules(): void {
-    const { store, env } = this.#context;
-    const before = new Set(this.#rules.map(formatAllowRule));
-    this.#rules = parseAndSortRules(listSavedRules(store.state));
-    const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
+    const { env } = this.#context;
+    const before = new Set(this.allRules.map(formatAllowRule));
+    this.#loadRules();
+    const commands = new Set(this.#rules.map((rule) => formatAllowCommand(rule, this.#domain)));
+    this.blockedFlows.handleRulesChanged(this.isFlat ? 'all' : commands);
+    const added = this.allRules.map(formatAllowRule).filter((text) => !before.delete(text));
     const [addedText, removedText] = [added, [...before]].map((all) =>
       truncateText(all.join(', '), MAX_TEXT_CHARS),
     );
@@ -216,13 +268,7 @@ export class RuleEnforcement implements WorkloadRules, Committable {
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
       if (this.#rules.length > 0 && exemption === null) {
-        this.#enforcer ??= new AllowRuleEnforcer(
-          this.#context,
-          this.#rules,
-          this.names,
-          this.denials,
-          () => this.onCompile(),
-        );
+        this.#enforcer ??= new AllowRuleEnforcer(this.#context, this.#rules, this);
         this.rebuild();
         if (!this.#hasTables) this.#enforcer.enforce();
         this.#hasTables = true;
@@ -230,6 +276,7 @@ export class RuleEnforcement implements WorkloadRules, Committable {
         const last = this.#enforcer;
         this.#enforcer = null;
         await last?.stop();
+        this.handleProtected([], true);
         this.names.clear();
         await host.nftTables.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
         const filter = { setBridge: config.bridge, filtersPackets: false };

@@ -23,12 +23,14 @@ import { parseMac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { listBridgePortNames } from '../../workloads/registry/registry-runner.js';
 import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
-import { BlockedFlowHistory } from './blocked-flow-history.js';
+import type { BlockedFlowHistory } from './blocked-flow-history.js';
 import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.js';
 import {
   ALLOW_RULE_NFT_TABLE_REFS,
+  type AllowRuleCompilerInput,
   type BridgePort,
   compileAllowTables,
+  listProtectedTargets,
 } from './compile-nft-tables.js';
 import {
   type EnforcementContext,
@@ -37,7 +39,6 @@ import {
   type RulesContext,
   type WithDns,
 } from './context.js';
-import type { DenialCounter } from './metrics.js';
 import type { AllowRule } from './rule.js';
 import type { RuleEvaluator } from './rule-evaluator.js';
 import type { RuleFault } from './rule-faults.js';
@@ -60,8 +61,20 @@ const MAX_IDLE_CHECKS = 10;
  */
 const MAX_PROMPT_NAMES = 100;
 
-export class AllowRuleEnforcer {
+interface EnforcerOwner {
+  readonly names: RuleNameTracker;
   readonly blockedFlows: BlockedFlowHistory;
+  /** Called before each compilation. */
+  onCompile(): void;
+  /**
+   * Called with the addresses and networks that the tables protect: first when the tables have been
+   * compiled, and again when the kernel has them.
+   */
+  handleProtected(targets: readonly string[], isApplied: boolean): void;
+}
+
+export class AllowRuleEnforcer {
+  readonly #owner: EnforcerOwner;
   readonly #context: EnforcementContext;
   readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
@@ -77,21 +90,17 @@ export class AllowRuleEnforcer {
    */
   #network: WithDns<RulesContext> | null = null;
   #lastPorts: readonly BridgePort[] = [];
+  readonly #protectedBy = new WeakMap<readonly NftTableSpec[], readonly string[]>();
   #lastSnapshot = '';
   #idleChecks = 0;
   readonly #nameChanges = new NameChangeBatcher();
   #hasLabels = true;
 
-  constructor(
-    context: EnforcementContext,
-    rules: readonly AllowRule[],
-    ruleNames: RuleNameTracker,
-    denials: DenialCounter,
-    onCompile: () => void,
-  ) {
+  constructor(context: EnforcementContext, rules: readonly AllowRule[], owner: EnforcerOwner) {
     const { config, host, hostDeps, env } = context;
     const { clock, log } = env;
-    this.blockedFlows = new BlockedFlowHistory(denials);
+    const { names: ruleNames, blockedFlows } = owner;
+    this.#owner = owner;
     this.#context = context;
     this.#rules = rules;
     this.#ruleNames = ruleNames;
@@ -102,7 +111,7 @@ export class AllowRuleEnforcer {
     this.#dropReader = new DroppedPacketReader(DROP_NFLOG_GROUP, NFLOG_CAPTURE_BYTES, {
       env,
       onPacket: ({ payload, prefix }) =>
-        this.blockedFlows.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
+        blockedFlows.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
       onLost: () => {},
     });
     this.#dropReader.poll();
@@ -111,13 +120,14 @@ export class AllowRuleEnforcer {
       debounceMs: DEBOUNCE_MS,
       rules: {
         compile: () => {
-          onCompile();
+          owner.onCompile();
           return this.#compile();
         },
         ...NFT_TABLE_RENDERER,
         adaptToError: (error) => this.#disableLabels(error),
       },
       observer: {
+        onApplied: ({ state }) => owner.handleProtected(this.#protectedBy.get(state) ?? [], true),
         onFailed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
         onRepaired: ({ sinceMs }) =>
           log.warn('reapplied nftables rules that other software had changed', { sinceMs }),
@@ -167,6 +177,11 @@ export class AllowRuleEnforcer {
   handleNameChange(added: DnsNameEntry | null): void {
     if (!this.#nameChanges.shouldPostpone(added, this.#context.localPeer))
       this.#managedTables.handleChange();
+  }
+
+  /** Whether the kernel's tables are no longer those of the previous run. */
+  get isEnforcing(): boolean {
+    return this.#managedTables.phase === 'enforcing';
   }
 
   /** Waits until the kernel has the current rules. */
@@ -289,7 +304,7 @@ export class AllowRuleEnforcer {
     const links = this.#links(allLinks);
     if (network !== null) this.#updateNames(network, links);
     const evaluator = this.#createEvaluator();
-    this.blockedFlows.handleNames(evaluator, env.clock.nowMs());
+    this.#owner.blockedFlows.handleNames(evaluator, env.clock.nowMs());
     const found = this.#portTracker.identifyPorts(links, network, evaluator);
     // Flush the conntrack entries of removed bridge ports, so that the next workload with the same
     // address does not inherit open connections.
@@ -301,7 +316,7 @@ export class AllowRuleEnforcer {
     this.#lastPorts = found.ports;
     const overlay = host.exposedCidrs();
     const hostAddresses = listHostAddresses(this.#context);
-    return compileAllowTables(evaluator, {
+    const input = {
       bridge: config.bridge,
       dnsPort: config.dns?.listen.clientPort ?? null,
       ...found,
@@ -316,7 +331,12 @@ export class AllowRuleEnforcer {
       hasConntrackLabels: this.#hasLabels,
       isOverlayAddress: (address) => overlay.some((subnet) => cidrContains(subnet, address)),
       formerTargets: this.#ruleNames.listFormerNames().map(({ address }) => address),
-    });
+    } satisfies AllowRuleCompilerInput;
+    const tables = compileAllowTables(evaluator, input);
+    const targets = listProtectedTargets(evaluator, input);
+    this.#protectedBy.set(tables, targets);
+    this.#owner.handleProtected(targets, false);
+    return tables;
   }
 }
 

@@ -15,7 +15,14 @@ import { toReverseLookupName } from '../../dns/record-data.js';
 import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
 import { getOrInsert } from '../../lib/core/caches.js';
 import { stripDnsDomain } from '../../lib/core/domain-name.js';
-import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  type Ip,
+  parseIpOrNull,
+  toHostCidr,
+} from '../../lib/core/ip.js';
 import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import {
@@ -378,7 +385,7 @@ export class RuleEvaluator {
    * DNS name table.
    */
   identityAt(address: Ip): AllowRuleIdentity {
-    const entries = this.#entriesAt(address);
+    const entries = this.entriesAt(address);
     const siblings = entries
       .filter((entry) => !isDnsNameChosenByVm(entry) && !entry.containerId.startsWith('weave:'))
       .flatMap(({ origin, containerId }) =>
@@ -400,7 +407,7 @@ export class RuleEvaluator {
    * container's short ID. Falls back to the address.
    */
   displayName(address: Ip): string {
-    const entries = this.#entriesAt(address).sort(
+    const entries = this.entriesAt(address).sort(
       (a, b) => Number(a.isAutomatic === true) - Number(b.isAutomatic === true),
     );
     const names = entries.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain));
@@ -414,7 +421,22 @@ export class RuleEvaluator {
     );
   }
 
-  #entriesAt(address: Ip): DnsNameEntry[] {
+  /** Returns the narrowest rule that would allow a connection. A port of 0 stands for all. */
+  suggestRule({ from, to, protocol, port }: ConnectionAttempt): AllowRule {
+    const toEndpoint = (address: Ip, isNameUsable: boolean): string => {
+      const name = this.displayName(address);
+      return isNameUsable && name !== address ? name : formatCidr(toHostCidr(address));
+    };
+    return {
+      // A rule's source cannot be a name that a VM has chosen.
+      from: toEndpoint(from, this.identityAt(from).isVm !== true),
+      to: toEndpoint(to, true),
+      ports: port === 0 ? null : { protocol, first: port, last: port },
+    };
+  }
+
+  /** Returns the DNS records that have an address, or the IPv4 address from which it is derived. */
+  entriesAt(address: Ip): DnsNameEntry[] {
     const data = this.#derivedIpv6.toIpv4(address) ?? address;
     const type = data.includes(':') ? 'AAAA' : 'A';
     return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data }))];

@@ -65,6 +65,10 @@ export class RuleFaultExchange {
     this.#publishedCode = code;
   }
 
+  isKubernetesNode(host: PeerName): boolean {
+    return this.#remoteFaults.get(host)?.code === 'kubernetes';
+  }
+
   /** Lists the hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   listUnenforcingHosts(): string[] {
     const { records, topology } = this.#mesh;

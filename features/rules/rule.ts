@@ -15,6 +15,7 @@ import {
   parseIpOrNull,
   toHostCidr,
 } from '../../lib/core/ip.js';
+import { sh } from '../../lib/core/shell.js';
 import {
   escapeUnprintable,
   parseOrNull,
@@ -26,6 +27,13 @@ export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';
 /** The target of `nobody any`, which closes everything and suspends all other rules. */
 export const EVERY_TARGET = 'any';
+/**
+ * The rule that opens all admins to workers. It has the form of a rule between two names, so a host
+ * that does not close admins accepts it, and is not affected by it.
+ */
+export const FLAT_RULE: AllowRule = { from: 'any-worker', to: 'any-admin', ports: null };
+export const isFlatRule = ({ from, to, ports }: AllowRule): boolean =>
+  from === FLAT_RULE.from && to === FLAT_RULE.to && ports === null;
 export const MAX_RULES = 1000;
 /**
  * Maximum length of a name in a rule. DNS allows longer names, but they are not used in practice.
@@ -237,6 +245,9 @@ export function formatRuleFileLine({ from, to, ports }: AllowRule, domain: strin
   return `${qualify(from)} ${host}:${formatPortRange(ports)}${protocol}`;
 }
 
+export const formatAllowCommand = (rule: AllowRule, domain: string, ...options: string[]): string =>
+  sh`weave allow ${[...options, ...formatRuleFileLine(rule, domain).split(' ')]}`;
+
 export const formatRuleFile = (rules: readonly AllowRule[], domain: string): string =>
   [RULE_FILE_HEADER, ...rules.map((rule) => formatRuleFileLine(rule, domain)), ''].join('\n');
 
@@ -252,3 +263,10 @@ export const listRuleNames = (
   sides: readonly ('from' | 'to')[] = ['from', 'to'],
 ): string[] =>
   [...new Set(rules.flatMap((rule) => sides.map((side) => rule[side])))].filter(isNamedEndpoint);
+
+/** Returns the rule that leaves a target closed. */
+export const toClosingRule = (to: string): AllowRule => ({
+  from: DENY_ALL_SOURCE_KEYWORD,
+  to,
+  ports: null,
+});

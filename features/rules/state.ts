@@ -63,6 +63,11 @@ export const allowRulesStateSchema = z.object({
   /** The access rules. They are enforced even if `members.json` is lost. */
   signedRules: savedPoliciesSchema,
   ruleNames: ruleNamesSchema.default(EMPTY_RULE_NAMES),
+  /**
+   * The addresses and networks that the kernel's tables protect, while this host is closed to
+   * workers. They are saved, because those tables stay in force during a restart.
+   */
+  protectedTargets: z.array(z.union([ip, z.cidrv4(), z.cidrv6()])).default([]),
   /** The interface indexes of the bridge ports of VMs whose names were lost. */
   lostVmPorts: z.array(z.int()).default([]),
 });

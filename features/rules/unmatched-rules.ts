@@ -5,7 +5,6 @@
  */
 
 import type { UnmatchedRule } from '../../lib/api/allow-and-route-endpoints.js';
-import { RequestError } from '../../lib/core/errors.js';
 import { cidrsOverlap } from '../../lib/core/ip.js';
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
@@ -16,7 +15,6 @@ import {
   formatAllowRule,
   formatCanonicalRule,
   formatRuleFileLine,
-  isDottedName,
   isNamedEndpoint,
 } from './rule.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
@@ -109,26 +107,6 @@ function explainUntrustedSource(name: string, evaluator: RuleEvaluator): { reaso
     ? `${name} is a hostname supplied by a VM, so it is not trusted as the source of a rule`
     : `the name ${name} has moved to a new owner, which an operator has not confirmed`;
   return { reason };
-}
-
-/**
- * Refuses a target such as `api.example.com`, which looks like the destination of an egress rule.
- * @param typedTarget The target as the user wrote it. A name in the network's domain is accepted.
- * @param isKnown Returns whether a target already has a rule or has been seen.
- * @throws {RequestError} With code `rule-invalid`.
- */
-export function assertTargetInOverlay(
-  { to }: AllowRule,
-  typedTarget: string,
-  domain: string,
-  isKnown: (to: string) => boolean,
-): void {
-  const qualified = `${to}.${domain.slice(0, -1)}`;
-  if (!isDottedName(to) || typedTarget.toLowerCase().includes(qualified) || isKnown(to)) return;
-  throw new RequestError(
-    'rule-invalid',
-    `${to} is not a workload or host in this network. Rules restrict incoming traffic only, so they cannot limit where a workload connects to. To protect a workload that will get this name later, write ${qualified}`,
-  );
 }
 
 /**

@@ -22,14 +22,15 @@ export const AllowRuleEndpoints = {
   confirmations: defineGetEndpoint<{ readonly count: number }>('/rules/confirmations'),
   /**
    * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
-   * The reply is null if there are no rules.
+   * `fromHost` and `toHost` are the peer names of their hosts, which DNS knows only for a named
+   * workload. The reply is null if neither a rule nor a closed admin has a say.
    */
-  explain: defineGetEndpoint<PolicyExplanationReply | null, 'from' | 'to' | 'port'>(
-    '/rules/explain',
-    {
-      query: ['from', 'to', 'port'],
-    },
-  ),
+  explain: defineGetEndpoint<
+    PolicyExplanationReply | null,
+    'from' | 'to' | 'port' | 'fromHost' | 'toHost'
+  >('/rules/explain', {
+    query: ['from', 'to', 'port', 'fromHost', 'toHost'],
+  }),
 };
 
 export const GrantEndpoints = {
@@ -100,6 +101,8 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
    * tcp/5432`.
    */
   readonly rules: readonly string[];
+  /** The command that opens the target, if the change has left it without any client. */
+  readonly openCommand: string | null;
   /** The ends of the rule that currently match nothing, starting with its source. */
   readonly unmatched: readonly UnmatchedRule[];
 }
@@ -122,8 +125,8 @@ export interface RuleFileReply extends AllowRuleChangeEffect {
   readonly added: readonly string[];
   /** The rules that the file lacks, in the same format. */
   readonly removed: readonly string[];
-  /** The targets that lose their last rule. */
-  readonly opened: readonly string[];
+  /** The targets that the file does not name. They keep, or get, the rule `nobody TARGET`. */
+  readonly closed: readonly string[];
   /** The number of distinct rules in the file. */
   readonly count: number;
   /** The rules in the file that currently match nothing. */
@@ -176,7 +179,7 @@ export interface AllowRuleChangeEffect {
   readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
 
-/** The `weave allow` section of the report. It is only present while there are rules. */
+/** The `weave allow` section of the report. It is present if there are rules or denials. */
 export interface AllowRulesReport {
   readonly rules: readonly string[];
   /** Where each entry of `rules` comes from, such as `added by host1`. */
@@ -194,7 +197,12 @@ export interface AllowRulesReport {
    * Traffic denied on this host in the last hour, newest first. During a packet flood, not every
    * packet is counted.
    */
-  readonly denied: readonly { readonly text: string; readonly packets: number }[];
+  readonly denied: readonly {
+    readonly text: string;
+    readonly packets: number;
+    /** The command that opens it. Present if this admin has refused it because it is closed. */
+    readonly fix?: string;
+  }[];
 }
 
 /** The argument of `weave route add` that makes a host an exit to the Internet. */
@@ -272,11 +280,10 @@ export interface AdvertisedRouteInfo {
   readonly returnRoutes: readonly ReturnRoute[];
 }
 
-export const formatDeniedTraffic = ({
-  text,
-  packets,
-}: AllowRulesReport['denied'][number]): string =>
-  `${text} (${packets} ${packets === 1 ? 'packet' : 'packets'})`;
+export function formatDeniedTraffic({ text, packets, fix }: AllowRulesReport['denied'][number]) {
+  const advice = fix === undefined ? '' : `; closed to workers until you run '${fix}'`;
+  return `${text} (${packets} ${packets === 1 ? 'packet' : 'packets'}${advice})`;
+}
 
 /** Checks the kernel's routing decision for each route to a remote LAN, and pings along it. */
 export const ROUTE_CHECK_ENDPOINT = defineGetEndpoint<RouteCheckReply>('/routes/check');

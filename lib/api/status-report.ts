@@ -437,6 +437,8 @@ export interface RouterStatusReport {
   readonly externalPorts?: readonly string[];
   /** The `weave allow` rules. Absent if there are none. */
   readonly rules?: AllowRulesReport;
+  /** The names of the hosts that are closed to workers. Absent if the network has no password. */
+  readonly closedAdmins?: readonly string[];
   /** The networks that `weave route` lists. Absent if there are none. */
   readonly routes?: readonly AdvertisedRouteInfo[];
   /** What this host does with the traffic for each advertised network. Absent if there are none. */

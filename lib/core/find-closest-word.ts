@@ -16,16 +16,19 @@ export function findClosestWord(typed: string, known: Iterable<string>): string 
     ?.candidate;
 }
 
-/** Returns the Levenshtein distance between two strings. */
+/** Returns the edit distance between two strings, in which swapping two neighbours is one change. */
 function editDistance(from: string, to: string): number {
+  let before: number[] = [];
   let row = Array.from({ length: to.length + 1 }, (_, index) => index);
-  for (const [i, letter] of [...from].entries()) {
+  for (let i = 0; i < from.length; i++) {
     const next = [i + 1];
-    for (const [j, other] of [...to].entries()) {
-      const replaced = (row[j] as number) + (letter === other ? 0 : 1);
-      next.push(Math.min((next[j] as number) + 1, (row[j + 1] as number) + 1, replaced));
+    for (let j = 0; j < to.length; j++) {
+      const replaced = (row[j] as number) + (from[i] === to[j] ? 0 : 1);
+      const isSwap = i > 0 && j > 0 && from[i] === to[j - 1] && from[i - 1] === to[j];
+      const swapped = isSwap ? (before[j - 1] as number) + 1 : Infinity;
+      next.push(Math.min((next[j] as number) + 1, (row[j + 1] as number) + 1, replaced, swapped));
     }
-    row = next;
+    [before, row] = [row, next];
   }
   return row.at(-1) as number;
 }

@@ -74,6 +74,7 @@ export const DROP_REASON_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
     true,
   ],
   'queue-full': ['frames dropped because the router was overloaded and its queue was full', false],
+  'closed-to-workers': ['connections from workers, to which this admin is closed', true],
   'not-granted': ['frames from or to an address that a worker has no grant for', false],
   looping: ['looped frames that were already received on another link', true],
 };

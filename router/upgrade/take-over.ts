@@ -1,9 +1,10 @@
 /**
  * Implements `--take-over`, with which a new router process replaces a running one with minimal
- * downtime. A wrong setting must not disconnect the host, so the new process makes two checks
- * first. It starts a temporary, isolated router (dry-run.ts). If the user has changed a setting
- * that peers check, it also makes test connections to the old router's peers. Only if both checks
- * pass does it ask the old router to hand over. The old router then saves its state and releases
+ * downtime. A wrong setting must not disconnect the host, so the new process makes checks first.
+ * It looks for live connections that it would refuse, and starts a temporary, isolated router
+ * (dry-run.ts). If the user has changed a setting that peers check, it also makes test connections
+ * to the old router's peers. Only if all checks pass does it ask the old router to hand over. The
+ * old router then saves its state and releases
  * the lock on the state files. If asked to, it keeps forwarding until the new process is ready to
  * open the TAP device (lingering-router.ts).
  *
@@ -72,6 +73,8 @@ export interface TakeOverChecks {
    * null on success, or a message that explains the failure.
    */
   readonly dryRun: () => Promise<string | null>;
+  /** Returns a message about the live connections that this version would refuse, or null. */
+  readonly findCutConnections: (running: RouterClient) => Promise<string | null>;
   /**
    * Returns the configured peers if they differ from those of the running router. Otherwise returns
    * an empty list.
@@ -161,7 +164,7 @@ export class RouterTakeOver {
     const { log } = this.#env;
     const running = this.#runningRouter;
     if (this.#lock.tryAcquire() || running === null) return;
-    const fault = await checks.dryRun();
+    const fault = (await checks.findCutConnections(running)) ?? (await checks.dryRun());
     if (fault !== null) {
       throw new WeaveError(
         'trial-failed',

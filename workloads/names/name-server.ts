@@ -10,7 +10,7 @@ import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { type Cidr, type Ip, joinHostPort, parseCidr } from '../../lib/core/ip.js';
+import { type Cidr, type Ip, joinHostPort, parseCidr, parseIp } from '../../lib/core/ip.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
 import {
   type ContainerDirectory,
@@ -39,6 +39,7 @@ export class NameServer {
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
   #networks: readonly Cidr[] = [];
   #isAvoided: (address: Ip) => boolean = () => false;
+  #isOverlayOnly: (client: Ip) => boolean = () => false;
 
   constructor(context: NameContext) {
     const { config, dns, env, nameRegistry, scope } = context;
@@ -51,6 +52,7 @@ export class NameServer {
         nameTable: nameRegistry.table,
         selectReplicas: (entries) =>
           this.selectReplicas(preferring(entries, ({ data }) => !this.#isAvoided(data as Ip))),
+        isOverlayOnly: (client) => this.#isOverlayOnly(parseIp(client.replace(/%.*/, ''))),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         onListenAddressesChanged: (addresses) => void this.#redirectClients(addresses),
@@ -82,6 +84,16 @@ export class NameServer {
    */
   avoid(isAvoided: (address: Ip) => boolean): void {
     this.#isAvoided = isAvoided;
+  }
+
+  /** Sets the clients whose queries for names outside the overlay are refused. */
+  restrictForwarding(isOverlayOnly: (client: Ip) => boolean): void {
+    this.#isOverlayOnly = isOverlayOnly;
+  }
+
+  /** The addresses and the port on which the server is listening. */
+  get listening(): Pick<DnsServer, 'addresses' | 'port'> {
+    return this.#server;
   }
 
   /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */

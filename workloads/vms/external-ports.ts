@@ -1,7 +1,7 @@
 /** Watches the bridge ports that Weave Net did not create, which lead to VMs or to a LAN. */
 
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-too-big.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-errors.js';
 import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
 import { isVmBridgePort } from '../../host/linux/interface-names.js';

@@ -49,6 +49,7 @@ export function startLanes(
   for (const [index, plane] of planes.entries()) {
     plane.onMacObserved = (heard) => primary.learnMacFromLane(heard);
     plane.onAddressRefused = (peer, address) => primary.reportRefusedAddress(peer, address);
+    plane.onWorkerRefused = (packet) => primary.onWorkerRefused(packet);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;

@@ -26,13 +26,10 @@ import {
   DOCKER_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
-import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../../lib/core/mac.js';
-import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { SubnetClaim } from '../network-directory.js';
 import type { NetworkKind } from '../network-entry.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
+import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from './container-macs.js';
 
 const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
 export const ISOLATION_TABLES = [
@@ -40,39 +37,12 @@ export const ISOLATION_TABLES = [
   { family: 'ip', name: DOCKER_NFT_TABLE },
 ] as const;
 
-/** The first two bytes of derived MAC addresses. 0x0e means locally administered and unicast. */
-const MAC_PREFIXES = { open: 0x0e77, automatic: 0x0e78, explicit: 0x0e79 };
-const EXPLICIT_MACS = '0e:79:00:00:00:00-0e:79:ff:ff:ff:ff';
 const AUTOMATIC: NetworkIdentity = { kind: 'automatic', network: null };
-
-interface NetworkIdentity {
-  readonly kind: NetworkKind;
-  /** The network's name, or null if the engine has not reported it yet. */
-  readonly network: string | null;
-}
 
 interface IsolatedPort extends NetworkIdentity {
   readonly name: string;
   readonly cidr: Cidr;
   readonly isBlocked: boolean;
-}
-
-function toMac({ kind, network }: NetworkIdentity, address: Ip): number {
-  if (kind !== 'explicit') return MAC_PREFIXES[kind] * 2 ** 32 + toIpv4(address);
-  if (network === null) return toMac({ kind: 'open', network }, address);
-  const hash = Number(sha256TruncatedTo64Bits(network) >> 32n);
-  return MAC_PREFIXES.explicit * 2 ** 32 + ((toIpv4(address) ^ hash) >>> 0);
-}
-
-/** Derives a container's MAC address, so that ARP caches stay valid when it restarts. */
-export const deriveMac = (identity: NetworkIdentity, address: Ip): string =>
-  formatMac(toMac(identity, address) as Mac);
-
-/** Formats the MAC addresses of a subnet, which form an aligned block even after the XOR. */
-function formatMacRange(identity: NetworkIdentity, { address, prefixLength }: Cidr): string {
-  const size = 2 ** (32 - prefixLength);
-  const first = Math.floor(toMac(identity, address) / size) * size;
-  return `${formatMac(first as Mac)}-${formatMac((first + size - 1) as Mac)}`;
 }
 
 /**
@@ -81,7 +51,7 @@ function formatMacRange(identity: NetworkIdentity, { address, prefixLength }: Ci
  */
 export function buildIsolationTable(
   ports: readonly IsolatedPort[],
-  claims: readonly Pick<SubnetClaim, 'kind' | 'subnet'>[],
+  claims: readonly { readonly kind: NetworkKind; readonly subnet: Cidr }[],
   access: HostAccess | null = null,
   mayLackClaims = false,
 ): NftTableSpec {

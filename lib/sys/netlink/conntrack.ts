@@ -1,5 +1,5 @@
 /**
- * Deletes entries from the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
+ * Lists and deletes entries of the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
  */
 import { readTextOrNull } from '../../core/io/tolerant-read.js';
 import { type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
@@ -28,6 +28,7 @@ const TUPLE_PROTOCOL = 2;
 const PROTOCOL = { number: 1, destinationPort: 3 } as const;
 /** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
+const DESTINATION = { 4: 2, 6: 4 } as const;
 const FILTER_BY_SOURCE = 1;
 /**
  * Each conntrack entry has two tuples, one for the original direction and one for the reply
@@ -105,6 +106,28 @@ export class Conntrack {
         port <= ports.last;
       if (isToPorts && isIn(addresses, entry, ATTRIBUTE.reply)) this.#delete(family, entry);
     }
+  }
+
+  /**
+   * Lists the connections as their clients opened them. The port is 0 if the protocol has none.
+   * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
+   */
+  listConnections(): { from: Ip; to: Ip; protocol: number; port: number }[] {
+    return this.#netlink
+      .request(buildDump(ALL_FAMILIES), 'list conntrack entries')
+      .map(({ body }) => {
+        const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+        const original = parseNetlinkAttributes(entry.get(ATTRIBUTE.original));
+        const ends = parseNetlinkAttributes(original.get(TUPLE_IP));
+        const transport = parseNetlinkAttributes(original.get(TUPLE_PROTOCOL));
+        const family = ends.has(SOURCE[4]) ? 4 : 6;
+        return {
+          from: ipFromBytes(ends.get(SOURCE[family]) ?? EMPTY),
+          to: ipFromBytes(ends.get(DESTINATION[family]) ?? EMPTY),
+          protocol: transport.get(PROTOCOL.number)?.[0] ?? 0,
+          port: transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0,
+        };
+      });
   }
 
   close(): void {

@@ -159,6 +159,8 @@ export interface DataPlaneNode {
   readonly active: Set<PeerName>;
   /** The reports of the address guard. */
   readonly refusals: [PeerName, Ip][];
+  /** The packets that the worker gate has reported. */
+  readonly gated: Uint8Array[];
 }
 
 interface Connection {
@@ -245,10 +247,12 @@ export class DataPlaneNetwork {
     const localPeer = name as PeerName;
     const refusals: [PeerName, Ip][] = [];
     const onAddressRefused = (peer: PeerName, ip: Ip): void => void refusals.push([peer, ip]);
+    const gated: Uint8Array[] = [];
+    const sinks = { onAddressRefused, onWorkerRefused: (packet: Uint8Array) => gated.push(packet) };
     const plane = new DataPlane(
       { localPeer, lane },
       // By default, AES-GCM stands in for the other AEADs, as libaegis may not be installed.
-      { datagramPort: datagrams, tap, secretbox: plainSecretbox, onAddressRefused, ...ciphers },
+      { datagramPort: datagrams, tap, secretbox: plainSecretbox, ...sinks, ...ciphers },
     );
     const node: DataPlaneNode = {
       name: localPeer,
@@ -262,6 +266,7 @@ export class DataPlaneNetwork {
       attributes: new Map(),
       active: new Set(),
       refusals,
+      gated,
     };
     datagrams.onFlush = (datagram) => this.#send(node, datagram);
     tap.onFrame = (frame) => this.#note(node, `writes ${showBytes(frame)}`);

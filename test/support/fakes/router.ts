@@ -124,6 +124,7 @@ export class FakeRouter {
               removed: action === 'add' ? [] : [`${from} ${to}`],
               granted: [],
               target: to,
+              openCommand: null,
               rules: [],
               unmatched: [],
               deniedConnections: [],
@@ -142,7 +143,7 @@ export class FakeRouter {
               added,
               removed: [],
               granted: [],
-              opened: [],
+              closed: [],
               count: added.length,
               unmatched: [],
             };

@@ -9,8 +9,8 @@ import { projectRoot } from '../vectors.js';
 
 const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];
-/** Stands in for a release until one is tagged. The CLI cannot read older status reports. */
-const FIRST_COMPATIBLE_COMMIT = '68e0f02545cfaafc351cdbbd11225eb7bccf0f10';
+/** Stands in for a release until one is tagged. */
+const RELEASED_COMMIT = '458db8118a96dc9b3c4abf1449b997561d3e00fd';
 
 /** Returns the tag of the highest release or release candidate before HEAD, or null. */
 export async function findPreviousReleaseTag(root: string): Promise<string | null> {
@@ -22,13 +22,13 @@ export async function findPreviousReleaseTag(root: string): Promise<string | nul
 }
 
 /**
- * Returns the previous release's name and the path of its `weaver`. Skips the test and returns null
+ * Returns the previous release's name, build directory and `weaver`. Skips the test and returns null
  * if the clone lacks it. The first build takes about a minute and is cached.
  */
 export async function requirePreviousRelease(
   t: Pick<TestContext, 'skip'>,
-): Promise<{ readonly name: string; readonly weaver: string } | null> {
-  const name = (await findPreviousReleaseTag(projectRoot)) ?? FIRST_COMPATIBLE_COMMIT;
+): Promise<{ readonly name: string; readonly dist: string; readonly weaver: string } | null> {
+  const name = (await findPreviousReleaseTag(projectRoot)) ?? RELEASED_COMMIT;
   const { code, stdout } = await run([...GIT, 'rev-parse', '--short', `${name}^{commit}`]);
   if (code !== 0) {
     t.skip('needs the Git history (git fetch --unshallow --tags)');
@@ -37,7 +37,7 @@ export async function requirePreviousRelease(
   const commit = stdout.trim();
   const folder = join(TOOL_CACHE, `release-${commit}`);
   if (!existsSync(folder)) await build(commit, folder);
-  return { name, weaver: join(folder, 'dist/router/main.js') };
+  return { name, dist: join(folder, 'dist'), weaver: join(folder, 'dist/router/main.js') };
 }
 
 /** Builds a commit in a temporary directory, which is renamed to `folder` on success. */

@@ -124,11 +124,15 @@ export class WholeHost {
     });
   }
 
-  #install(name: string, names: Readonly<Record<string, string>>): void {
-    const dist = join(projectRoot, 'dist');
+  /** Makes `weave` and `weaver` run the programs of a build. It replaces no running router. */
+  installPrograms(dist = join(projectRoot, 'dist')): void {
     const node = (program: string): string => `${process.execPath} ${join(dist, program)}`;
     this.#write('/usr/bin/weave', `#!/bin/sh\nexec ${node('cli/weave.js')} "$@"\n`, 0o755);
     this.#write('/usr/bin/weaver', `#!/bin/sh\nexec ${node('router/main.js')} "$@"\n`, 0o755);
+  }
+
+  #install(name: string, names: Readonly<Record<string, string>>): void {
+    this.installPrograms();
     const lines = Object.entries({ localhost: '127.0.0.1', ...names });
     this.#write('/etc/machine-id', `${createHash('md5').update(name).digest('hex')}\n`);
     this.#write('/etc/hosts', lines.map(([name, address]) => `${address} ${name}\n`).join(''));

@@ -13,10 +13,7 @@ import { OutboundDatagramBuilder } from '../../../fastdp/outbound/datagram-build
 import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
 import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
-import {
-  buildIcmpTooBig,
-  MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../../../fastdp/packet/icmp-too-big.js';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp-errors.js';
 import { fromHex, toHex } from '../../../lib/core/bytes.js';
 import { formatMac, type Mac } from '../../../lib/core/mac.js';
 import { UNKNOWN_PEER } from '../../../lib/core/peer-name.js';

@@ -59,6 +59,7 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
     listLans: () => lans,
     dockerNetworks: {
       claims: NETWORKS,
+      subscribe: () => {},
       listUngranted: () => [],
       listOwnSubjects: () => ['network:shop'],
     },

@@ -7,16 +7,10 @@ import {
   parseRule,
   parseRuleFile,
 } from '../../../../features/rules/rule.js';
-import { assertTargetInOverlay } from '../../../../features/rules/unmatched-rules.js';
 
 const DOMAIN = 'weave.local.';
 
-const parse = (text: string) =>
-  parseRuleFile(text, (from, to) => {
-    const rule = parseRule(from, to, DOMAIN);
-    assertTargetInOverlay(rule, to, DOMAIN, (name) => name === 'db.known');
-    return rule;
-  });
+const parse = (text: string) => parseRuleFile(text, (from, to) => parseRule(from, to, DOMAIN));
 
 test('a rule file may have comments, blank lines, duplicates, a byte order mark and CRLF', () => {
   const text =
@@ -40,8 +34,8 @@ test('an exported rule file parses to the same rules even if none of its DNS nam
 
 test('the error for an invalid rule file lists the invalid lines', () => {
   assert.throws(
-    () => parse('web db\nweb -> db\n\nweb db:0\nweb api.example.com:443\n'),
-    /\n {2}line 2: expected FROM.*\n {2}line 4: expected a port.*\n {2}line 5: api\S+ is not/,
+    () => parse('web db\nweb -> db\n\nweb db:0\nweb any\n'),
+    /\n {2}line 2: expected FROM.*\n {2}line 4: expected a port.*\n {2}line 5: "any" can/,
   );
   assert.throws(() => parse('x\n'.repeat(25)), /line 10: .*\n {2}and 15 more$/);
   const tooMany = Array.from({ length: 1001 }, (_, at) => `web db${at}`).join('\n');

@@ -6,7 +6,7 @@ import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
 import {
   buildIcmpTooBig,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../../../../fastdp/packet/icmp-too-big.js';
+} from '../../../../fastdp/packet/icmp-errors.js';
 import { MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.js';
 import { DecodeError } from '../../../../lib/core/errors.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';

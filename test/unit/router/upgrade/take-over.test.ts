@@ -18,6 +18,7 @@ import { testEnv } from '../../../support/env.js';
 
 const deps = {
   env: testEnv(),
+  findCutConnections: async () => null,
   dryRun: async (): Promise<string | null> => null,
   newPeers: () => [],
   hasNewHandshakeSettings: () => true,

@@ -1,11 +1,11 @@
 /**
- * Builds the ICMP errors for packets that exceed the path MTU: "fragmentation needed" for IPv4 and
- * "packet too big" for IPv6. Each error is a complete Ethernet frame that appears to come from the
- * packet's destination. VLAN tags are copied, so that the error is delivered on the same VLAN.
+ * Builds the ICMP errors for packets that exceed the path MTU, and for those that are refused. Each
+ * error is a complete Ethernet frame that appears to come from the packet's destination. VLAN tags
+ * are copied, so that the error is delivered on the same VLAN.
  * Source: docs/weave-net-2/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
  *
- *   IPv4   Ethernet, tags | IP header (20) | 03 04 sum 0000 mtu16 | original IP header, 8 bytes
- *   IPv6   Ethernet, tags | IP header (40) | 02 00 sum mtu32      | original packet, 1280 in total
+ *   IPv4   Ethernet, tags | IP header (20) | type code sum 0000 mtu16 | original IP header, 8 bytes
+ *   IPv6   Ethernet, tags | IP header (40) | type code sum mtu32      | original packet, 1280 in total
  */
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -20,6 +20,9 @@ export const MAX_ICMP_ERROR_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_M
 const PROTOCOL_ICMP = 1;
 const NEXT_HEADER_ICMPV6 = 58;
 const TTL = 64;
+/** The type and code of each error, for both families. */
+const TOO_BIG = { ipv4: 0x0304, ipv6: 0x0200 };
+const PORT_UNREACHABLE = { ipv4: 0x0303, ipv6: 0x0104 };
 
 /**
  * Receives a locally generated ICMP error frame, which starts at `buffer[0]` and is valid only
@@ -42,20 +45,28 @@ export type IcmpErrorSink = (
  * @param mtu The overlay MTU of the path. This function subtracts the size of any VLAN tags.
  */
 export function buildIcmpTooBig(out: Uint8Array, frame: Frame, mtu: number): number {
+  // VLAN tags reduce the space available for the IP packet.
+  const lowest = frame.kind === FrameKind.ipv6 ? IPV6_MIN_MTU : 0;
+  return buildError(out, frame, TOO_BIG, Math.max(lowest, mtu - frame.vlanTagBytes));
+}
+
+/** Like `buildIcmpTooBig`, for the error that Linux reports as "Connection refused". */
+export const buildIcmpRefusal = (out: Uint8Array, frame: Frame): number =>
+  buildError(out, frame, PORT_UNREACHABLE, 0);
+
+function buildError(out: Uint8Array, frame: Frame, error: typeof TOO_BIG, mtu: number): number {
   const { buffer, offset } = frame;
   const ip = offset + frame.ipOffset;
   const present = frame.bytes - frame.ipOffset;
-  // VLAN tags reduce the space available for the IP packet.
-  const packetMtu = mtu - frame.vlanTagBytes;
   if (frame.kind === FrameKind.ipv4) {
     if (!mayAnswerIpv4(frame, buffer, ip, present)) return 0;
     writeEthernetHeader(out, frame, buffer, offset);
-    return frame.ipOffset + writeFragNeeded(out, frame, buffer, ip, present, packetMtu);
+    return frame.ipOffset + writeIpv4Error(out, frame, error.ipv4, mtu);
   }
   if (frame.kind === FrameKind.ipv6) {
     if (!mayAnswerIpv6(buffer, ip, present)) return 0;
     writeEthernetHeader(out, frame, buffer, offset);
-    return frame.ipOffset + writePacketTooBig(out, frame, buffer, ip, packetMtu);
+    return frame.ipOffset + writeIpv6Error(out, frame, error.ipv6, mtu);
   }
   return 0;
 }
@@ -72,14 +83,10 @@ function writeEthernetHeader(
   copyBytes(buffer, offset + 12, out, 12, info.ipOffset - 12);
 }
 
-function writeFragNeeded(
-  out: Uint8Array,
-  info: Frame,
-  buffer: Uint8Array,
-  ip: number,
-  present: number,
-  mtu: number,
-): number {
+function writeIpv4Error(out: Uint8Array, info: Frame, typeAndCode: number, mtu: number): number {
+  const { buffer } = info;
+  const ip = info.offset + info.ipOffset;
+  const present = info.bytes - info.ipOffset;
   const quoted = info.ipHeaderBytes + Math.max(0, Math.min(8, present - info.ipHeaderBytes));
   const at = info.ipOffset;
   const icmp = at + 20;
@@ -96,22 +103,17 @@ function writeFragNeeded(
   // A delivery probe's addresses pass reverse path filters only in their original order.
   if (isDeliveryProbe(info)) copyBytes(buffer, ip + 12, out, at + 12, 8);
   writeU16(out, at + 10, checksumFinish(checksumAdd(0, out, at, 20)));
-  out[icmp] = 3;
-  out[icmp + 1] = 4;
+  writeU16(out, icmp, typeAndCode);
   writeU32(out, icmp + 2, 0);
-  writeU16(out, icmp + 6, Math.max(0, mtu));
+  writeU16(out, icmp + 6, mtu);
   copyBytes(buffer, ip, out, icmp + 8, quoted);
   writeU16(out, icmp + 2, checksumFinish(checksumAdd(0, out, icmp, 8 + quoted)));
   return totalBytes;
 }
 
-function writePacketTooBig(
-  out: Uint8Array,
-  info: Frame,
-  buffer: Uint8Array,
-  ip: number,
-  mtu: number,
-): number {
+function writeIpv6Error(out: Uint8Array, info: Frame, typeAndCode: number, mtu: number): number {
+  const { buffer } = info;
+  const ip = info.offset + info.ipOffset;
   const quoted = Math.min(info.ipTotalBytes, IPV6_MIN_MTU - 48);
   const at = info.ipOffset;
   const icmp = at + 40;
@@ -122,10 +124,9 @@ function writePacketTooBig(
   out[at + 7] = TTL;
   copyBytes(buffer, ip + 24, out, at + 8, 16);
   copyBytes(buffer, ip + 8, out, at + 24, 16);
-  out[icmp] = 2;
-  out[icmp + 1] = 0;
+  writeU16(out, icmp, typeAndCode);
   writeU16(out, icmp + 2, 0);
-  writeU32(out, icmp + 4, Math.max(IPV6_MIN_MTU, mtu));
+  writeU32(out, icmp + 4, mtu);
   copyBytes(buffer, ip, out, icmp + 8, quoted);
   // The pseudo-header consists of both addresses, the length and the protocol.
   const pseudo = checksumAdd(0, out, at + 8, 32) + icmpBytes + NEXT_HEADER_ICMPV6;
