@@ -155,6 +155,8 @@ export class NameService {
     const names = this.#names;
     await this.server.reloadNetworks();
     this.#restore();
+    // The first records after a restart replace the old ones, so they must have the host's name.
+    if (members?.hostNames.nameOf(this.#context.localPeer)) this.updateHostName();
     await this.#nameWorkloads(false);
     workloadStore.registerProvider('names', () => this.#storedNames());
     workloads.setActionHandlers({ names });
