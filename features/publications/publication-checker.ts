@@ -198,11 +198,11 @@ export class PublicationChecker {
     if (after.forwarded === before.forwarded) return 'server-firewall';
     // Without NAT, the test comes back from this host's own address, and the kernel drops it.
     const isPublic = mesh.endpoints.own.some((each) => !each.isObserved && isPublicIpv4(each));
-    if (!hasReachedProgram && !hasReachedContainer)
-      return isPublic ? 'no-outside-path' : 'target-firewall';
+    const unanswered = isPublic ? 'no-outside-path' : 'target-firewall';
+    if (!hasReachedProgram && !hasReachedContainer) return unanswered;
     if (hasReachedProgram && hasProxy) return 'docker-proxy';
     if (result === 'open') return 'connected';
     const isExpected = result === 'refused' ? !mustListen : protocol === 'udp';
-    return isExpected ? 'forwarded' : 'target-firewall';
+    return isExpected ? 'forwarded' : unanswered;
   }
 }
