@@ -21,6 +21,7 @@ import { type Mac, parseMac } from '../lib/core/mac.js';
 import { fixByRunning, type Problem } from '../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
+import { BootProtector } from './boot/boot-protector.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { Bridge, type KernelPort } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
@@ -38,6 +39,7 @@ import {
   listServedNetworks,
   type RoutedLanSubnets,
 } from './firewall/ruleset-input.js';
+import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.js';
 import { JobQueue } from './job-queue.js';
 import type { HostNetworkContext } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
@@ -72,7 +74,9 @@ export class HostNetwork {
   readonly #workloadScanner: AttachedWorkloadScanner;
   readonly #exposures: ExposedAddressManager;
   readonly #firewall: HostFirewall;
+  readonly #forwarding: Ipv4Forwarding;
   readonly routes: HostRouteManager;
+  readonly bootProtector: BootProtector;
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
   readonly #context: HostNetworkContext;
@@ -106,6 +110,8 @@ export class HostNetwork {
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
     this.#exposures = new ExposedAddressManager(context, this.#bridge);
     this.routes = new HostRouteManager(context, this.#exposures);
+    this.bootProtector = new BootProtector(context, this.routes);
+    this.#forwarding = new Ipv4Forwarding(context);
     this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
     this.#externalPortRestorer = new ExternalPortRestorer(context);
     this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, context);
@@ -113,7 +119,13 @@ export class HostNetwork {
       this.#counters.portRepairs += 1;
     });
     const { nftTables, routes } = this;
-    const parts = { nftTables, routes, bridge: this.#bridge, exposures: this.#exposures };
+    const parts = {
+      nftTables,
+      routes,
+      bridge: this.#bridge,
+      exposures: this.#exposures,
+      forwarding: this.#forwarding,
+    };
     this.#firewall = new HostFirewall({ ...context, ...parts }, () => {
       this.#counters.ruleRepairs += 1;
       // A reloaded firewall has lost the accept rules too. `reconcile` retries after a failure.
@@ -158,6 +170,7 @@ export class HostNetwork {
    */
   setUpFirewall(): Promise<void> {
     return this.#queue.run(async () => {
+      this.#forwarding.adopt();
       await this.#firewall.start();
       this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
       await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
@@ -170,6 +183,8 @@ export class HostNetwork {
       );
       this.routes.check();
       this.#isUp = true;
+      await this.#applyForwarding();
+      this.bootProtector.start();
     });
   }
 
@@ -219,6 +234,7 @@ export class HostNetwork {
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
       const changed = await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
       this.routes.check();
+      this.bootProtector.update();
       return changed;
     });
   }
@@ -229,6 +245,7 @@ export class HostNetwork {
       const changed = this.#exposures.hide(cidr);
       await this.#firewall.apply().catch(deferFirewallError);
       this.routes.check();
+      this.bootProtector.update();
       return changed;
     });
   }
@@ -244,6 +261,29 @@ export class HostNetwork {
       this.routes.setServedNetworks(listServedNetworks(lans));
       await this.#firewall.setLans(lans);
     });
+  }
+
+  /**
+   * Enables IPv4 forwarding for the overlay's flows. `forwardsIpv4` shows the outcome immediately,
+   * and the promise resolves once the other interfaces forward too. Idempotent.
+   * @param devices The LAN interfaces and uplinks that must forward, or null to enable no more.
+   */
+  setForwarding(devices: readonly string[] | null): Promise<void> {
+    if (devices !== null) this.#forwarding.enableOnBridge();
+    return this.#queue.run(() => {
+      this.#forwarding.requiredDevices = devices;
+      return this.#applyForwarding();
+    });
+  }
+
+  /** Lifts the forwarding filter if another program has taken over. Call this every second. */
+  checkForwarding(): Promise<void> | undefined {
+    if (!this.#forwarding.isSuperseded) return undefined;
+    return this.#queue.run(() => this.#applyForwarding());
+  }
+
+  async #applyForwarding(): Promise<void> {
+    if (this.#isUp) await this.#forwarding.apply(() => this.#firewall.apply());
   }
 
   /** Filters the other interfaces of a container. Call this before its new port is brought up. */
@@ -348,6 +388,8 @@ export class HostNetwork {
     await this.portSecurity.reconcile(linkNames(links), guarded);
     await offloadGuard.reconcile(listWorkloadEntrances(config.bridge, links));
     this.routes.repair();
+    await this.#applyForwarding();
+    this.bootProtector.update();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
     return !isDeepStrictEqual(counters, before);
   }
@@ -355,9 +397,7 @@ export class HostNetwork {
   /** Whether the kernel routes IPv4 packets that arrive on the bridge. */
   get forwardsIpv4(): boolean {
     const { sysctl, netns } = this.#context;
-    return (
-      sysctl.read(netns.host, `net/ipv4/conf/${this.#context.config.bridge}/forwarding`) !== '0'
-    );
+    return sysctl.read(netns.host, forwardingKey(this.#context.config.bridge)) !== '0';
   }
 
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
@@ -436,6 +476,7 @@ export class HostNetwork {
     return this.#queue.run(async () => {
       this.#isUp = false;
       this.routes.stop();
+      await this.bootProtector.stop();
       await this.nftTables.stop();
       this.#exposures.forget();
       const leftovers = listRemovableHostResources(this.#context.config.bridge, this.#context);

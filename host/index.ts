@@ -52,6 +52,7 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   const localPeer = choosePeerName(readBridgeMac(config.bridge, hostDeps));
   const host = new HostNetwork({ ...hostDeps, config, store, localPeer });
   context.scope.add('firewall', () => host.nftTables.stop());
+  context.scope.add('boot rules', () => host.bootProtector.stop());
   context.register({
     routes: createFirewallProbeRoutes(host),
     report: () => ({
@@ -86,6 +87,7 @@ export function startHostRepairs(
     host.checkUnannouncedState(),
   );
   scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
+  scheduler.every(1000, 'IP forwarding check', () => host.checkForwarding());
 }
 
 /** @public scripts/reference/metrics.ts finds this function by its name. */

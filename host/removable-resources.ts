@@ -45,14 +45,16 @@ import {
 } from '../lib/core/io/netns-resolv-conf.js';
 import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
 import type { NftChainInfo, NftTableName } from '../lib/core/nftables-types.js';
+import { BOOT_TABLE } from './boot/boot-rules.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { CANARY_TABLES } from './firewall/flush-guard.js';
 import { FORMER_TABLES } from './firewall/host-firewall.js';
-import { ENABLED_FORWARDING_CHAIN } from './firewall/host-ruleset.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
+import { hasGlobalSwitchMarker, listMarkedIndexes } from './forwarding/forwarding-rules.js';
+import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.js';
 import type { HostDeps } from './linux/host-deps.js';
 import {
   isWorkloadBridgePort,
@@ -96,6 +98,7 @@ const TABLES: readonly NftTableName[] = [
   { family: 'arp', name: NFT_TABLE },
   ...FORMER_TABLES,
   ...CANARY_TABLES,
+  BOOT_TABLE,
   { family: 'ip', name: EXIT_NFT_TABLE },
   { family: 'ip6', name: EXIT_NFT_TABLE },
   { family: 'ip', name: PUBLICATION_NFT_TABLE },
@@ -128,32 +131,43 @@ export async function removeStaleTables({
   const { host } = hostDeps.netns;
   const { bridge, dbPrefix } = config;
   if (ip.links(host).some(({ name }) => name === bridge || isWorkloadBridgePort(name))) return;
-  // Keep the tables that block Internet traffic during the boot.
+  // Keep the tables that block traffic during the boot.
   const usesExitNode = existsSync(`${dbPrefix}${StateFileName.exitNodeMarker}`);
+  const kept = [BOOT_TABLE.name, ...(usesExitNode ? [EXIT_NFT_TABLE] : [])];
   const stale = TABLES.filter(
-    (table) =>
-      !(usesExitNode && table.name === EXIT_NFT_TABLE) && nft.fingerprint(host, [table]) !== '',
+    (table) => !kept.includes(table.name) && nft.fingerprint(host, [table]) !== '',
   );
   if (stale.length > 0) await nft.apply(host, renderDeleteTablesScript(stale));
 }
 
 /**
- * Returns the IP forwarding setting if `weave route` enabled it. Forwarding stays enabled if the
- * host has another bridge with an address, because Docker, Podman or libvirt may now depend on it.
+ * Returns the forwarding settings that the router has enabled. An earlier version used the global
+ * switch. That stays on if the host has another bridge with an address, because Docker, Podman or
+ * libvirt may now depend on it.
  */
 function forwardingLeftover(bridge: string, deps: HostDeps): RemovableHostResource {
   const { ip, nft, netns, sysctl } = deps;
-  const key = 'net/ipv4/ip_forward';
   const isRoutedBridge = ({ name, kind, addresses }: LinkState): boolean =>
     kind === 'bridge' && name !== bridge && addresses.length > 0;
-  const isLeft = (): boolean =>
-    sysctl.read(netns.host, key) === '1' &&
-    nft.listChains(netns.host).some(({ name }) => name === ENABLED_FORWARDING_CHAIN) &&
-    !ip.links(netns.host).some(isRoutedBridge);
+  const find = (): string[] => {
+    const chains = nft.listChains(netns.host);
+    const links = ip.links(netns.host);
+    const indexes = listMarkedIndexes(chains, readGlobalSwitch(deps));
+    return [
+      ...(hasGlobalSwitchMarker(chains) && !links.some(isRoutedBridge) ? [GLOBAL_SWITCH] : []),
+      ...links
+        .filter(({ index }) => indexes.includes(index))
+        .map(({ name }) => forwardingKey(name)),
+    ].filter((key) => sysctl.read(netns.host, key) === '1');
+  };
   return {
     description: 'IP forwarding',
-    find: () => (isLeft() ? [key] : []),
-    remove: () => sysctl.writeAll(netns.host, [[key, '0']]),
+    find,
+    remove: () =>
+      sysctl.writeAll(
+        netns.host,
+        find().map((key) => [key, '0']),
+      ),
   };
 }
 

@@ -31,6 +31,11 @@ export const hostStateSchema = z.object({
       }),
     )
     .default([]),
+  /** The interfaces on which the router has enabled IPv4 forwarding. See `Ipv4Forwarding`. */
+  enabledForwarding: z
+    .object({ bootId: z.string(), globalSwitch: z.string(), indexes: z.array(z.number()) })
+    .nullable()
+    .default(null),
 });
 
 export type StoredHostState = z.infer<typeof hostStateSchema>;
@@ -39,7 +44,7 @@ export type StoredHostState = z.infer<typeof hostStateSchema>;
  * Access to the host network's keys. Read `state` on every use instead of caching it, because
  * during an upgrade the old router process can still change it until it hands over.
  */
-export type HostStore = Pick<StoredState<StoredHostState>, 'state' | 'update'>;
+export type HostStore = Pick<StoredState<StoredHostState>, 'state' | 'update' | 'flush'>;
 
 /**
  * Returns a copy of the stored state that omits invalid addresses, which a manual edit may have

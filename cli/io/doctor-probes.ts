@@ -64,17 +64,17 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
     ),
 
   /**
-   * Checks the global forwarding sysctl, and those of the bridge and of the uplink, on which
-   * replies arrive. Some network managers turn forwarding off per interface.
+   * Checks the forwarding sysctls of the bridge and of the uplink, on which replies arrive. The
+   * router enables forwarding per interface, and some network managers turn it off that way.
    */
   disabledForwardingSysctl() {
     const uplink = findIpv4DefaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
-    const path = [
-      'net/ipv4/ip_forward',
-      ...[BRIDGE, uplink].map((device) => `net/ipv4/conf/${device}/forwarding`),
-    ].find((sysctl) => readIfExists(`/proc/sys/${sysctl}`) === '0');
+    const isOff = (sysctl: string): boolean => readIfExists(`/proc/sys/${sysctl}`) === '0';
+    const off = [BRIDGE, uplink].map((device) => `net/ipv4/conf/${device}/forwarding`).find(isOff);
+    if (off === undefined) return null;
+    const path = isOff('net/ipv4/ip_forward') ? 'net/ipv4/ip_forward' : off;
     // In the name of a sysctl, a slash stands for the dot in an interface name such as eth0.100.
-    return path?.replace(/[./]/g, (separator) => (separator === '/' ? '.' : '/')) ?? null;
+    return path.replace(/[./]/g, (separator) => (separator === '/' ? '.' : '/'));
   },
 
   hasDefaultRoute: () => findIpv4DefaultRouteDevice(read('/proc/net/route')) !== null,

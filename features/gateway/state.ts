@@ -29,7 +29,7 @@ export const gatewayStateSchema = z.object({
   isExitNode: z.boolean().default(false),
   /** The exit node selected with `weave route use`, or null if this host uses none. */
   exitNode: choiceSchema.nullable().default(null),
-  /** Whether IP forwarding was disabled until the router enabled it. */
+  /** Whether an earlier version turned on `net.ipv4.ip_forward`. Only such a version reads it. */
   hasEnabledForwarding: z.boolean().default(false),
   /** The networks for which `weave route accept` or `weave route decline` was run on this host. */
   routeChoices: z.record(networkSchema, z.enum(['accept', 'decline'])).default({}),

@@ -1,4 +1,5 @@
 /** Turns the publications of which this host is an end into nftables rules and policy routes. */
+import type { BootProtection } from '../../host/boot/boot-rules.js';
 import {
   dynamicSet,
   type NftChains,
@@ -231,6 +232,14 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
       ],
     },
   };
+}
+
+/** Returns the ports whose clients no program of this host may get while it boots. */
+export function compileBootProtection(plan: PublicationPlan): BootProtection {
+  const ports = [...plan.served.map(({ server }) => server.ports), ...plan.unservedPorts].map(
+    (each) => `${each.protocol} dport ${formatPortRange(each)}`,
+  );
+  return { published: { ports, nonClients: listNonClientNetworks(plan.internalNetworks) } };
 }
 
 /** Returns one routing table for each server of this host. */

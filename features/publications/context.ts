@@ -9,7 +9,7 @@ import type { FeatureContext } from '../../workloads/context.js';
 
 export interface PublicationsContext extends FeatureContext {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
-  /** The routes of features/gateway, which owns the host's IP forwarding. */
+  /** The routes of features/gateway, which decides when the host needs IP forwarding. */
   readonly lans: { setForwardsForPublications(isNeeded: boolean): Promise<void> };
   /** The networks that gateways route into the overlay. */
   readonly listLans: () => readonly { readonly cidr: Cidr }[];

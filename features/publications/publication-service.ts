@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
+import type { BootProtection } from '../../host/boot/boot-rules.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
 import { runInsideNetns, withNetlink } from '../../host/linux/netns-manager.js';
@@ -24,6 +25,7 @@ import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
 import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
 import {
   type CounterKind,
+  compileBootProtection,
   compileRouting,
   compileTables,
   counterName,
@@ -45,6 +47,7 @@ export class PublicationService implements Committable {
   readonly medium = 'firewall';
   readonly #context: MemberContext;
   readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  readonly #protectAtBoot: (protection: BootProtection) => void;
   #publications: readonly Publication[] | null = null;
   /**
    * The overlay addresses of all publications' ends. A host's name disappears while it is
@@ -76,6 +79,7 @@ export class PublicationService implements Committable {
         ...NFT_TABLE_RENDERER,
       },
     });
+    this.#protectAtBoot = host.bootProtector.register('publications');
     this.#hasFormerRules = this.#tables.tablesExist();
     this.#isInUse = this.#hasFormerRules;
     authority.members.subscribe(() => {
@@ -152,7 +156,7 @@ export class PublicationService implements Committable {
     const hasPublications = this.#ownPublications().length > 0;
     if (scope.isStopping) return;
     this.#guardPorts();
-    if (!(hasPublications || this.#isInUse)) return;
+    if (!(hasPublications || this.#isInUse)) return this.#protectAtBoot({});
     this.#isInUse = true;
     this.#routeChanges ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
     const hasHostChanged = this.#routeChanges.pollHasChanged();
@@ -175,6 +179,7 @@ export class PublicationService implements Committable {
     this.#formerPorts = [];
     this.#appliedPlan = plan;
     this.#isInUse = hasPublications;
+    this.#protectAtBoot(compileBootProtection(plan));
     this.#guardPorts();
   }
 

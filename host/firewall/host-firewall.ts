@@ -12,6 +12,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
 import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
 import type { Bridge } from '../bridge/bridge.js';
+import type { Ipv4Forwarding } from '../forwarding/ipv4-forwarding.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -67,6 +68,7 @@ interface FirewallContext extends HostNetworkContext {
   /** This host's overlay addresses. Call `HostFirewall.apply` when they change. */
   readonly exposures: ExposedAddressManager;
   readonly routes: HostRouteManager;
+  readonly forwarding: Ipv4Forwarding;
 }
 
 export class HostFirewall {
@@ -325,6 +327,7 @@ export class HostFirewall {
       exposures,
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
       lans,
+      enabledForwarding: this.#context.forwarding.describe(links),
       unmasqueradedRanges: this.#unmasqueradedRanges,
       hasNetworkPolicies: config.expectNpc,
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,

@@ -69,7 +69,12 @@ function buildIpGuardRules(input: HostRulesetInput): FlushGuardRule[] {
     ]),
   ];
   const isGateway = lans.offeredLans.length > 0 || lans.isExitNode === true;
-  const forwarded = isGateway ? [[]] : [...fromWorkloads, matchInterface('oifname', bridge)];
+  const fromFiltered = input.enabledForwarding.links.map(({ name }) =>
+    matchInterface('iifname', name),
+  );
+  const forwarded = isGateway
+    ? [[]]
+    : [...fromWorkloads, ...fromFiltered, matchInterface('oifname', bridge)];
   const outbound = trustedSubnets.flatMap((subnet) =>
     [meshPort, meshPort + 1].map((port) => [
       ...matchDestination(subnet),

@@ -14,6 +14,7 @@
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { buildForwardingChains, renderForwardingJump } from '../forwarding/forwarding-rules.js';
 import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.js';
 import { renderForeignSource } from './foreign-source-flags.js';
 import {
@@ -40,13 +41,6 @@ import { drop, fromLocalBridge, hook, matchAddresses } from './rule-syntax.js';
 import { DOCKER_GATEWAY_BRIDGE, type HostRulesetInput } from './ruleset-input.js';
 import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.js';
 
-/**
- * The name of an empty nftables chain that serves as a marker: it exists only if the router enabled
- * IP forwarding. `weave reset` looks for this chain to decide whether to disable forwarding again,
- * which works even if the router is not running.
- */
-export const ENABLED_FORWARDING_CHAIN = 'enabled-forwarding';
-
 export function buildHostTable(host: HostRulesetInput): NftTableSpec {
   const dnsPort = host.dnsRedirect?.port ?? host.dnsPort;
   const optional = {
@@ -64,7 +58,7 @@ export function buildHostTable(host: HostRulesetInput): NftTableSpec {
     ...buildTrustedSubnetChains(host),
     ...(dnsPort !== null && DNS_RATE_LIMIT_CHAINS),
     ...optional,
-    ...(host.lans.hasEnabledForwarding && { [ENABLED_FORWARDING_CHAIN]: { rules: [] } }),
+    ...buildForwardingChains(host),
   };
   const sets = {
     ...MEMBER_SETS,
@@ -183,6 +177,7 @@ function buildForwardChains(host: HostRulesetInput, optional: NftChains): NftCha
       hook: hook('forward', -10),
       rules: [
         `iifname ${bridge} goto from-overlay`,
+        ...renderForwardingJump(host),
         `oifname ${bridge} ${clampMss}`,
         `oifname ${bridge} jump outside-to-overlay`,
         `${fromLocalBridge(host)} oifname != ${bridge} jump container-to-elsewhere`,

@@ -8,6 +8,8 @@ type DropReason =
   /** No row of zones.ts admits the packet from another host, or from outside the overlay. */
   | 'member-denied'
   | 'outsider-denied'
+  /** The packet is not the overlay's, and its interface forwards only because of the router. */
+  | 'not-forwarded'
   /** The destination is a zone that is closed to all workloads and containers. */
   | 'mesh-port'
   | 'loopback'

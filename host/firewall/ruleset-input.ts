@@ -41,8 +41,18 @@ export interface RoutedLanSubnets {
   readonly isExitNode?: boolean;
   /** An exit node's directly connected subnets. Even public ones do not count as the Internet. */
   readonly attachedNetworks?: readonly Cidr[];
-  /** Whether IP forwarding was disabled until the router enabled it. */
-  readonly hasEnabledForwarding?: boolean;
+}
+
+/** The interfaces, other than the overlay bridge, on which the router has enabled forwarding. */
+export interface EnabledForwarding {
+  /** The value of `net.ipv4.ip_forward` at that time. */
+  readonly globalSwitch: string;
+  readonly links: readonly {
+    readonly index: number;
+    readonly name: string;
+    /** The MAC addresses at which the interface routes packets if it is a bridge, or else none. */
+    readonly bridgeMacs: readonly string[];
+  }[];
 }
 
 /** The private IPv4 ranges (RFC 1918 and RFC 6598). */
@@ -123,6 +133,7 @@ export interface HostRulesetInput {
   readonly unmasqueradedRanges: readonly string[] | null;
   readonly dnsRedirect: DnsRedirect | null;
   readonly lans: RoutedLanSubnets;
+  readonly enabledForwarding: EnabledForwarding;
   /** Whether network policies are enforced in the cluster. */
   readonly hasNetworkPolicies: boolean;
   /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */

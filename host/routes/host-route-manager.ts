@@ -129,6 +129,11 @@ export class HostRouteManager {
     return destinations.map(({ address }) => address);
   }
 
+  /** Whether the last attempt to install the routing rules has failed. */
+  get hasFailed(): boolean {
+    return this.#update.hasFailed();
+  }
+
   /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */
   stop(): void {
     this.#isStopped = true;
@@ -155,7 +160,7 @@ export class HostRouteManager {
     const all = this.#routes();
     const foreign = this.#nonOverlayRoutes(all);
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
-    const exposed = this.#exposedCidrs();
+    const exposed = this.exposedCidrs();
     this.#restore(exposed, all);
     try {
       this.#syncUnderlayRoutes(exposed);
@@ -215,7 +220,7 @@ export class HostRouteManager {
     const { ip, netns, config } = this.#context;
     const plan = {
       bridge: this.#bridge,
-      addresses: this.#exposedCidrs(),
+      addresses: this.exposedCidrs(),
       servedNetworks: this.#servedNetworks,
       meshPort: config.port,
       // After `weave expose`, the host may be routing traffic for workloads, and would mistake them
@@ -233,7 +238,7 @@ export class HostRouteManager {
    */
   overlayNetworkOf(address: Ip, toPort = 0): Cidr | null {
     const { ip, netns } = this.#context;
-    const network = this.#exposedCidrs()
+    const network = this.exposedCidrs()
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
     if (network === undefined) return null;
@@ -288,7 +293,8 @@ export class HostRouteManager {
     return describeOverlappingRoutes(network, this.#nonOverlayRoutes());
   }
 
-  #exposedCidrs(): readonly Cidr[] {
+  /** Returns this host's overlay addresses, including the derived IPv6 ones. */
+  exposedCidrs(): readonly Cidr[] {
     return this.#context.ipv6Mapping.withDerived(this.#exposures.cidrs());
   }
 

@@ -48,6 +48,8 @@ export const OVERLAY_INTERFACE_NAME_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}-`;
 export const NFT_TABLE = 'weave';
 /** The nftables table of a host that uses an exit node (ip and ip6). */
 export const EXIT_NFT_TABLE = 'weave-exit';
+/** The nftables table that is loaded at boot (family inet). See host/boot/boot-rules.ts. */
+export const BOOT_NFT_TABLE = 'weave-boot';
 /** The nftables table of a host that is an end of a publication (family ip). */
 export const PUBLICATION_NFT_TABLE = 'weave-publish';
 /** Temporary nftables table that exists while the firewall or the rule targets are being probed. */
@@ -149,6 +151,8 @@ export const StateFileName = {
    * at boot, and its presence keeps that traffic blocked if `state.json` is lost.
    */
   exitNodeMarker: 'uses-exit-node',
+  /** An nftables script that closes the overlay and published ports at boot. See host/boot/. */
+  bootRules: 'boot-rules',
   /** The file in which the Weave Net container on a Kubernetes node stores its cluster state. */
   cluster: 'cluster.json',
   /** The file that stores the bridge's IP addresses on a Kubernetes node. */

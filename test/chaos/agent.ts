@@ -126,7 +126,7 @@ const HANDLERS = {
     return {
       ipv4: addresses.filter((address) => address.startsWith('10.')),
       ipv6: addresses.filter((address) => isIPv6(address) && address.startsWith('fd')),
-      forwards: readFileOrEmpty('/proc/sys/net/ipv4/ip_forward').trim() === '1',
+      forwards: readFileOrEmpty('/proc/sys/net/ipv4/conf/weave/forwarding').trim() === '1',
     };
   },
   probe: sendProbe,

@@ -179,7 +179,10 @@ power_on() {
   done
   on "$host" sh -e /etc/rc.local
   # This stands in for weave-exit-block.service.
-  [ ! -s "$disk/state/weaveuses-exit-node" ] || on "$host" nft -f /var/lib/weave/weaveuses-exit-node
+  local file
+  for file in weaveboot-rules weaveuses-exit-node; do
+    [ ! -s "$disk/state/$file" ] || on "$host" nft -f "/var/lib/weave/$file"
+  done
 }
 
 # Cuts the power. The links go first, so that no other host sees a connection close.

@@ -90,6 +90,7 @@ const LOADERS: Record<keyof typeof StateFileName, ((dbPrefix: string) => unknown
   lock: null,
   routerMarker: null,
   exitNodeMarker: null,
+  bootRules: null,
   // Every start replaces this file.
   exitReason: null,
 };

@@ -9,8 +9,10 @@
 import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { toReverseLookupName } from '../../../dns/record-data.js';
+import type { BootProtection } from '../../../host/boot/boot-rules.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import { parseComposeProject } from '../../../lib/core/compose-labels.js';
 import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.js';
 import { RequestError } from '../../../lib/core/errors.js';
@@ -54,6 +56,7 @@ export class NetworkCoordinator {
   readonly #table: ManagedNftTables<readonly NftTableSpec[]>;
   /** Whether the previous router left tables, perhaps for networks on other hosts. */
   readonly #hasInheritedTables: boolean;
+  readonly #protectAtBoot: (protection: BootProtection) => void;
   #isStopped = false;
   /** The result of the last `checkBridges`. */
   #bridgeConflicts: Problem[] = [];
@@ -61,6 +64,7 @@ export class NetworkCoordinator {
   constructor(context: DockerContext) {
     const { members, names } = context;
     this.#context = context;
+    this.#protectAtBoot = context.host.bootProtector.register('Docker networks');
     this.directory = new NetworkDirectory({
       localPeer: context.localPeer,
       records: context.mesh.records,
@@ -118,7 +122,12 @@ export class NetworkCoordinator {
 
   /** Call this when a lease or a network's settings have changed. */
   handleLocalChange(): void {
-    this.directory.publish(this.#listLocalEntries());
+    const entries = this.#listLocalEntries();
+    // A stopped container has only a lease, and a network without containers has only an entry.
+    const leased = this.#context.leases.list().map(({ cidr }) => cidr);
+    const subnets = formatUniqueSubnets([...leased, ...entries.map(({ subnet }) => subnet)]);
+    this.#protectAtBoot({ networks: subnets.sort().map(parseCidr) });
+    this.directory.publish(entries);
     this.updateRules();
   }
 

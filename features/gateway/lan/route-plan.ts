@@ -71,7 +71,7 @@ export interface RouteSnapshot {
   readonly dockerAddresses: readonly Cidr[];
   /** Whether the kernel forwards packets that arrive on the overlay bridge. */
   readonly isForwarding: boolean;
-  readonly settings: Pick<GatewayState, 'routeChoices' | 'isExitNode' | 'hasEnabledForwarding'>;
+  readonly settings: Pick<GatewayState, 'routeChoices' | 'isExitNode'>;
   readonly localOffers: readonly LocalOffer[];
   /** Whether the router has stopped waiting for the other hosts' advertisements. */
   readonly hasWaited: boolean;
@@ -259,7 +259,7 @@ function listLanSources(offers: readonly LocalOffer[], unmasqueraded: readonly s
 function planFirewall(
   statuses: readonly LanRouteStatus[],
   offers: readonly OfferPlan[],
-  { host, settings: { isExitNode, hasEnabledForwarding } }: RouteSnapshot,
+  { host, settings: { isExitNode } }: RouteSnapshot,
 ): RoutedLanSubnets {
   const unmasqueraded = offers
     .filter(({ offer }) => !offer.masquerade)
@@ -279,7 +279,6 @@ function planFirewall(
       .map(({ network }) => network),
     reachedLans: networksWhere(statuses, 'routed').map(parseRoutedNetwork),
     ...(isExitNode && { isExitNode, attachedNetworks: attached.map(networkOf) }),
-    ...(hasEnabledForwarding && { hasEnabledForwarding }),
   };
 }
 

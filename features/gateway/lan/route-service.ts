@@ -5,6 +5,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
+import type { BootProtection } from '../../../host/boot/boot-rules.js';
 import { listAttachedPorts } from '../../../host/firewall/link-roles.js';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
@@ -21,6 +22,7 @@ import type { Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
 import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.js';
+import type { GatewayState } from '../state.js';
 import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.js';
 import { OfferProber } from './offer-prober.js';
 import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.js';
@@ -35,8 +37,6 @@ import { WorkloadLanRoutes } from './workload-routes.js';
 const MAX_SKIPPED_CHECKS = 6;
 const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
-const IP_FORWARD = 'net/ipv4/ip_forward';
-const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
 
 export interface PingRules {
   /** Returns whether the access rules block this host's pings to an address. */
@@ -50,6 +50,7 @@ export class LanRouteService {
   readonly #context: GatewayContext;
   readonly #prober: LanProber;
   readonly #offerProber: OfferProber;
+  readonly #protectAtBoot: (protection: BootProtection) => void;
   readonly #queue = new SerialQueue();
   /** The inputs of the latest plan, or null unless it has been applied completely. */
   #appliedInputs: string | null = null;
@@ -67,12 +68,13 @@ export class LanRouteService {
   constructor(context: GatewayContext) {
     const { env, scope, hostDeps, hasWaitedForPeers } = context;
     this.#context = context;
+    this.#protectAtBoot = context.host.bootProtector.register('LAN routes');
     this.directory = new RouteDirectory(context);
     this.#prober = createLanProber(hostDeps.netns.host);
     this.#offerProber = new OfferProber(context, this.directory, this.#prober);
     env.health.watch(() => this.plan.problems);
     this.directory.approvals?.update();
-    this.#applyRoutes(this.#updatePlan(false)).catch((error: unknown) =>
+    this.#planAndApply(false).catch((error: unknown) =>
       env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
     );
     const workloads = new WorkloadLanRoutes(context, this.plan.statuses.length > 0);
@@ -202,8 +204,7 @@ export class LanRouteService {
       if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
       this.#skippedChecks = 0;
       this.#appliedInputs = null;
-      const plan = this.#updatePlan(this.#context.hasWaitedForPeers());
-      await this.#applyRoutes(plan);
+      const plan = await this.#planAndApply(this.#context.hasWaitedForPeers());
       this.directory.publish(plan.record);
       this.#appliedInputs = inputs;
     });
@@ -213,12 +214,12 @@ export class LanRouteService {
   #serialiseInputs(): string {
     const { config, store, isSynced, hasWaitedForPeers } = this.#context;
     const { ip, netns } = this.#context.hostDeps;
-    const { routeChoices, isExitNode, exitNode, hasEnabledForwarding } = store.state;
+    const { routeChoices, isExitNode, exitNode } = store.state;
     const { networks, selections } = this.directory.select();
     const hasRemoteLans = this.plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
       [isSynced(), hasWaitedForPeers(), networks, [...selections]],
-      [routeChoices, isExitNode, exitNode, hasEnabledForwarding, this.#forwardsForPublications],
+      [routeChoices, isExitNode, exitNode, this.#forwardsForPublications],
       this.#offerProber.localOffers(),
       listExposedCidrs(this.#context),
       hasRemoteLans && listAttachedPorts(ip.links(netns.host), config.bridge),
@@ -236,12 +237,27 @@ export class LanRouteService {
     return this.#context.hasWaitedForPeers() && this.#isUnused() && this.directory.pollIsEmpty();
   }
 
-  #updatePlan(hasWaited: boolean): RoutePlan {
-    const { config, store, env, localPeer } = this.#context;
-    const { sysctl, netns } = this.#context.hostDeps;
-    const host = this.#readHostSnapshot();
+  /** Computes a plan, installs its routes and queues the firewall update, all before it returns. */
+  async #planAndApply(hasWaited: boolean): Promise<RoutePlan> {
+    const { host, hostDeps, store } = this.#context;
+    const snapshot = this.#readHostSnapshot();
     // This cannot be part of the plan, because the plan depends on whether it succeeds.
-    enableForwardingIfNeeded(host, this.#forwardsForPublications, this.#context);
+    const devices = listForwardingDevices(snapshot, this.#forwardsForPublications, store.state);
+    const forwarding = host.setForwarding(devices);
+    const apply = async (): Promise<RoutePlan> => {
+      const plan = this.#updatePlan(snapshot, hasWaited);
+      if (plan.routing !== null && hostDeps.ip.syncLanRoutes(hostDeps.netns.host, plan.routing))
+        host.routes.check();
+      await host.setLans(plan.firewall);
+      return plan;
+    };
+    const [plan] = await Promise.all([apply(), forwarding]);
+    if (hasWaited) this.#protectAtBoot({ networks: plan.firewall.remoteLans ?? [] });
+    return plan;
+  }
+
+  #updatePlan(host: HostSnapshot, hasWaited: boolean): RoutePlan {
+    const { config, store, env, localPeer } = this.#context;
     const before = new Set(this.plan.summary);
     this.plan = planRoutes({
       ...this.directory.select(),
@@ -250,7 +266,7 @@ export class LanRouteService {
       dockerAddresses: host.links
         .filter(({ name }) => isDockerBridge(name, config.dockerBridges))
         .flatMap(({ addresses }) => addresses),
-      isForwarding: sysctl.read(netns.host, forwardingKey(config.bridge)) === '1',
+      isForwarding: this.#context.host.forwardsIpv4,
       settings: store.state,
       localOffers: this.#offerProber.localOffers(),
       hasWaited,
@@ -262,14 +278,6 @@ export class LanRouteService {
       if (!before.has(route)) env.log.info('LAN route changed', { route });
     }
     return this.plan;
-  }
-
-  /** Installs the kernel routes and queues the firewall update, both before it returns. */
-  #applyRoutes({ routing, firewall }: RoutePlan): Promise<void> {
-    const { host, hostDeps } = this.#context;
-    if (routing !== null && hostDeps.ip.syncLanRoutes(hostDeps.netns.host, routing))
-      host.routes.check();
-    return host.setLans(firewall);
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
@@ -301,37 +309,19 @@ export class LanRouteService {
 }
 
 /**
- * Enables IPv4 forwarding on a host that offers a route, has accepted one, uses an exit node or
- * serves a publication. The router enables it again after a reboot, and `weave reset` disables it (see
- * host/removable-resources.ts).
+ * Returns the LAN interfaces and uplinks that must forward. Returns null unless the host offers a
+ * route, has accepted one, uses an exit node or serves a publication.
  */
-function enableForwardingIfNeeded(
+function listForwardingDevices(
   host: HostSnapshot,
   isServer: boolean,
-  { store, env, hostDeps }: GatewayContext,
-): void {
-  const { sysctl, netns } = hostDeps;
-  const { routes, routeChoices, isExitNode, exitNode } = store.state;
+  { routes, routeChoices, isExitNode, exitNode }: GatewayState,
+): string[] | null {
   const isClient = exitNode !== null || Object.values(routeChoices).includes('accept');
-  if (routes.length === 0 && !isExitNode && !isClient && !isServer) return;
-  if (sysctl.read(netns.host, IP_FORWARD) === '0') {
-    sysctl.writeAll(netns.host, [[IP_FORWARD, '1']]);
-    if (sysctl.read(netns.host, IP_FORWARD) !== '1') return;
-    store.update({ hasEnabledForwarding: true });
-    env.log.info('enabled IPv4 forwarding for routes');
-  }
-  // Some network managers disable forwarding on individual interfaces.
+  if (routes.length === 0 && !isExitNode && !isClient && !isServer) return null;
   const lans = routes.flatMap(
     ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
   );
   const uplinks = isExitNode || isServer ? host.routes.filter(isDefaultRoute) : [];
-  const devices = [
-    host.bridge,
-    ...lans.map(({ name }) => name),
-    ...uplinks.flatMap(({ device }) => device || []),
-  ];
-  sysctl.writeAll(
-    netns.host,
-    devices.map((device) => [forwardingKey(device), '1']),
-  );
+  return [...lans.map(({ name }) => name), ...uplinks.flatMap(({ device }) => device || [])];
 }

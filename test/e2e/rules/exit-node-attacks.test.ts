@@ -198,7 +198,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     assert.equal(await client.reaches(SERVER, HTTPS), false);
     await h1.weaveOk('reset', '--force');
     await expectConnection(client, SERVER);
-    const { stdout } = await lab.exec(h1.netns, ['cat', '/proc/sys/net/ipv4/ip_forward']);
-    assert.equal(stdout, '0\n');
+    const { stdout } = await lab.exec(h1.netns, ['sysctl', '-ar', 'ipv4.*\\.forwarding']);
+    assert.match(stdout, /eth0.forwarding = 0/);
+    assert.doesNotMatch(stdout, /= 1/);
   },
 });

@@ -341,9 +341,10 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('gateways fail closed', 
     },
 
   'weave reset disables forwarding again if a route enabled it': async ({ h3, shell }) => {
-    assert.equal(await shell(h3, `cat /proc/sys/${FORWARDING}`), '1\n');
+    const listEnabled = () => shell(h3, 'cd /proc/sys/net/ipv4/conf; grep -l 1 */forwarding');
+    assert.match(await listEnabled(), /^lan\//m);
     await h3.weaveOk('reset');
-    assert.equal(await shell(h3, `cat /proc/sys/${FORWARDING}`), '0\n');
+    assert.equal(await listEnabled(), '');
   },
 });
 

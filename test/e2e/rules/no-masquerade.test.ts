@@ -49,7 +49,8 @@ async function setUp(lab: Lab) {
   const laptop = printerBehind(lab, 'office', [h2, h3]);
   const neighbour = addMachine(lab, 'desk', laptop.netns, `${NEIGHBOUR}/24`, '192.168.1.2');
   lab.ip(laptop.netns, ['link set desk master lan']);
-  for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
+  // The router enables forwarding on host2 itself, so that its filter sees the LANs' traffic.
+  for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', host === h2 ? '0' : '1');
   await startNamed(hosts, { password: PASSWORD });
   await demoteOtherAdmins(h1, [h2, h3]);
   for (const host of [h1, h2]) host.givesGateway = true;

@@ -1,18 +1,25 @@
 /**
  * Tries the indirect ways to a published port, and removes a publication while its server is down
- * or cannot change its firewall. publications.test.ts has the direct ways.
+ * or cannot change its firewall. publications.test.ts has the direct ways. Also tests what else the
+ * server forwards, and what it lets out while it boots.
  *
- *   client 203.0.113.7 ── [server] ── [home]
- *                             └─ [other] ─┘
+ *   client 203.0.113.7 ──┬─ [server] ── [home]
+ *      NAS 172.20.0.9 ───┘      └─ [other] ─┘
  *
  * @suite ci
  * @safety
  */
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
-import { rmSync, writeFileSync } from 'node:fs';
+import { readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { PUBLICATION_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
+import {
+  BOOT_NFT_TABLE,
+  DEFAULT_DB_PREFIX,
+  PUBLICATION_NFT_TABLE,
+  StateFileName,
+} from '../../../lib/api/host-resource-names.js';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
@@ -21,10 +28,12 @@ import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
 import { ProbeNetwork } from '../../support/traffic/probe-network.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
+import { projectRoot } from '../../support/vectors.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
 const [PUBLIC, CLIENT, HOME_LAN] = ['203.0.113.1', '203.0.113.7', '192.168.77.1'];
+const NAS = '172.20.0.9';
 const PORTS = { published: 25, other: 26, removed: 27 };
 
 e2e('a published port has no back door, and a removal is complete', [], async (lab, t) => {
@@ -154,9 +163,134 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     assert.equal(await isServed(PORTS.removed), false, SAFETY_VIOLATION);
   });
 
-  await t.test("the server's own program gets no client while the home is unknown", async () => {
+  const onServer = async (script: string): Promise<string> => {
+    const { code, stdout, stderr } = await lab.exec(serverHost.netns, ['sh', '-ec', script]);
+    assert.equal(code, 0, stderr);
+    return stdout;
+  };
+  const startServer = () =>
+    serverHost.startRouter({ ...options, args: NAMED_ARGS, peers: [homeHost.address] });
+  /** Returns whether a datagram arrives. It needs no reply, which a filter could drop instead. */
+  const arrives = async (
+    from: NamespaceSockets,
+    to: NamespaceSockets,
+    ip: string,
+    port: number,
+  ) => {
+    const text = randomUUID();
+    from.send(ip, port, text);
+    await holdFor(SETTLE_MS);
+    return to.heard.has(text);
+  };
+
+  await t.test('the server does not route its neighbours into its private network', async () => {
+    // The private network is on a bridge, as on a hypervisor, and has a second machine.
+    await onServer(`ip link add br0 up type bridge nf_call_iptables 1
+      ip addr add 172.20.0.2/24 dev br0`);
+    const [nas, desk] = [NAS, '172.20.0.10'].map((address, index) => {
+      const [netns, device] = [lab.addNetns(`private${index}`), `private${index}`];
+      lab.addVethPair({ netns: serverHost.netns, device }, { netns, device: 'eth0' }, 1500);
+      lab.ip(serverHost.netns, [`link set ${device} master br0`]);
+      lab.ip(netns, [`addr add ${address}/24 dev eth0`, 'route add default via 172.20.0.2']);
+      return new NamespaceSockets(lab, netns, [PORTS.other], 'eth0');
+    }) as [NamespaceSockets, NamespaceSockets];
+    lab.ip(clientNetns, [`route add ${NAS} via ${PUBLIC}`]);
+    const isRouted = () => arrives(client, nas, NAS, PORTS.other);
+    const assertClosed = async (when: string) =>
+      assert.equal(await isRouted(), false, `${SAFETY_VIOLATION}: ${when}`);
+    const setGlobalSwitch = (to: string) => lab.sysctl(serverHost.netns, 'net/ipv4/ip_forward', to);
+    await waitFor("the operator's own forwarding", SOON_MS, isRouted);
+
+    setGlobalSwitch('0');
     await publish(PORTS.published);
-    const local = new NamespaceSockets(lab, serverHost.netns, [PORTS.published, PORTS.other]);
+    await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
+    await assertClosed('with a publication');
+    await waitFor('a bridged packet', SOON_MS, () => arrives(desk, nas, NAS, PORTS.other));
+    await homeHost.weaveOk('publish', '--remove', `host2:${PORTS.published}/udp`);
+    await assertClosed('after its removal');
+    await serverHost.stopRouter();
+    await assertClosed('without a router');
+    await onServer('nft flush ruleset');
+    await startServer();
+    await assertClosed('after a flush and a restart');
+
+    setGlobalSwitch('1');
+    await waitFor('another program to take over', SOON_MS, isRouted);
+    await onServer('ip link del br0');
+    setGlobalSwitch('0');
+  });
+
+  // A port cannot be published while a program listens on it.
+  await publish(PORTS.published);
+  const local = new NamespaceSockets(lab, serverHost.netns, [PORTS.published, PORTS.other]);
+  const bootRules = join(serverHost.folder, `db${StateFileName.bootRules}`);
+  const runBootUnit = async (): Promise<void> => {
+    const unit = readFileSync(join(projectRoot, 'deploy/weave-exit-block.service'), 'utf8');
+    for (const command of unit.match(/(?<=^ExecStart=-?)\/.*/gm) ?? [])
+      await onServer(command.replaceAll(DEFAULT_DB_PREFIX, join(serverHost.folder, 'db')));
+  };
+  const hasBootTable = async () => (await onServer('nft list tables')).includes(BOOT_NFT_TABLE);
+
+  await t.test('from boot, the overlay, routed LANs and published ports are closed', async (t) => {
+    await waitFor('the saved rules', SOON_MS, () =>
+      readFileSync(bootRules, 'utf8').includes(`udp dport ${PORTS.published}`),
+    );
+    const savedAtMs = statSync(bootRules).mtimeMs;
+    await serverHost.stopRouter('SIGKILL');
+    await onServer(`nft flush ruleset
+      for link in $(ip -o link | grep -oP '^\\d+: \\K(weave|vethwe[^:@]*)'); do ip link del $link; done
+      for ip in 'ip -4' 'ip -6'; do while $ip rule del protocol 87 2>/dev/null; do :; done; done
+      ip addr add 2001:db8:7::1/64 dev wan
+      ip route replace default via ${CLIENT}; ip route replace default via 2001:db8:7::7`);
+    // The client is now the uplink, and receives whatever leaves by the default route.
+    const inside = [home.ipv4, home.ipv6, HOME_LAN];
+    lab.ip(clientNetns, [
+      'addr add 2001:db8:7::7/64 dev wan',
+      ...inside.map((address) => `addr add ${address} dev lo`),
+    ]);
+    const uplink = new NamespaceSockets(lab, clientNetns, [PORTS.other, DEFAULT_MESH_PORT]);
+    const probe = () =>
+      Promise.all([
+        ...inside.map((address) => arrives(local, uplink, address, PORTS.other)),
+        arrives(uplink, local, PUBLIC, PORTS.published),
+      ]);
+    await waitFor('the leaks', SOON_MS, async () => !(await probe()).includes(false));
+
+    await runBootUnit();
+    assert.deepEqual(await probe(), [false, false, false, false], SAFETY_VIOLATION);
+    assert.equal(await local.reaches(HOME_LAN, PORTS.other), false, SAFETY_VIOLATION);
+    assert.ok(await local.reaches(CLIENT, PORTS.other), 'the Internet');
+    assert.ok(await local.reaches(home.ipv4, DEFAULT_MESH_PORT), 'a peer in the same range');
+    lab.ip(clientNetns, [`route add ${PUBLIC} dev wan src ${home.ipv4}`]);
+    assert.ok(await uplink.reaches(PUBLIC, PORTS.other), 'an administrator in the same range');
+    assert.deepEqual(local.callers, [home.ipv4]);
+    lab.ip(clientNetns, [`route del ${PUBLIC}`]);
+    lab.ip(serverHost.netns, ['addr add 192.168.77.2/24 dev wan']);
+    lab.ip(clientNetns, ['route add 192.168.77.2 dev wan']);
+    assert.ok(await local.reaches(HOME_LAN, PORTS.other), 'a LAN to which the host has moved');
+    lab.ip(serverHost.netns, ['addr del 192.168.77.2/24 dev wan']);
+    // The rules remember a directly attached machine for a second.
+    await waitFor(
+      'the refusal',
+      SOON_MS,
+      async () => !(await local.reaches(HOME_LAN, PORTS.other)),
+    );
+
+    const timer = setInterval(() => {
+      for (const address of inside) local.send(address, PORTS.other, 'at start-up');
+      uplink.send(PUBLIC, PORTS.published, 'at start-up');
+    }, 20);
+    t.after(() => clearInterval(timer));
+    await startServer();
+    await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
+    await waitFor('the LAN', SOON_MS, () => local.reaches(HOME_LAN, PORTS.other));
+    for (const { heard } of [uplink, local]) assert.ok(!heard.has('at start-up'), SAFETY_VIOLATION);
+    assert.equal(statSync(bootRules).mtimeMs, savedAtMs, 'unchanged rules were saved again');
+    await runBootUnit();
+    assert.equal(await hasBootTable(), false, 'a restart loads the boot rules');
+  });
+
+  await t.test("the server's own program gets no client while the home is unknown", async () => {
     await Promise.all([homeHost, otherHost, serverHost].map((host) => host.stopRouter()));
     await serverHost.startRouter({ ...options, args: NAMED_ARGS });
     await waitFor('the new rules', SOON_MS, async () => {
@@ -167,5 +301,14 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     for (const port of [PORTS.published, PORTS.other]) visitor.send(PUBLIC, port, `to ${port}`);
     await waitFor('the other port', SOON_MS, () => local.heard.has(`to ${PORTS.other}`));
     assert.ok(!local.heard.has(`to ${PORTS.published}`), SAFETY_VIOLATION);
+  });
+
+  await t.test('a reset without a router undoes forwarding and the boot rules', async () => {
+    const readForwarding = () => onServer('sysctl -n net.ipv4.conf.wan.forwarding');
+    await serverHost.stopRouter('SIGKILL');
+    await onServer(`nft -f ${bootRules}`);
+    assert.equal(await readForwarding(), '1\n');
+    await serverHost.weaveOk('reset', '--force');
+    assert.deepEqual([await readForwarding(), await hasBootTable()], ['0\n', false]);
   });
 });

@@ -8,8 +8,12 @@ import { testContext } from '../context.js';
 
 /** Returns a store that initially contains `exposures` and no external ports. */
 export function memoryHostStore(exposures: readonly ExposedAddressRecord[] | null): HostStore {
-  const state: StoredHostState = { exposures: exposures && [...exposures], externalPorts: [] };
-  return { state, update: (change) => void Object.assign(state, change) };
+  const state: StoredHostState = {
+    exposures: exposures && [...exposures],
+    externalPorts: [],
+    enabledForwarding: null,
+  };
+  return { state, update: (change) => void Object.assign(state, change), flush: async () => {} };
 }
 
 export type HostOverrides = Partial<HostNetworkContext['config']> & { readonly store?: HostStore };

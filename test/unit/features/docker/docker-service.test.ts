@@ -62,7 +62,11 @@ function makeService({
     hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },
     ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
     env,
-    host: { interfaceNames: async () => new Set(), nftTables: { manage: () => table } },
+    host: {
+      interfaceNames: async () => new Set(),
+      nftTables: { manage: () => table },
+      bootProtector: { register: () => () => {} },
+    },
     mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },
     isSynced: () => false,
     hasWaitedForPeers: () => false,

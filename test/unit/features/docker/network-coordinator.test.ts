@@ -25,7 +25,7 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
       isSynced: () => false,
       hasWaitedForPeers: () => false,
       scope: { add: () => {} },
-      host: { nftTables: { manage: () => table } },
+      host: { nftTables: { manage: () => table }, bootProtector: { register: () => () => {} } },
       mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },
       leases: { list: () => [] },
       networks: { list: () => [] },

@@ -24,6 +24,7 @@ const exposure = (cidr: string, masquerade: boolean) => ({
 function buildTable(input: Partial<HostRulesetInput>) {
   const usesNat = input.exposures?.some(({ masquerade }) => masquerade) ?? false;
   return buildHostTable({
+    enabledForwarding: { globalSwitch: '0', links: [] },
     bridge: 'weave',
     bridgeMac,
     bridgeAddresses: [],

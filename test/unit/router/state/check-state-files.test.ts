@@ -40,6 +40,7 @@ const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
   lock: 'nothing is written to it',
   routerMarker: 'it is empty',
   exitNodeMarker: 'it is empty',
+  bootRules: 'it is an nftables script, which every start replaces',
   hostKey: '32 bytes in every version',
   exitReason: 'of one process; the refusal itself is written to it',
 };

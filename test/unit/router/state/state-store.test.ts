@@ -41,6 +41,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     configuredTargets: [],
     exposures: null,
     externalPorts: [],
+    enabledForwarding: null,
     guardedAddresses: [],
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },

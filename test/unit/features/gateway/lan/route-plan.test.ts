@@ -52,7 +52,7 @@ const link = (name: string, address: string, carrier = true) =>
     mac: '02:00:00:00:00:01',
     addresses: [parseCidr(address)],
   }) as Partial<LinkState> as LinkState;
-const settings = { routeChoices: {}, isExitNode: false, hasEnabledForwarding: false };
+const settings = { routeChoices: {}, isExitNode: false };
 
 const plan = (changes: Partial<RouteSnapshot>, host: Partial<HostSnapshot> = {}): RoutePlan =>
   planRoutes({

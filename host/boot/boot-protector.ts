@@ -1,0 +1,111 @@
+/**
+ * Saves the rules of boot-rules.ts, which deploy/weave-exit-block.service loads before the network
+ * starts, and deletes their table once the router's own protection is in force.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import type { WatchedOperation } from '../../lib/core/health-tracker.js';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
+import { replaceFile } from '../../lib/core/io/replace-file.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
+import type { HostRouteManager } from '../routes/host-route-manager.js';
+import { BOOT_TABLE, type BootProtection, buildBootTable } from './boot-rules.js';
+
+export class BootProtector {
+  readonly #context: HostNetworkContext;
+  readonly #routes: HostRouteManager;
+  readonly #saver: DebouncedSaver;
+  readonly #removal: WatchedOperation;
+  /** Each feature's protection, or null until the feature's own routes and rules are in force. */
+  readonly #protections = new Map<string, BootProtection | null>();
+  /** The content of the file, or of its next write. It is null if there was no file. */
+  #script: string | null = null;
+  /** Whether the file is from the previous run, and may protect what this run does not know yet. */
+  #isInherited = false;
+  #phase: 'starting' | 'running' | 'stopped' = 'starting';
+
+  constructor(context: HostNetworkContext, routes: HostRouteManager) {
+    const { health } = context.env;
+    this.#context = context;
+    this.#routes = routes;
+    const save = () => replaceFile(this.#path, this.#script ?? '');
+    this.#saver = new DebouncedSaver('boot rules', { save, health });
+    this.#removal = health.watchOperation((reason) =>
+      OPERATION_FAILED.create(
+        'firewall/boot rules',
+        `failed to delete the nftables table ${BOOT_TABLE.name} (${reason}), so published ports stay closed`,
+      ),
+    );
+  }
+
+  /**
+   * Makes the boot rules stay until the feature has called the returned function, which it must do
+   * whenever its own routes and rules have been applied. Register before the mesh starts.
+   */
+  register(feature: string): (protection: BootProtection) => void {
+    this.#protections.set(feature, null);
+    return (protection) => {
+      if (isDeepStrictEqual(protection, this.#protections.get(feature))) return;
+      this.#protections.set(feature, protection);
+      this.update();
+    };
+  }
+
+  /** Call this once the host's firewall and routes have been set up. */
+  start(): void {
+    // Nothing loads the file on a Kubernetes node, where the router runs in a container.
+    if (this.#phase !== 'starting' || this.#context.config.kubernetes !== null) return;
+    this.#phase = 'running';
+    this.#script = readTextOrNull(this.#path);
+    this.#isInherited = this.#script !== null;
+    this.update();
+  }
+
+  /** Saves the rules if they have changed, and deletes their table if it is no longer needed. */
+  update(): void {
+    if (this.#phase !== 'running' || this.#protections.size === 0) return;
+    const isComplete = ![...this.#protections.values()].includes(null);
+    if (!isComplete && this.#isInherited) return;
+    const script = this.#render();
+    if (script !== this.#script) {
+      this.#script = script;
+      this.#saver.markChanged();
+    }
+    if (isComplete && !this.#routes.hasFailed)
+      void this.#removal.attemptAsync(() => this.#removeTable());
+  }
+
+  /** Writes any pending change. The file and the table stay as they are afterwards. */
+  async stop(): Promise<void> {
+    this.#phase = 'stopped';
+    await this.#saver.flush();
+    await this.#saver.end();
+  }
+
+  get #path(): string {
+    return `${this.#context.config.dbPrefix}${StateFileName.bootRules}`;
+  }
+
+  #render(): string {
+    const { config, ip, netns } = this.#context;
+    const features = [...this.#protections.values()].flatMap((protection) => protection ?? []);
+    const others = ip.links(netns.host).filter(({ name }) => name !== config.bridge);
+    const table = buildBootTable({
+      bridge: config.bridge,
+      meshPort: config.port,
+      peerEndpoints: this.#routes.peerEndpoints,
+      otherAddresses: others.flatMap(({ addresses }) => addresses),
+      protections: [{ networks: this.#routes.exposedCidrs() }, ...features],
+    });
+    return renderTablesScript([table]);
+  }
+
+  async #removeTable(): Promise<void> {
+    const { nft, netns } = this.#context;
+    if (nft.fingerprint(netns.host, [BOOT_TABLE]) !== '')
+      await nft.apply(netns.host, renderDeleteTablesScript([BOOT_TABLE]));
+  }
+}

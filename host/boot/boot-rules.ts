@@ -1,0 +1,93 @@
+/**
+ * Builds the table `inet weave-boot`, which stands in for the router's routes and tables from boot
+ * until they are in force. Without it, packets for the overlay would follow the default route in
+ * plaintext, and the clients of a published port would reach any local program on that port.
+ *
+ * The table stays if the router never starts, so it must not cut the host off from its underlay.
+ */
+import { BOOT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.js';
+import { drop, hook, ipKeyword, matchOverlaySubnets } from '../firewall/rule-syntax.js';
+import { listMeshSourcePorts } from '../linux/underlay-routes.js';
+
+export const BOOT_TABLE = { family: 'inet', name: BOOT_NFT_TABLE } as const;
+
+/** What one feature needs to have closed at boot. */
+export interface BootProtection {
+  /** The destinations whose packets may leave only through the overlay bridge. */
+  readonly networks?: readonly Cidr[];
+  /** The IPv4 ports that lead to other hosts, such as `tcp dport 80`, and their non-clients. */
+  readonly published?: { readonly ports: readonly string[]; readonly nonClients: readonly Cidr[] };
+}
+
+export interface BootRulesInput {
+  readonly bridge: string;
+  readonly meshPort: number;
+  /** The peers that the router dials on a port other than the default. */
+  readonly peerEndpoints: readonly Endpoint[];
+  /** The addresses of the host's interfaces other than the overlay bridge. */
+  readonly otherAddresses: readonly Cidr[];
+  readonly protections: readonly BootProtection[];
+}
+
+export function buildBootTable(input: BootRulesInput): NftTableSpec {
+  const { bridge, protections, otherAddresses } = input;
+  const networks = protections.flatMap(({ networks = [] }) => networks);
+  const destinations = matchOverlaySubnets('daddr', networks, otherAddresses).sort();
+  const filter = (...verdicts: string[]): string[] => [
+    `oifname { "lo", "${bridge}" } accept`,
+    ...destinations.flatMap((to) => ['jump underlay', ...verdicts].map((end) => `${to} ${end}`)),
+  ];
+  // A socket that kept retrying would keep its underlay source address, and so its route.
+  const refuse = filter('meta l4proto tcp reject with tcp reset', 'reject');
+  return {
+    ...BOOT_TABLE,
+    sets: { 'next-hops': dynamicSet('ipv4_addr', '1s') },
+    chains: {
+      underlay: { rules: renderUnderlayRules(input, networks) },
+      // This runs before DNAT, after which the hook would still report the former interface.
+      output: { hook: hook('output', -160), rules: refuse },
+      forward: { hook: hook('forward', -160), rules: refuse },
+      // This catches the packets that DNAT has redirected. The hook does not support `reject`.
+      postrouting: { hook: hook('postrouting', -160), rules: filter(drop('exit-leak')) },
+      // This runs before DNAT, so that a container cannot get the clients either.
+      prerouting: { hook: hook('prerouting', -160), rules: renderPublishedPortRules(input) },
+    },
+  };
+}
+
+/** Accepts the underlay's own traffic, whose addresses may lie in the protected networks. */
+function renderUnderlayRules(input: BootRulesInput, networks: readonly Cidr[]): string[] {
+  const { meshPort, peerEndpoints } = input;
+  const mesh = [
+    ...listMeshSourcePorts(meshPort).map(({ first, last }) => `udp sport ${first}-${last}`),
+    ...[...new Set([DEFAULT_MESH_PORT, meshPort])].map((port) => `tcp dport ${port}`),
+    ...peerEndpoints
+      .filter(({ ip }) => networks.some((network) => cidrContains(network, ip)))
+      .map(({ ip, port }) => `${ipKeyword(ip)} daddr ${ip} tcp dport ${port}`),
+  ];
+  return [
+    'ct direction reply accept',
+    // Another firewall may exempt a server's connections from conntrack.
+    'ct state untracked tcp flags & (syn | ack) != syn accept',
+    ...mesh.map((match) => `meta iif 0 ${match} accept`),
+    // A destination is directly attached if it is its own next hop, which nftables can test only
+    // through a set. This also holds for a LAN that the host has never been on. On a point-to-point
+    // link, every destination is its own next hop.
+    'meta oiftype ether update @next-hops { rt ip nexthop } ip daddr @next-hops accept',
+  ];
+}
+
+function renderPublishedPortRules({ bridge, protections }: BootRulesInput): string[] {
+  return protections
+    .flatMap(({ published }) => published ?? [])
+    .flatMap(({ ports, nonClients }) => {
+      const others = formatUniqueSubnets(nonClients).sort().join(', ');
+      const fromClient = `iifname != { "lo", "${bridge}" } ip saddr != { ${others} }`;
+      const verdict = `fib daddr type local ct direction original ${drop('outsider-denied')}`;
+      return [...ports].sort().map((port) => `${port} ${fromClient} ${verdict}`);
+    });
+}
