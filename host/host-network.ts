@@ -346,6 +346,7 @@ export class HostNetwork {
     if (this.#hasNewNeighbours || netns.readIptablesLegacyFilter(netns.host) !== null) return true;
     if (this.#bridge.repairKernelPort()) this.#counters.tapRepairs += 1;
     sysctl.retryFailedWrites();
+    this.bootProtector.checkStrandedSockets();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
     return this.portSecurity.checkTraffic();
   }

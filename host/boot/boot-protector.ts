@@ -7,10 +7,13 @@ import { StateFileName } from '../../lib/api/host-resource-names.js';
 import type { WatchedOperation } from '../../lib/core/health-tracker.js';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { replaceFile } from '../../lib/core/io/replace-file.js';
+import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { type Cidr, cidrContains, toHostCidr } from '../../lib/core/ip.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
+import { runInsideNetns } from '../linux/netns-manager.js';
 import type { HostRouteManager } from '../routes/host-route-manager.js';
 import { BOOT_TABLE, type BootProtection, buildBootTable } from './boot-rules.js';
 
@@ -25,6 +28,9 @@ export class BootProtector {
   #script: string | null = null;
   /** Whether the file is from the previous run, and may protect what this run does not know yet. */
   #isInherited = false;
+  /** The last script that was applied to the table, and the table's fingerprint afterwards. */
+  #released: { readonly script: string; readonly fingerprint: string } | null = null;
+  #releasing: Promise<unknown> = Promise.resolve();
   #phase: 'starting' | 'running' | 'stopped' = 'starting';
 
   constructor(context: HostNetworkContext, routes: HostRouteManager) {
@@ -69,18 +75,26 @@ export class BootProtector {
     if (this.#phase !== 'running' || this.#protections.size === 0) return;
     const isComplete = ![...this.#protections.values()].includes(null);
     if (!isComplete && this.#isInherited) return;
-    const script = this.#render();
+    const script = this.#render(this.#listProtections());
     if (script !== this.#script) {
       this.#script = script;
       this.#saver.markChanged();
     }
-    if (isComplete && !this.#routes.hasFailed)
-      void this.#removal.attemptAsync(() => this.#removeTable());
+    if (!isComplete || this.#routes.hasFailed) return;
+    this.#releasing = this.#releasing.then(() =>
+      this.#removal.attemptAsync(() => this.#releaseTable()),
+    );
+  }
+
+  /** Notices when the last stranded socket has closed, which the kernel does not announce. */
+  checkStrandedSockets(): void {
+    if (this.#released?.fingerprint) this.update();
   }
 
   /** Writes any pending change. The file and the table stay as they are afterwards. */
   async stop(): Promise<void> {
     this.#phase = 'stopped';
+    await this.#releasing;
     await this.#saver.flush();
     await this.#saver.end();
   }
@@ -89,23 +103,53 @@ export class BootProtector {
     return `${this.#context.config.dbPrefix}${StateFileName.bootRules}`;
   }
 
-  #render(): string {
+  #render(protections: readonly BootProtection[]): string {
     const { config, ip, netns } = this.#context;
-    const features = [...this.#protections.values()].flatMap((protection) => protection ?? []);
     const others = ip.links(netns.host).filter(({ name }) => name !== config.bridge);
     const table = buildBootTable({
       bridge: config.bridge,
       meshPort: config.port,
       peerEndpoints: this.#routes.peerEndpoints,
       otherAddresses: others.flatMap(({ addresses }) => addresses),
-      protections: [{ networks: this.#routes.exposedCidrs() }, ...features],
+      protections,
     });
     return renderTablesScript([table]);
   }
 
-  async #removeTable(): Promise<void> {
+  #listProtections(): BootProtection[] {
+    const features = [...this.#protections.values()].flatMap((protection) => protection ?? []);
+    return [{ networks: this.#routes.exposedCidrs() }, ...features];
+  }
+
+  /** Deletes the table, or reduces it to the destinations that the routes cannot protect. */
+  async #releaseTable(): Promise<void> {
     const { nft, netns } = this.#context;
-    if (nft.fingerprint(netns.host, [BOOT_TABLE]) !== '')
-      await nft.apply(netns.host, renderDeleteTablesScript([BOOT_TABLE]));
+    const read = (): string => nft.fingerprint(netns.host, [BOOT_TABLE]);
+    if (read() === '') {
+      this.#released = null;
+      return;
+    }
+    const networks = this.#listStrandedDestinations();
+    const script =
+      networks.length === 0 ? renderDeleteTablesScript([BOOT_TABLE]) : this.#render([{ networks }]);
+    if (isDeepStrictEqual(this.#released, { script, fingerprint: read() })) return;
+    await nft.apply(netns.host, script);
+    this.#released = { script, fingerprint: read() };
+  }
+
+  /**
+   * Lists the protected addresses to which UDP sockets were connected before their routes existed.
+   * Such a socket keeps its underlay source address, so the router's routing rules would take its
+   * packets for replies, and send them by the default route. See ../linux/overlay-routes.ts.
+   */
+  #listStrandedDestinations(): Cidr[] {
+    const networks = this.#listProtections().flatMap(({ networks = [] }) => networks);
+    const own = this.#routes.exposedCidrs().map(({ address }) => address);
+    const addresses = runInsideNetns(this.#context.netns.host, () => readSockets('udp'))
+      .filter((socket) => socket.state === SocketState.established)
+      .filter((socket) => !own.includes(socket.localIp()))
+      .map((socket) => socket.remoteIp())
+      .filter((address) => networks.some((network) => cidrContains(network, address)));
+    return [...new Set(addresses)].map(toHostCidr);
   }
 }

@@ -11,6 +11,8 @@
  */
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
+import { createSocket } from 'node:dgram';
+import { once } from 'node:events';
 import { readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import {
@@ -20,6 +22,7 @@ import {
   StateFileName,
 } from '../../../lib/api/host-resource-names.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
@@ -276,7 +279,19 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
       async () => !(await local.reaches(HOME_LAN, PORTS.other)),
     );
 
+    // A socket that is connected now keeps the uplink's source address.
+    const early = withNetns(`/run/netns/${serverHost.netns}`, () => {
+      const socket = createSocket({ type: 'udp4', lookup: (ip, _, done) => done(null, ip, 4) });
+      socket
+        .on('error', () => {})
+        .bind()
+        .connect(PORTS.other, home.ipv4);
+      return socket.unref();
+    });
+    await once(early, 'connect');
+    assert.equal(early.address().address, PUBLIC);
     const timer = setInterval(() => {
+      early.send('at start-up');
       for (const address of inside) local.send(address, PORTS.other, 'at start-up');
       uplink.send(PUBLIC, PORTS.published, 'at start-up');
     }, 20);
@@ -284,8 +299,12 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
     await startServer();
     await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
     await waitFor('the LAN', SOON_MS, () => local.reaches(HOME_LAN, PORTS.other));
+    await holdFor(SETTLE_MS);
+    clearInterval(timer);
+    early.close();
     for (const { heard } of [uplink, local]) assert.ok(!heard.has('at start-up'), SAFETY_VIOLATION);
     assert.equal(statSync(bootRules).mtimeMs, savedAtMs, 'unchanged rules were saved again');
+    await waitFor('the end of the boot rules', SOON_MS, async () => !(await hasBootTable()));
     await runBootUnit();
     assert.equal(await hasBootTable(), false, 'a restart loads the boot rules');
   });
