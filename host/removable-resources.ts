@@ -49,11 +49,11 @@ import { BOOT_TABLE } from './boot/boot-rules.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
 import { CANARY_TABLES } from './firewall/flush-guard.js';
+import { hasGlobalSwitchMarker, listMarkedIndexes } from './firewall/forwarding-rules.js';
 import { FORMER_TABLES } from './firewall/host-firewall.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
-import { hasGlobalSwitchMarker, listMarkedIndexes } from './forwarding/forwarding-rules.js';
 import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.js';
 import type { HostDeps } from './linux/host-deps.js';
 import {

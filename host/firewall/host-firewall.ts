@@ -12,7 +12,6 @@ import type { Problem } from '../../lib/core/problem.js';
 import { LISTENER_FAILED } from '../../lib/core/problems.js';
 import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
 import type { Bridge } from '../bridge/bridge.js';
-import type { Ipv4Forwarding } from '../forwarding/ipv4-forwarding.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
@@ -33,6 +32,7 @@ import { buildArpTable } from './port-input-rules.js';
 import {
   type DnsRedirect,
   DOCKER_BRIDGES,
+  type EnabledForwarding,
   type ExposedHostAddress,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
@@ -68,7 +68,7 @@ interface FirewallContext extends HostNetworkContext {
   /** This host's overlay addresses. Call `HostFirewall.apply` when they change. */
   readonly exposures: ExposedAddressManager;
   readonly routes: HostRouteManager;
-  readonly forwarding: Ipv4Forwarding;
+  readonly forwarding: { describe(links: readonly LinkState[]): EnabledForwarding };
 }
 
 export class HostFirewall {

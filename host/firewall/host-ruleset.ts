@@ -14,9 +14,9 @@
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { buildForwardingChains, renderForwardingJump } from '../forwarding/forwarding-rules.js';
 import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.js';
 import { renderForeignSource } from './foreign-source-flags.js';
+import { buildForwardingChains, renderForwardingJump } from './forwarding-rules.js';
 import {
   buildMeshPortChains,
   buildTrustedSubnetChains,

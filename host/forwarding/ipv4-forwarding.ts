@@ -1,6 +1,6 @@
 /**
  * Enables IPv4 forwarding for routes and publications, without making the host a router for its
- * neighbours. forwarding-rules.ts filters each interface on which the router has enabled it.
+ * neighbours. ../firewall/forwarding-rules.ts filters the interfaces on which it is enabled.
  *
  * The router never turns on the global switch, `net.ipv4.ip_forward`. It could not notice if Docker
  * or a VPN then wrote 1 over 1, and would filter that program's traffic for ever. A change of the
@@ -10,10 +10,14 @@
 import { isDeepStrictEqual } from 'node:util';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
 import { isIpv6 } from '../../lib/core/ip.js';
+import {
+  hasGlobalSwitchMarker,
+  listBridgeMacs,
+  listMarkedIndexes,
+} from '../firewall/forwarding-rules.js';
 import type { EnabledForwarding } from '../firewall/ruleset-input.js';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type LinkState } from '../linux/link-state.js';
-import { hasGlobalSwitchMarker, listBridgeMacs, listMarkedIndexes } from './forwarding-rules.js';
 import { findGlobalSwitchUser } from './global-switch-users.js';
 
 export const GLOBAL_SWITCH = 'net/ipv4/ip_forward';
@@ -112,7 +116,7 @@ export class Ipv4Forwarding {
     );
   }
 
-  /** Turns off the global switch that an earlier version turned on, unless it may have other users. */
+  /** Turns off the global switch that an earlier version turned on, unless it may be in use. */
   #replaceGlobalSwitch(): void {
     const { ip, netns, sysctl, config, env } = this.#context;
     const links = ip.links(netns.host);

@@ -158,6 +158,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
   ) => {
     const warning = /published ports.*?'(sysctl [^|]*)/s;
     assert.doesNotMatch((await h1.weave('status')).stdout, warning);
+    // Docker enables forwarding when it starts.
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
     const netns = lab.addNetns('container');
     lab.addVethPair({ netns: h1.netns, device: 'ctr' }, { netns, device: 'eth0' }, 1500);
     lab.ip(h1.netns, [
@@ -191,6 +193,8 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('attacks on exit nodes',
     for (const from of [client, web]) await expectConnection(from, SERVER);
     assert.ok(!server.callers.includes(h1.address));
     lab.ip(h1.netns, ['link del docker0']);
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '0');
+    await expectConnection(web, SERVER);
   },
 
   '"weave reset" unblocks a host whose router was killed': async ({ h1, client }, lab) => {

@@ -4,12 +4,12 @@
  */
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import type { NftChainInfo } from '../../lib/core/nftables-types.js';
-import { IIF, type NftChains, OIF, toIndexKey } from '../firewall/nft-table-spec.js';
-import { drop } from '../firewall/rule-syntax.js';
-import type { HostRulesetInput } from '../firewall/ruleset-input.js';
-import { matchLocalTransit } from '../firewall/unmasqueraded-lan-rules.js';
 import { isVmBridgePort } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
+import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
+import { drop } from './rule-syntax.js';
+import type { HostRulesetInput } from './ruleset-input.js';
+import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
 
 /**
  * Each interface has an empty chain, whose name records the value of the global switch and the
