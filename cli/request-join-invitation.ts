@@ -5,7 +5,8 @@ import {
   type JoinTokenReply,
   type JoinTokenRequest,
 } from '../lib/api/join/join-endpoints.js';
-import type { MembershipReport, RouterStatusReport } from '../lib/api/status-report.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { ApiResponseError } from '../lib/api/transport.js';
 import { parseEndpoint } from '../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.js';
 import {
@@ -28,6 +29,8 @@ export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
 /** Maximum number of other members that a join command names. */
 const MAX_FORWARDERS = 2;
 const PLACEHOLDER = 'PUBLIC_ADDRESS';
+/** The HTTP status with which the router refuses a hand-over token. */
+const HAND_OVER_REFUSED = 409;
 
 /** The token is piped from `echo`, a shell builtin, so it never appears in the process list. */
 export async function requestJoinInvitation(
@@ -45,43 +48,53 @@ export async function requestJoinInvitation(
 }
 
 /**
- * Issues the tokens that `weave launch` and `npm start` print, and returns the instructions. The
- * least exposed host should be the admin, so only a founder that may be a server invites one.
+ * Issues the tokens that the command which founds a network prints, and returns the instructions.
+ * The least exposed host should be the admin, so a founder that may be a server offers to hand the
+ * network over.
  */
-export async function inviteNextHost(context: CommandContext): Promise<string> {
-  const invite = async (intro: string, isAdmin: boolean, address?: string): Promise<string> => {
-    const { command } = await requestJoinInvitation(
-      { seconds: 3600, uses: 1, isAdmin },
-      context,
-      address,
-    );
+export async function inviteFirstHost(context: CommandContext): Promise<string> {
+  const invite = async (intro: string, handsOver: boolean, address?: string): Promise<string> => {
+    const limits = { seconds: 3600, uses: 1, isAdmin: handsOver, handsOver, isForFirstHost: true };
+    const { command } = await requestJoinInvitation(limits, context, address);
     return `${intro} (the token is secret, single-use and valid for an hour):\n\n    ${command}\n`;
   };
+  const offerHandOver = (intro: string, address?: string): Promise<string | null> =>
+    invite(intro, true, address).catch((error: unknown) => {
+      if (error instanceof ApiResponseError && error.status === HAND_OVER_REFUSED) return null;
+      throw error;
+    });
   const there = `run this as root ${context.host.isPackaged ? '' : 'in a clone '}on that host`;
-  const report = await context.router.report();
-  // The rotation that `weave join` suggests would revoke a token.
-  if (isPairOfAdmins(report.members)) return "To add another host, run 'weave join-token'.";
-  if (report.members?.hosts.length !== 1)
-    return await invite(`To add another host, ${there}`, false);
-  if (!isBehindNat(context)) {
-    const admin = await invite(
-      `To add a second admin, such as your machine at home, ${there}`,
-      true,
+  try {
+    if (!isBehindNat(context)) {
+      const intro = `To make your machine at home the admin, and this host a worker, ${there}`;
+      const handOver = await offerHandOver(intro);
+      return handOver === null
+        ? await invite(`To add another host, ${there}`, false)
+        : `${handOver}\nTo keep this host the admin, get a token from 'weave join-token' instead.\n`;
+    }
+    // A cloud server with one-to-one NAT looks like a host at home.
+    const worker = await invite(`To add a worker, such as a rented server, ${there}`, false);
+    const handOver = await offerHandOver(
+      "If this host is the rented server, run this at home instead, with the server's public address, to make the home the admin and this host a worker",
+      withPort(PLACEHOLDER, (await context.router.report()).port),
     );
-    return `${admin}\nFor hosts that you trust less, run 'weave join-token'.\n`;
+    return handOver === null ? worker : `${worker}\n${handOver}`;
+  } catch (error) {
+    // The router is running, so failing to issue a token is not fatal.
+    if (!(error instanceof ApiResponseError)) throw error;
+    return `Failed to create a join token: ${error.message}`;
   }
-  // A cloud server with one-to-one NAT looks like a host at home.
-  const worker = await invite(`To add a worker, such as a rented server, ${there}`, false);
-  const intro =
-    "If this host is the rented server, run this at home instead, with the server's public address, to add an admin";
-  return `${worker}\n${await invite(intro, true, withPort(PLACEHOLDER, report.port))}`;
 }
 
-/** Returns whether the network consists of two admins, as it does after a server's invitation. */
-export const isPairOfAdmins = (members: MembershipReport | null | undefined): boolean =>
-  members?.hosts.length === 2 &&
-  members.legacyPeers.length === 0 &&
-  members.hosts.every(({ role }) => role === 'admin');
+/** Says how to get a token, for the commands that print none. */
+export function explainAddingHosts({ members }: RouterStatusReport): string {
+  if (members?.role === 'worker')
+    return "This host is a worker. To add a host, run 'weave join-token' on an admin.";
+  const isAlone = members?.hosts.length === 1 && members.legacyPeers.length === 0;
+  return isAlone
+    ? "To add a worker, run 'weave join-token'. To make another host the admin, and this host a worker, run 'weave join-token --hand-over'."
+    : "To add a host, run 'weave join-token'.";
+}
 
 const isBehindNat = ({ host }: CommandContext): boolean =>
   host.underlayAddresses().slice(0, 1).map(formatTargetHost).every(isPrivateTarget);

@@ -23,6 +23,7 @@ import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
 import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
 import { describeOptions } from './options/describe-options.js';
+import { readEarlierNetwork } from './options/earlier-network.js';
 import { readLocalFile } from './options/read-local-file.js';
 import {
   type LoadedConfig,
@@ -305,6 +306,7 @@ async function describeRequest(loaded: LoadedConfig, plan: LaunchPlan): Promise<
     peers,
     name: formatPeerName(name),
     isNameConfigured: config.name !== null,
+    hasRunBefore: readEarlierNetwork(dbPrefix) !== 'none',
     nickname,
     dbPrefix,
   };

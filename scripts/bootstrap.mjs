@@ -195,8 +195,8 @@ const START_HELP = `npm start [-- OPTION...]
   Without root, or if a router cannot run here: runs the demo.
 echo TOKEN | npm start -- join PEER [OPTION...]
   Launches a router that joins PEER's network. \`npm start\` on PEER prints this command.
-npm start -- join-token
-  Prints a new join command.
+npm start -- join-token [--hand-over]
+  Prints a new join command: for a worker, or for a host that takes this host's place as the admin.
 npm start -- PEER... [OPTION...]
   Launches a router on a host that already has the network's password in /etc/weave/password.
 npm start -- --demo [--keep]

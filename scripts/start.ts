@@ -20,13 +20,12 @@ import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
-import { inviteNextHost } from '../cli/request-join-invitation.js';
+import { explainAddingHosts, inviteFirstHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { installFromSource } from '../deploy/package/source-installation.js';
 import { DEFAULT_PASSWORD_PATH } from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
 import { hasStoredMembership } from '../lib/api/join/io/join-files.js';
-import { ApiResponseError } from '../lib/api/transport.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { joinHostPort } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
@@ -93,29 +92,23 @@ async function describeDashboard(routerArgs: readonly string[]): Promise<string>
   return dashboardUrl(routerArgs) ?? 'disabled by --status-addr';
 }
 
-async function joinInstructions(): Promise<string> {
-  const { members } = await context.router.report();
-  if (members?.role === 'worker') {
-    return "This host is a worker. To add a host, run 'npm start -- join-token' on an admin.";
-  }
-  try {
-    return (await inviteNextHost(context)).trimEnd();
-  } catch (error) {
-    if (!(error instanceof ApiResponseError)) throw error;
-    return `Failed to create a join token: ${error.message}`;
-  }
-}
-
 /**
- * Prints this host's address, the join command and the dashboard URL.
+ * Prints this host's address, how to add a host, and the dashboard URL.
  * @param routerArgs The arguments of the router as the user gave them.
  */
-async function printSummary(headline: string, routerArgs: readonly string[]): Promise<number> {
+async function printSummary(
+  headline: string,
+  routerArgs: readonly string[],
+  isFounder = false,
+): Promise<number> {
   const address =
     (await waitAndDescribeOverlayAddress(context)) ?? 'This host has no overlay address.';
+  const nextHost = isFounder
+    ? await inviteFirstHost(context)
+    : explainAddingHosts(await context.router.report());
   const lines = [
     `\n${headline} ${address}\n`,
-    `${await joinInstructions()}\n`,
+    `${nextHost.trimEnd()}\n`,
     `Dashboard:  ${await describeDashboard(routerArgs)}`,
     'Status:     weave status',
     'Stop:       npm stop    (npm stop -- --purge removes everything)',
@@ -172,7 +165,7 @@ async function start(): Promise<number> {
   if (outcome === null) return EXIT_CODES.ok;
   await reportConnection();
   const state = outcome.action === 'none' ? 'already running' : 'running';
-  return await printSummary(`Weave Net is ${state}.`, args);
+  return await printSummary(`Weave Net is ${state}.`, args, outcome.isFounder);
 }
 
 await runMain(start);

@@ -14,6 +14,7 @@ import {
 } from '../../lib/api/join/join-endpoints.js';
 import {
   compareTokenWithMembership,
+  findHandOverCaKey,
   isForUnencryptedNetwork,
   parseJoinToken,
 } from '../../lib/api/join/token.js';
@@ -248,9 +249,12 @@ async function joinWhileStopped(
   const { standing, passwordCaKey } = local;
   const token = parseJoinToken(plan.token);
   const tokenId = token && toHex(token.id);
-  const isSameToken = standing.lastJoin?.tokenId === tokenId;
+  // The issuer has nothing more to give once this host has rotated the password of a hand-over.
+  const isSpent =
+    token !== null && findHandOverCaKey(token, { caKeys: standing.caKeys.slice(1) }) !== null;
+  const isSameToken = isSpent || standing.lastJoin?.tokenId === tokenId;
   const isMember =
-    standing.unfinishedTokenId !== tokenId &&
+    (isSpent || standing.unfinishedTokenId !== tokenId) &&
     (token !== null && isForUnencryptedNetwork(token)
       ? isSameToken && standing.caKeys.length === 0
       : isHeld(plan, standing) && [null, ...standing.caKeys].includes(passwordCaKey));

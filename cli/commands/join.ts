@@ -37,13 +37,10 @@ import {
   joinLines,
   printResult,
 } from '../command-interface.js';
+import { completeHandOver } from '../complete-hand-over.js';
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { formatTokenTable } from '../format-membership.js';
-import {
-  isPairOfAdmins,
-  type JoinInvitation,
-  requestJoinInvitation,
-} from '../request-join-invitation.js';
+import { type JoinInvitation, requestJoinInvitation } from '../request-join-invitation.js';
 import {
   findOptionValue,
   isSwitchOn,
@@ -61,6 +58,8 @@ const MAX_QUOTED_LENGTH = 16;
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
 const DEFAULT_REMOVE_AFTER = '30m';
+const HAND_OVER_RIGHTS =
+  'Anyone who has the token can become the only admin. That changes the password, which ends all other tokens and makes this host a worker.';
 
 const listJoinTokens = defineCommand({
   command: 'list',
@@ -120,6 +119,10 @@ export const joinToken = defineChangeCommand({
         local(flag('add an admin, which receives the network password, instead of a worker')),
       )
       .option(
+        'hand-over',
+        local(flag('add a host that becomes the only admin, and makes this host a worker')),
+      )
+      .option(
         'ephemeral',
         local(
           flag('add workers that are removed automatically once they shut down or stay absent'),
@@ -153,7 +156,8 @@ export const joinToken = defineChangeCommand({
       ),
   async handler({
     context,
-    admin: isAdmin = false,
+    admin = false,
+    'hand-over': handsOver = false,
     ephemeral: isEphemeral = false,
     'remove-after': removeAfter,
     grant: grants = [],
@@ -161,6 +165,12 @@ export const joinToken = defineChangeCommand({
     ttl = DEFAULT_TTL,
     uses = DEFAULT_USES,
   }) {
+    if (handsOver && (admin || isEphemeral || grants.length > 0 || replaced !== undefined)) {
+      throw new CommandUsageError(
+        '--hand-over: the new host becomes the only admin; omit --admin, --ephemeral, --grant and --replace',
+      );
+    }
+    const isAdmin = admin || handsOver;
     const milliseconds = parseDuration(ttl);
     if (!(milliseconds >= 1000 && milliseconds <= 1000 * MAX_JOIN_TOKEN_TTL_SECONDS)) {
       throw new CommandUsageError(
@@ -187,6 +197,7 @@ export const joinToken = defineChangeCommand({
         seconds,
         uses: Number(uses),
         isAdmin,
+        handsOver: handsOver || undefined,
         replaces,
         removeAfterSeconds,
         grants: grants.length > 0 ? grants : undefined,
@@ -198,7 +209,7 @@ export const joinToken = defineChangeCommand({
     if (!context.isJsonOutput) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       printNote(
-        `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${describeTokenRights(issued)}`,
+        `Run this command as root on the other host. The token has the ID ${issued.id}, is valid for ${ttl} and can be used by ${hosts}. ${handsOver ? HAND_OVER_RIGHTS : describeTokenRights(issued)}`,
       );
       if (issued.peer.split(',').every(isPrivateTarget)) {
         printNote(
@@ -286,20 +297,15 @@ export const join = defineChangeCommand({
     // The token provides the credentials, so ignore a password from an earlier network.
     const env = { ...context.env, WEAVE_PASSWORD: undefined };
     const { admittedAt, hasLaunched } = await joinNetwork(plan, { ...context, env });
-    const changed = admittedAt !== null || hasLaunched;
+    const handOver = await completeHandOver(plan.token, context);
+    const changed = admittedAt !== null || hasLaunched || handOver !== null;
     const report = await context.router.report();
     const connected = report.connections.some(({ state }) => state === 'established');
     if (connected) await waitForOverlayAddress(context);
     const notes = changed ? [] : ['This host has already joined the network; nothing was changed.'];
+    if (handOver !== null) notes.push(handOver);
     if (admittedAt !== null) {
       notes.push(...explainNameSuffix(report));
-      if (isPairOfAdmins(report.members) && !context.isJsonOutput) {
-        const other = report.members?.hosts.find(({ peer }) => peer !== report.localPeer);
-        const command = sh`weave password rotate --yes && weave grant --remove ${other?.peer ?? ''} '*'`;
-        notes.push(
-          `Both hosts now control the network. If the other one is more exposed, as a rented server is, run this here to make it a worker and revoke all join tokens:\n\n    ${command}\n`,
-        );
-      }
       const isInteractive = context.host.isTerminal && !context.isJsonOutput;
       const thisHost = isInteractive ? await waitAndDescribeOverlayAddress(context) : null;
       if (thisHost !== null) notes.push(thisHost);

@@ -33,9 +33,10 @@ import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
 import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
 import {
+  explainAddingHosts,
   formatJoinAddresses,
   formatJoinCommand,
-  inviteNextHost,
+  inviteFirstHost,
 } from '../request-join-invitation.js';
 import {
   findOptionValue,
@@ -155,11 +156,11 @@ export const launch = defineChangeCommand({
 });
 
 /**
- * Says how to add a host. A token is issued only when a person starts the router, because a
+ * Says how to add a host. A token is issued only when a person founds a network, because a
  * script's output ends up in logs. Returns the join command without a token, or null on a worker.
  */
 async function describeNextSteps(
-  { action }: LaunchOutcome,
+  { action, isFounder }: LaunchOutcome,
   context: CommandContext,
 ): Promise<string | null> {
   const report = await context.router.report().catch((error: unknown) => {
@@ -187,7 +188,7 @@ async function describeNextSteps(
   const fault = hasPeers ? await waitForFirstPeerConnection(context, CONNECT_TIMEOUT_MS) : null;
   if (fault !== null)
     context.printNote(`The router is running, but has not connected to any peer yet.\n${fault}`);
-  else if (!isWorker) await showJoinLine(context);
+  else context.printNote(isFounder ? await inviteFirstHost(context) : explainAddingHosts(report));
   if (!hasPeers && !report.encryption) {
     context.printNote(
       'Warning: this network has no password, so its traffic is not encrypted and any host that can reach this one can join. To set a password, see docs/guides/membership.md.',
@@ -198,20 +199,12 @@ async function describeNextSteps(
   return joinCommand;
 }
 
-async function showJoinLine(context: CommandContext): Promise<void> {
-  try {
-    context.printNote(await inviteNextHost(context));
-  } catch (error) {
-    // The router is running, so failing to issue a token is not fatal.
-    if (!(error instanceof ApiResponseError)) throw error;
-    context.printNote(`Failed to create a join token: ${error.message}`);
-  }
-}
-
 interface LaunchOutcome {
   readonly router: RunningRouter;
   /** What was done. `updated` means that the router kept running, but something else changed. */
   readonly action: 'started' | 'restarted' | 'updated' | 'none';
+  /** Whether the launch has created a new network. */
+  readonly isFounder?: boolean;
 }
 
 /**
@@ -241,7 +234,8 @@ export async function launchRouter(
   const launched = startRouter(request, requested, context);
   try {
     const router = await finishLaunch(launched, request, peers, timeoutMs, context);
-    return { router, action: isRunning ? 'restarted' : 'started' };
+    const isFounder = !isRunning && !requested.hasRunBefore && requested.peers.length === 0;
+    return { router, action: isRunning ? 'restarted' : 'started', isFounder };
   } catch (error) {
     // A router that restarts itself with a new key or name briefly has no API. If that hid it from
     // the check above, the second router has exited because the state is locked.

@@ -2,6 +2,7 @@
 
 import * as z from 'zod';
 import {
+  HAND_OVER_ENDPOINT,
   JOIN_ENDPOINT,
   JOIN_TOKEN_ENDPOINT,
   LIST_JOIN_TOKENS_ENDPOINT,
@@ -27,6 +28,7 @@ import {
 import { parsePeerName } from '../../lib/core/peer-name.js';
 import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
+import type { HandOverService } from './hand-over-service.js';
 import type { JoinService } from './join-service.js';
 import type { RejoinService } from './rejoin-service.js';
 import type { RemovalAndRotationService } from './removal-and-rotation-service.js';
@@ -47,6 +49,11 @@ const joinRequest = z.strictObject({
   token: z.string('expected a join token'),
 });
 
+const handOverRequest = z.strictObject({
+  issuer: z.string('expected a host ID').regex(/^[\da-f]{32}$/, 'expected a host ID'),
+  caKey: z.string('expected a CA key').regex(/^[\da-f]{64}$/, 'expected a CA key'),
+});
+
 const joinTokenRequest = z.strictObject({
   seconds: z
     .number('expected a number of seconds')
@@ -58,6 +65,8 @@ const joinTokenRequest = z.strictObject({
     .max(1_000_000)
     .nullable(),
   isAdmin: z.boolean('expected true or false').optional(),
+  handsOver: z.boolean('expected true or false').optional(),
+  isForFirstHost: z.boolean('expected true or false').optional(),
   removeAfterSeconds: z
     .int('expected a number of seconds')
     .min(REMOVE_AFTER_SECONDS.min, `expected at least ${REMOVE_AFTER_SECONDS.min} seconds`)
@@ -108,6 +117,11 @@ export const createJoinRoute = (service: Pick<RejoinService, 'join'>): Route =>
   createPostRoute(JOIN_ENDPOINT, joinRequest, (body) => service.join(body), {
     mayBlock: true,
     skipsBarrier: true,
+  });
+
+export const createHandOverRoute = (service: Pick<HandOverService, 'complete'>): Route =>
+  createPostRoute(HAND_OVER_ENDPOINT, handOverRequest, (body) => service.complete(body), {
+    mayBlock: true,
   });
 
 export const createJoinTokenRoutes = (

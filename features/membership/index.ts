@@ -3,8 +3,14 @@
 import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
 import { hasMembers, type MembershipContext } from './context.js';
 import { ExpiryService, findLinkFault } from './expiry-service.js';
+import { HandOverService } from './hand-over-service.js';
 import { confirmOwnNameWhenSynced, renameHost } from './host-naming.js';
-import { createJoinRoute, createJoinTokenRoutes, createMemberApiRoutes } from './http-routes.js';
+import {
+  createHandOverRoute,
+  createJoinRoute,
+  createJoinTokenRoutes,
+  createMemberApiRoutes,
+} from './http-routes.js';
 import { JoinService } from './join-service.js';
 import type { MemberChangeContext } from './member-change-plan.js';
 import { buildMembersReport, readMemberDirectory } from './member-directory.js';
@@ -37,7 +43,9 @@ export function startMembership(
   });
   if (!hasMembers(context)) return null;
 
-  const service = new RemovalAndRotationService({ ...context, ...features, joinService });
+  const changeContext = { ...context, ...features, joinService };
+  const service = new RemovalAndRotationService(changeContext);
+  context.register({ routes: [createHandOverRoute(new HandOverService(changeContext, service))] });
   const monitor = new MembershipMonitor(context);
   const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
   env.health.watch(() => findLinkFault(context, isLinkUp));

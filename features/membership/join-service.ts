@@ -48,6 +48,7 @@ import type {
 import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
 import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
 import { hasMembers, type MemberContext, type MembershipContext } from './context.js';
+import { findHandOverObstacle } from './hand-over-conditions.js';
 import { isNameWithheld } from './host-naming.js';
 import { JoinForwarder } from './join-forwarder.js';
 import {
@@ -162,8 +163,8 @@ export class JoinService {
   /**
    * Issues a join token and stores it on disk. The caller must have checked that this host is an
    * admin. A token from a worker would be rejected when it is redeemed.
-   * @throws {RequestError} If an admin token is requested for several hosts, or if the token cannot
-   *   be stored. Such a token would stop working when the router restarts.
+   * @throws {RequestError} If the limits contradict each other, if the network cannot be handed
+   *   over, or if the token cannot be stored. Such a token would stop working at a restart.
    */
   issueToken(limits: JoinTokenLimits): JoinTokenReply {
     const { members, membershipStore } = this.#context;
@@ -171,6 +172,14 @@ export class JoinService {
       throw invalidToken('an admin token can be used by only one host');
     }
     const { replaces } = limits;
+    if (limits.handsOver && (!limits.isAdmin || replaces !== undefined)) {
+      throw invalidToken('a hand-over token must be an admin token that replaces no member');
+    }
+    const obstacle = limits.handsOver ? findHandOverObstacle(this.#context, null) : null;
+    if (obstacle !== null) {
+      const text = `this network cannot be handed over, because ${obstacle}; to add a host, omit --hand-over`;
+      throw new RequestError('hand-over-refused', text, 409);
+    }
     if (limits.removeAfterSeconds !== undefined && (limits.isAdmin || members === null)) {
       const text = limits.isAdmin
         ? 'only workers can be ephemeral; omit --admin or --ephemeral'
@@ -236,7 +245,7 @@ export class JoinService {
       )
       .map((token) => ({
         id: token.id,
-        role: members && (token.isAdmin ? 'admin' : 'worker'),
+        role: token.handsOver ? 'hand-over' : members && (token.isAdmin ? 'admin' : 'worker'),
         state: getListedState(token, facts),
         issued: new Date(token.issuedAtMs).toISOString(),
         expires: new Date(token.expiresAtMs).toISOString(),
@@ -283,6 +292,18 @@ export class JoinService {
       members: this.#listMembersOf(used),
       unreachableIssuer: isInformed ? null : this.#nameOf(issuer),
     };
+  }
+
+  /** Returns whether a member has redeemed a hand-over token under the current password. */
+  isSuccessor(name: PeerName): boolean {
+    const { members } = this.#context;
+    const keyId = members?.store.acceptedKeyOf(name)?.keyId;
+    return this.#loadTokens()
+      .list()
+      .some(
+        ({ handsOver, lastKeyId = null, epoch }) =>
+          handsOver && lastKeyId === keyId && epoch === members?.tokenEpoch,
+      );
   }
 
   #listMembersOf(token: UsedJoinToken | undefined): string[] {
@@ -477,6 +498,8 @@ export class JoinService {
       return REJECTION_CODES[state];
     }
     if (this.#context.members?.isAdmin === false) return JoinRejectionCode.passwordChanged;
+    if (token.handsOver && findHandOverObstacle(this.#context, host.name) !== null)
+      return JoinRejectionCode.revoked;
     const returning = this.#checkReturn(host, token);
     if (typeof returning === 'number') return returning;
     const refusal = this.#checkIdentity(host, token);
@@ -487,7 +510,7 @@ export class JoinService {
     const becomesPermanent =
       certificate?.ephemeral !== undefined && token.removeAfterSeconds === undefined;
     const hasRole = member !== undefined && (member.isAdmin || !token.isAdmin) && !becomesPermanent;
-    if (!isRepeated && (!hasRole || token.grants) && returning === null)
+    if (!isRepeated && (!hasRole || token.grants || token.handsOver) && returning === null)
       tokens.consumeUse(id, keyId);
     if (!this.#saveTokens(tokens.list())) return JoinRejectionCode.unsaved;
     const grant = this.#certify(host, token, returning);

@@ -37,6 +37,12 @@ export const issuedTokenSchema = z.object({
   isReusable: z.boolean(),
   /** Whether the token makes a host an admin. */
   isAdmin: z.boolean(),
+  /** Whether the token's admin goes on to make this host a worker. */
+  handsOver: z.boolean().optional(),
+  /** Whether the token ends as soon as a host joins with another token. */
+  isForFirstHost: z.boolean().optional(),
+  /** Whether a join with another token has ended this one. It then has no uses left either. */
+  isSuperseded: z.boolean().optional(),
   /** The peer name of the member that the token replaces, if any. */
   replaces: z.number().optional(),
   /** How long the token's hosts may be absent, if they are ephemeral. */
@@ -63,7 +69,7 @@ export function getTokenState(
   token: IssuedJoinToken,
   { wallMs, epoch, revokedIds }: JoinTokenContext,
 ): JoinTokenState {
-  if (revokedIds.has(token.id)) return 'revoked';
+  if (revokedIds.has(token.id) || token.isSuperseded) return 'revoked';
   if (token.usesLeft === 0) return 'used-up';
   if (token.epoch !== epoch) return 'password-changed';
   const isCurrent = wallMs >= token.issuedAtMs - MAX_STEP_MS && wallMs < token.expiresAtMs;
@@ -97,6 +103,8 @@ export interface JoinTokenLimits {
   /** The number of hosts that may use the token, or null for unlimited. */
   readonly uses: number | null;
   readonly isAdmin?: boolean | undefined;
+  readonly handsOver?: boolean | undefined;
+  readonly isForFirstHost?: boolean | undefined;
   readonly replaces?: PeerName | undefined;
   readonly removeAfterSeconds?: number | undefined;
   readonly grants?: readonly string[] | undefined;
@@ -122,10 +130,9 @@ export class JoinTokenRegistry {
    * possible not one with which ephemeral hosts can still return.
    * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
    */
-  issue(
-    { validMs, uses, isAdmin = false, replaces, removeAfterSeconds, grants }: JoinTokenLimits,
-    context: JoinTokenContext,
-  ): Pick<JoinToken, 'id' | 'secret'> {
+  issue(limits: JoinTokenLimits, context: JoinTokenContext): Pick<JoinToken, 'id' | 'secret'> {
+    const { validMs, uses, isAdmin = false, replaces, removeAfterSeconds, grants } = limits;
+    const { handsOver, isForFirstHost } = limits;
     const { wallMs, epoch, caKey } = context;
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
       const spent = this.list().filter((token) => getTokenState(token, context) !== 'valid');
@@ -138,7 +145,8 @@ export class JoinTokenRegistry {
     }
     const secret = this.#random.bytes(TOKEN_SECRET_BYTES);
     const workerRole = removeAfterSeconds === undefined ? 'worker' : 'ephemeral';
-    const role = isAdmin ? 'admin' : workerRole;
+    const adminRole = handsOver ? 'hand-over' : 'admin';
+    const role = isAdmin ? adminRole : workerRole;
     const id = deriveTokenId(secret, caKey, caKey === null ? null : role);
     this.#tokens.set(toHex(id), {
       id: toHex(id),
@@ -149,6 +157,8 @@ export class JoinTokenRegistry {
       useCount: 0,
       isReusable: uses !== 1,
       isAdmin,
+      handsOver,
+      isForFirstHost,
       replaces,
       removeAfterSeconds,
       grants,
@@ -162,11 +172,16 @@ export class JoinTokenRegistry {
     return this.#tokens.get(id);
   }
 
-  /** Consumes one use of a valid token. */
+  /** Consumes one use of a valid token, and ends the unused tokens that this join supersedes. */
   consumeUse(id: Uint8Array, lastKeyId: string): void {
     const token = this.#tokens.get(toHex(id));
     if (token === undefined) return;
     const usesLeft = token.usesLeft === null ? null : token.usesLeft - 1;
     this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1, lastKeyId });
+    for (const other of this.list()) {
+      const isSuperseded = other.isForFirstHost || (other.handsOver && token.isAdmin);
+      if (isSuperseded && other.useCount === 0)
+        this.#tokens.set(other.id, { ...other, usesLeft: 0, isSuperseded });
+    }
   }
 }

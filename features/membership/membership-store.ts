@@ -279,6 +279,19 @@ export class MembershipStore {
   }
 
   /**
+   * Resolves once this worker's former password is in neither the password file nor the state file.
+   * @throws {WeaveError} With code `state-unwritable`.
+   */
+  async erasePassword(): Promise<void> {
+    // A crash or a failed write may have left the password in its file.
+    if (this.members !== null) this.#discardRetiredPassword(this.members);
+    await this.#saver.commit();
+    if (this.#password === null) return;
+    const text = `a password is still configured in ${this.#passwordFile ?? 'the settings'}; remove it`;
+    throw new WeaveError('state-unwritable', text);
+  }
+
+  /**
    * Saves the result of a join. It takes effect immediately if this host has kept its key, in which
    * case this returns true. Otherwise it takes effect when the router restarts.
    * @throws {WeaveError} With code `ca-key-retired`, `state-unwritable` or `join-invalid`. Nothing

@@ -24,6 +24,7 @@ import type { RangeOwnerStatus } from '../../lib/core/protocol-status.js';
 import { sh } from '../../lib/core/shell.js';
 import { joinLabels } from '../../lib/core/untrusted-text.js';
 import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
+import { formatFullGrantKey } from '../../mesh/members/grants.js';
 import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
 import {
   formatEntryId,
@@ -60,6 +61,11 @@ interface Preview {
 }
 
 const NO_PREVIEW: Preview = { kept: null, hostName: null };
+const PLAIN_ROTATION = {
+  mustRotate: true,
+  cutoffMs: Number.POSITIVE_INFINITY,
+  approvedEntries: null,
+} as const;
 
 export class RemovalAndRotationService {
   readonly #context: MemberChangeContext;
@@ -114,13 +120,18 @@ export class RemovalAndRotationService {
    */
   rotateTo(password: string, removedPeers: readonly string[]): void {
     const peersToRemove = new Set(removedPeers.map(parseName));
-    const intent = {
-      peersToRemove,
-      mustRotate: true,
-      cutoffMs: Number.POSITIVE_INFINITY,
-      approvedEntries: null,
-    };
-    this.#rotate(planChange(intent, this.#context), password);
+    this.#rotate(planChange({ ...PLAIN_ROTATION, peersToRemove }, this.#context), password);
+  }
+
+  /**
+   * Rotates the password, and leaves the grant `*` of the founder out of the snapshot.
+   * @throws If the new state cannot be saved. Nothing has changed in that case.
+   */
+  demoteFounder(founder: MemberSummary): void {
+    const plan = planChange({ ...PLAIN_ROTATION, peersToRemove: new Set() }, this.#context);
+    const keptEntries = new Map(plan.keptEntries);
+    keptEntries.delete(formatFullGrantKey(founder));
+    this.#rotate({ ...plan, keptEntries }, this.#context.members.generatePassword());
   }
 
   /**

@@ -23,6 +23,11 @@ export const membershipStateSchema = z.object({
    */
   adminCaKey: z.string().nullable().default(null),
   /**
+   * The public CA key of a hand-over token whose issuer has yet to confirm that it has deleted its
+   * password, or null if there is none.
+   */
+  unconfirmedHandOver: z.string().nullable().default(null),
+  /**
    * Details of the last time that this host had to give up its peer name because another host had
    * the same name. Null if that has never happened.
    */

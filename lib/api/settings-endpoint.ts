@@ -51,6 +51,8 @@ export interface RequestedSettings extends RouterSettings, LaunchPlan {
   readonly isNameConfigured: boolean;
   /** The name that this host asks to have in its certificate. */
   readonly nickname: string;
+  /** Whether the stored state shows that this host is in a network, even one of Weave Net 2. */
+  readonly hasRunBefore: boolean;
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
 }

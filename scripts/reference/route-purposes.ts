@@ -45,6 +45,7 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
     'GET /join-token': 'Lists the tokens that this router has issued, without their secrets.',
     'POST /join-token/revoke': 'Revokes a join token.',
     'POST /join': 'Makes this host join a network with a token.',
+    'POST /join/hand-over': 'Makes the issuer of the hand-over token that this host used a worker.',
     'POST /members': 'Removes hosts from the network, or rotates its password.',
     'POST /members/rename': 'Renames a host.',
     'DELETE /peer': 'Makes this host leave the network and hand over its address ranges.',

@@ -98,7 +98,7 @@ const REFUSAL_TEXTS: Readonly<Record<number, string>> = {
   [JoinRejectionCode.passwordChanged]:
     "the token is no longer valid because the network password has changed; get a new token from 'weave join-token'",
   [JoinRejectionCode.revoked]:
-    "the token is no longer valid because an admin revoked it, or removed a host that had joined with it; get a new token from 'weave join-token'",
+    "the token is no longer valid because an admin revoked it, removed a host that had joined with it, or let another host join in its place; get a new token from 'weave join-token'",
   [JoinRejectionCode.removed]:
     "this host cannot return automatically, because an admin has removed it; get a new token from 'weave join-token'",
   [JoinRejectionCode.unsaved]:

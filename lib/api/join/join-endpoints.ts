@@ -15,6 +15,10 @@ export interface JoinTokenRequest {
   readonly uses: number | null;
   /** Whether the host receives the password and becomes an admin. `uses` must then be 1. */
   readonly isAdmin?: boolean | undefined;
+  /** Whether the host becomes the only admin, and the issuer a worker. `isAdmin` must then be set. */
+  readonly handsOver?: boolean | undefined;
+  /** Whether the token ends as soon as a host joins with another of the issuer's tokens. */
+  readonly isForFirstHost?: boolean | undefined;
   /** The peer name of the member that the host replaces. `uses` must then be 1. */
   readonly replaces?: string | undefined;
   /** Makes the hosts ephemeral workers, which are removed once they have been absent this long. */
@@ -45,7 +49,8 @@ export const LIST_JOIN_TOKENS_ENDPOINT =
 export type JoinTokenState = 'valid' | 'used-up' | 'revoked' | 'password-changed' | 'expired';
 
 /** Describes a token without its secret. Times are in RFC 3339 format. */
-export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'role' | 'expires'> {
+export interface ListedJoinToken extends Pick<JoinTokenReply, 'id' | 'expires'> {
+  readonly role: JoinTokenReply['role'] | 'hand-over';
   /** A `rejoin-only` token admits no new hosts, but its ephemeral hosts can return with it. */
   readonly state: JoinTokenState | 'rejoin-only';
   readonly issued: string;
@@ -84,6 +89,24 @@ export interface JoinRequest {
   /** The addresses of the token's issuer or of other members, each as `HOST[:PORT]`. */
   readonly addresses: readonly string[];
   readonly token: string;
+}
+
+/** Makes the issuer of a hand-over token a worker. Call it on the host that joined with the token. */
+export const HAND_OVER_ENDPOINT = definePostEndpoint<HandOverRequest, HandOverReply>(
+  '/join/hand-over',
+  { timeoutMs: 30_000, disabledMessage: 'a network without a password has no admins' },
+);
+
+export interface HandOverRequest {
+  /** The host ID of the token's issuer, in hex. */
+  readonly issuer: string;
+  /** The public CA key for which the token was issued, in hex. */
+  readonly caKey: string;
+}
+
+export interface HandOverReply {
+  /** The name of the issuer, or null if an earlier request finished the hand-over. */
+  readonly demoted: string | null;
 }
 
 /** The addresses that a new host dials, each as `HOST[:PORT]`, or how it waits to be dialled. */

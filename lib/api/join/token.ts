@@ -55,7 +55,7 @@ export function parseJoinToken(text: string): JoinToken | null {
   };
 }
 
-type Role = JoinTokenReply['role'] | 'ephemeral';
+type Role = JoinTokenReply['role'] | 'ephemeral' | 'hand-over';
 
 /**
  * Derives a token's ID from its secret, so that a member can tell from a token alone which network
@@ -71,6 +71,13 @@ export function deriveTokenId(secret: Uint8Array, caKey: string | null, role: Ro
 
 export const isForUnencryptedNetwork = ({ id, secret }: JoinToken): boolean =>
   equalBytes(id, deriveTokenId(secret, null, null));
+
+/** Returns the current or retired CA key for which a hand-over token was issued, or else null. */
+export const findHandOverCaKey = (
+  { id, secret }: JoinToken,
+  { caKeys }: Pick<JoinStanding, 'caKeys'>,
+): string | null =>
+  caKeys.find((caKey) => equalBytes(id, deriveTokenId(secret, caKey, 'hand-over'))) ?? null;
 
 /**
  * Compares a token with this host's membership of an encrypted network. This needs no contact with
@@ -92,6 +99,6 @@ export function compareTokenWithMembership(
   // An ordinary token makes an ephemeral worker permanent.
   const isForWorker = isFor('ephemeral') || (!isEphemeral && isFor('worker'));
   if (role === 'worker') return isForWorker ? 'held' : 'needed';
-  if (isFor('admin')) return 'held';
+  if (isFor('admin') || isFor('hand-over')) return 'held';
   return isForWorker ? 'demotion' : 'needed';
 }

@@ -62,8 +62,8 @@ e2e(
     exec 3< /proc/self/ns/net
     ${UNSHARE} sh -c "$SECOND" < /run/command 4> /run/ready > /run/joined 2>&1 &
     exec 5> /run/command; read ready < /run/ready; rm /run/command /run/ready
-    npm start 5>&-; echo ==
-    npm start | tee /dev/fd/5; exec 5>&-; echo ==
+    npm start 5>&- | tee /run/first; echo ==
+    npm start 5>&-; cat /run/first >&5; exec 5>&-; rm /run/first; echo ==
     wait $!; cat /run/joined; rm /run/joined; echo ==
     npm stop; npm stop; echo ==
     npm stop --purge; echo ==
@@ -71,9 +71,10 @@ e2e(
       { SECOND: second },
     );
     assert.equal(idle, 'Weave Net is not running.\n');
-    for (const output of [first, again]) assert.match(`${output}`, SUMMARY);
-    assert.match(`${first}`, /^To add a second admin, /m);
-    assert.match(`${joined}`, /^To add another host, /m);
+    assert.match(`${first}`, SUMMARY);
+    assert.match(`${first}`, /^To make your machine at home the admin, /m);
+    assert.match(`${joined}`, /^This host is now the only admin/m);
+    assert.doesNotMatch(`${again}${joined}`, /echo weave-/);
     assert.match(`${again}`, /already running/);
     assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
     assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);

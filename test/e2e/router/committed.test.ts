@@ -48,6 +48,9 @@ const NOT_RUN: Readonly<Record<string, readonly string[]>> = {
     'DELETE /peer',
     'POST /join',
   ],
+  'it needs a new network, and saves before it acts; mesh/hand-over kills the router during it': [
+    'POST /join/hand-over',
+  ],
 };
 
 interface Step {

@@ -88,6 +88,7 @@ export class FakeHost implements HostActions {
     peers: [],
     name: '82:00:00:00:00:01',
     isNameConfigured: false,
+    hasRunBefore: false,
     nickname: 'host1',
     dbPrefix: '/var/lib/weave/weave',
   };

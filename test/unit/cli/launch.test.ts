@@ -19,7 +19,6 @@ import {
 import { RouterClient } from '../../../lib/api/router-client.js';
 import { RouterUnreachableError } from '../../../lib/api/transport.js';
 import { RequestError } from '../../../lib/core/errors.js';
-import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../features/membership/member-rig.js';
 import { FakeHost, fixture, setRouterPid } from './fixture.js';
@@ -70,7 +69,7 @@ test('when run in a terminal, weave launch prints a join command if a join token
   };
   const { stderr } = await weave(['launch']);
   assert.match(stderr, /^ {4}echo weave-TOKEN \| weave join 192\.0\.2\.1$/m);
-  assert.match(stderr, /^To add another host, /m);
+  assert.match(stderr, /^To make your machine at home the admin, /m);
   const made = await fixture(t, false);
   setRouterPid(made.control, 42);
   made.host.isTerminal = true;
@@ -83,29 +82,32 @@ test('when run in a terminal, weave launch prints a join command if a join token
   assert.match(outcome.stderr, /Failed to create a join token: the disk is full/);
 });
 
-test('only a founder that may be a public server invites an admin', async (t) => {
-  for (const [address, roles, expected] of [
-    ['192.0.2.1', ['admin'], ['admin 192.0.2.1']],
-    ['192.168.1.2', ['admin'], ['worker 192.168.1.2', 'admin PUBLIC_ADDRESS']],
-    ['192.0.2.1', ['admin', 'worker'], ['worker 192.0.2.1']],
-    ['192.168.1.2', ['admin', 'admin'], []],
+test('only a founder prints tokens, and it offers a hand-over if the router allows one', async (t) => {
+  for (const [address, situation, expected] of [
+    ['192.0.2.1', 'founder', ['admin 192.0.2.1']],
+    ['192.168.1.2', 'founder', ['worker 192.168.1.2', 'admin PUBLIC_ADDRESS']],
+    ['192.0.2.1', 'no hand-over', ['worker 192.0.2.1']],
+    ['192.168.1.2', 'no hand-over', ['worker 192.168.1.2']],
+    ['192.0.2.1', 'restart', []],
   ] as const) {
     const { control, host, weave, startRouter } = await fixture(t, false);
     setRouterPid(control, 42);
-    const { base } = control.reporter;
-    const hosts = roles.map((role) => ({ role }));
-    const members = { role: 'admin', status: 'member', hosts, legacyPeers: [], removed: [] };
-    control.reporter.base = {
-      ...base,
-      WeaveNet: preserveEmptyJsonArrays({ ...base.WeaveNet, members }) as never,
+    host.requested = { ...host.requested, hasRunBefore: situation === 'restart' };
+    const roles: unknown[] = [];
+    const issueToken = control.peers.issueToken.bind(control.peers);
+    control.peers.issueToken = (limits) => {
+      if (limits.handsOver && situation === 'no hand-over')
+        throw new RequestError('hand-over-refused', 'refused', 409);
+      assert.deepEqual([limits.isForFirstHost, limits.handsOver], [true, limits.isAdmin]);
+      roles.push(limits.isAdmin ? 'admin' : 'worker');
+      return issueToken(limits);
     };
-    const issue = t.mock.method(control.peers, 'issueToken');
     host.isTerminal = true;
     host.underlayAddresses = () => [address];
     host.onSleep = startRouter;
     const { stderr } = await weave(['launch']);
     const invited = [...stderr.matchAll(/\| weave join (\S+)/g)].map(
-      ([, peer], index) => `${issue.mock.calls[index]?.result?.role} ${peer}`,
+      ([, peer], index) => `${roles[index]} ${peer}`,
     );
     assert.deepEqual(invited, expected, stderr);
   }

@@ -1,0 +1,34 @@
+/** Hosts on which Weave Net has never been installed or configured, as with a fresh clone. */
+import { join } from 'node:path';
+import { projectRoot } from '../vectors.js';
+import type { Lab } from './lab.js';
+import { switchedHosts } from './topologies.js';
+import { NEAR } from './underlay.js';
+import { WholeHost } from './whole-host.js';
+
+/** What `npm start` runs once the clone is built. */
+export const NPM_START = `${process.execPath} ${join(projectRoot, 'dist/scripts/start.js')}`;
+
+/**
+ * Boots up to three hosts on one switch.
+ * @param prefix The addresses without their last byte, which is the host's number.
+ */
+export async function bootClones(
+  lab: Lab,
+  count: number,
+  prefix: string,
+): Promise<[WholeHost, WholeHost, WholeHost]> {
+  const network = { ...NEAR, ipv4: prefix };
+  const machines = [];
+  for (const host of switchedHosts(lab, count, { network, underlay: '4' }).hosts) {
+    const machine = await WholeHost.boot(host, {});
+    await machine.ok('rm -r /etc/weave');
+    machines.push(machine);
+  }
+  return machines as [WholeHost, WholeHost, WholeHost];
+}
+
+export const findTokens = (output: string): string[] => output.match(/weave-[\w-]{54}/g) ?? [];
+
+export const roleOf = async (host: WholeHost): Promise<string> =>
+  (await host.ok("weave report -f '{{.WeaveNet.members.role}}'")).trim();
