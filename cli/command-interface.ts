@@ -134,6 +134,8 @@ export const EXIT_CODES = {
   alreadyRunning: 3,
   /** The required feature is disabled on the router. */
   absent: 4,
+  /** The command would delete the state of the only admin, and the user has not agreed. */
+  unconfirmed: 5,
   /** The CLI could not connect to the router's API, usually because no router is running. */
   refused: 7,
   timeout: 28,

@@ -80,6 +80,8 @@ export interface HostActions {
    * has the form `KIND: NAME`.
    */
   findLeftovers(): readonly string[];
+  /** Reports whether the stopped router is the only admin of a network that has other members. */
+  hasStateOfOnlyAdmin(): boolean;
   /**
    * Checks whether this host can run a router. Returns null if it can. Otherwise returns a message
    * that says what is missing and how to fix it.

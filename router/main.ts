@@ -6,8 +6,9 @@ import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
 import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.js';
-import { hasStoredMembership, readPendingJoin } from '../lib/api/join/io/join-files.js';
+import { readPendingJoin } from '../lib/api/join/io/join-files.js';
 import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
+import { equalBytes } from '../lib/core/bytes.js';
 import { systemClock } from '../lib/core/clock.js';
 import { errorCode, WeaveError } from '../lib/core/errors.js';
 import { HealthTracker } from '../lib/core/health-tracker.js';
@@ -18,6 +19,7 @@ import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/l
 import { adaptAdvice, setPodState } from '../lib/core/node-advice.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import { Scope } from '../lib/core/scope.js';
+import { isOnlyAdmin, type OtherMember } from '../lib/health/only-admin.js';
 import { disableCoreDumps } from '../lib/sys/core-dumps.js';
 import { LogFile } from '../lib/sys/log-file.js';
 import { systemRandom } from '../lib/sys/random.js';
@@ -31,6 +33,7 @@ import {
   type RouterConfig,
   type StartupAction,
 } from './options/router-config.js';
+import { watchForMissingPassword } from './options/unencrypted-warning.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
@@ -64,7 +67,7 @@ const parseConfig = (given: UnredactedArgsAndEnv): StartupAction =>
   parseStartupAction({
     ...given,
     readFile: readLocalFile,
-    hasMembership: hasStoredMembership,
+    readEarlierNetwork,
     hostName: hostname(),
     version,
   });
@@ -170,6 +173,7 @@ class Daemon {
     // Log the options only now, because a Kubernetes cluster supplies some, such as the pod range.
     log.info('configuration loaded', { options: loaded.optionsForLog });
     for (const warning of loaded.warnings) log.warn(warning);
+    health.watch(watchForMissingPassword(loaded, readConfig));
 
     const reloader = new ConfigReloader(loaded, {
       readConfig,
@@ -270,12 +274,18 @@ class Daemon {
   }
 }
 
-/** Returns the peer name that a router would use with this configuration. Nothing is modified. */
-async function findPeerName({ config }: LoadedConfig): Promise<PeerName> {
-  const { dbPrefix } = config;
+/** Reads `state.json`. Nothing is modified. */
+async function peekState({ config }: LoadedConfig) {
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
   const { StateStore } = await import('./state/state-store.js');
-  const { peerName } = new StateStore(config, { log: silentLogger, health }).readFromDisk();
+  return new StateStore(config, { log: silentLogger, health }).readFromDisk();
+}
+
+/** Returns the peer name that a router would use with this configuration. Nothing is modified. */
+async function findPeerName(loaded: LoadedConfig): Promise<PeerName> {
+  const { config } = loaded;
+  const { dbPrefix } = config;
+  const { peerName } = await peekState(loaded);
   const { name } = choosePeerName(
     {
       configuredName: config.name,
@@ -298,15 +308,26 @@ async function describeRequest(loaded: LoadedConfig, plan: LaunchPlan): Promise<
   const health = new HealthTracker(base);
   const env = { ...base, health, scheduler: new Scheduler(health) };
   const store = new MembershipStore({ dbPrefix, password, passwordFile }, env);
+  const members = store.peekMembers(name);
+  const { neighbours } = await peekState(loaded);
+  const others = (members?.list() ?? [])
+    .filter(({ publicKey }) => !members || !equalBytes(publicKey, members.hostKey.publicKey))
+    .map(
+      (member): OtherMember => ({
+        role: member.isAdmin ? 'admin' : 'worker',
+        hasLeft: neighbours.some((it) => it.hasLeft && it.name === formatPeerName(member.name)),
+      }),
+    );
   return {
     ...plan,
-    ...store.describe(store.peekMembers(name)),
+    ...store.describe(members),
+    isOnlyAdmin: isOnlyAdmin(members?.isAdmin ? 'admin' : 'worker', others),
     options: describeOptions(loaded.options),
     givenOptions,
     peers,
     name: formatPeerName(name),
     isNameConfigured: config.name !== null,
-    hasRunBefore: readEarlierNetwork(dbPrefix) !== 'none',
+    hasRunBefore: loaded.earlierNetwork !== 'none',
     nickname,
     dbPrefix,
   };

@@ -206,10 +206,11 @@ npm start -- --demo [--keep]
 
 \`npm stop\` stops the router. After the first start, \`./weave launch --help\` lists all options.`;
 
-const STOP_HELP = `npm stop [-- --purge]
+const STOP_HELP = `npm stop [-- --purge [--yes]]
   Stops the router, disables its service and removes its unused Docker networks. The bridge,
   addresses and password are kept for the next \`npm start\`.
-  --purge also leaves the network and removes everything that \`npm start\` installed or created.`;
+  --purge also leaves the network and removes everything that \`npm start\` installed or created.
+  On the only admin of other hosts, it asks first. --yes answers that question.`;
 
 const TEST_HELP = `npm test [-- OPTION...]
   Builds, installs a few small tools, and runs the short suite, which takes a few minutes.

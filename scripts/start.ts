@@ -3,34 +3,25 @@
  * this host's address, the join command and the dashboard URL. Unlike `weave launch`, it prints the
  * same summary whether or not stdout is a terminal.
  */
-import {
-  accessSync,
-  constants,
-  existsSync,
-  mkdirSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs';
+import { accessSync, constants, existsSync } from 'node:fs';
 import { hostname } from 'node:os';
-import { dirname } from 'node:path';
 import { waitForFirstPeerConnection } from '../cli/after-launch.js';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { COMMANDS } from '../cli/command-list.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
+import { readConfiguredDbPrefix } from '../cli/io/configured-db-prefix.js';
 import { explainAddingHosts, inviteFirstHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
 import { installFromSource } from '../deploy/package/source-installation.js';
-import { DEFAULT_PASSWORD_PATH } from '../lib/api/host-resource-names.js';
 import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
-import { hasStoredMembership } from '../lib/api/join/io/join-files.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
 import { joinHostPort } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
+import { readEarlierNetwork } from '../router/options/earlier-network.js';
 import { readLocalFile } from '../router/options/read-local-file.js';
-import { isPasswordConfigured, parseStartupAction } from '../router/options/router-config.js';
+import { parseStartupAction } from '../router/options/router-config.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const CONNECT_TIMEOUT_MS = 5_000;
@@ -49,24 +40,10 @@ const createConfigInput = (argv: readonly string[]) => ({
   argv,
   env: process.env,
   readFile: readLocalFile,
-  hasMembership: hasStoredMembership,
+  readEarlierNetwork,
   hostName: hostname(),
   version: context.host.version,
 });
-
-/**
- * Creates an empty password file for a new network. The router then writes a random password to it.
- * Returns a function that removes the file if it is still empty.
- */
-function preparePasswordFile(): () => void {
-  if (isPasswordConfigured(createConfigInput(args))) return () => {};
-  const newDirectory = mkdirSync(dirname(DEFAULT_PASSWORD_PATH), { recursive: true, mode: 0o755 });
-  writeFileSync(DEFAULT_PASSWORD_PATH, '', { mode: 0o600, flag: 'wx' });
-  return () => {
-    if (statSync(DEFAULT_PASSWORD_PATH, { throwIfNoEntry: false })?.size !== 0) return;
-    rmSync(newDirectory ?? DEFAULT_PASSWORD_PATH, { recursive: true });
-  };
-}
 
 /**
  * Returns the dashboard URL, which is derived from the router's arguments and configuration file.
@@ -157,11 +134,11 @@ async function start(): Promise<number> {
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
   }
   const isRunning = await context.router.isRunning();
-  const removeUnusedFile = isRunning ? () => {} : preparePasswordFile();
+  // A purge would also delete the database of a host that is being migrated.
+  const mayPurge = !isRunning && readEarlierNetwork(readConfiguredDbPrefix()) !== 'weave-net-2';
   const outcome = await context.host
     .withLaunchLock(() => launchRouter(args, context))
-    .catch((error) => (isRunning ? Promise.reject(error) : addPurgeAdvice(error)))
-    .finally(removeUnusedFile);
+    .catch((error) => (mayPurge ? addPurgeAdvice(error) : Promise.reject(error)));
   if (outcome === null) return EXIT_CODES.ok;
   await reportConnection();
   const state = outcome.action === 'none' ? 'already running' : 'running';

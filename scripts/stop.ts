@@ -1,5 +1,5 @@
 /**
- * `npm stop [-- --purge]`: stops the router and disables its service, and optionally removes
+ * `npm stop [-- --purge [--yes]]`: stops the router and disables its service, and optionally removes
  * everything that `npm start` created.
  */
 
@@ -9,6 +9,7 @@ import { dirname } from 'node:path';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { reset, stop } from '../cli/commands/stop.js';
+import { confirmAdminLoss } from '../cli/confirm-admin-loss.js';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
 import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
@@ -31,6 +32,7 @@ import { sh } from '../lib/core/shell.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
 const args = process.argv.slice(2);
+const hasConsent = args.includes('--yes');
 const context = createSourceCheckoutContext(null);
 const unitState = readServiceUnit()?.state ?? 'missing';
 const hasService = unitState === 'enabled' || unitState === 'disabled';
@@ -111,24 +113,14 @@ function removeRemainingFiles(): void {
   }
 }
 
-/** Asks before a purge harms containers or other hosts. A script gets only the warnings. */
-async function confirmPurge(): Promise<void> {
-  const { members, docker } = await context.router.report();
-  const admins = members?.hosts.filter(({ role }) => role === 'admin') ?? [];
-  const losses: string[] = [];
-  if (members?.role === 'admin' && admins.length === 1 && members.hosts.length > 1) {
-    losses.push(
-      `this host is the only admin. Without a copy of ${DEFAULT_PASSWORD_PATH}, the other hosts can no longer change or extend their network`,
-    );
-  }
-  if (docker?.containers.length) {
-    losses.push(
-      `these containers lose their network until you recreate them: ${docker.containers.join(', ')}`,
-    );
-  }
-  if (losses.length === 0) return;
-  for (const loss of losses) context.printNote(`Warning: ${loss}.`);
-  if ((await context.host.confirm('Remove Weave Net anyway?')) === false)
+/** Asks before a purge disconnects containers. A script gets only the warning. */
+async function confirmContainerLoss(): Promise<void> {
+  const containers = (await context.router.report()).docker?.containers ?? [];
+  if (containers.length === 0) return;
+  context.printNote(
+    `Warning: these containers lose their network until you recreate them: ${containers.join(', ')}.`,
+  );
+  if (!hasConsent && (await context.host.confirm('Remove Weave Net anyway?')) === false)
     throw new CliCommandError('Nothing was changed.');
 }
 
@@ -154,24 +146,25 @@ function explainComposeOverrides(): void {
 }
 
 async function purge(isRunning: boolean): Promise<void> {
+  if (!hasConsent) await confirmAdminLoss(isRunning, context);
   // A running router must first leave the network, but a failing one must not restart meanwhile.
   if (!isRunning) disableService();
   const isOwnInstallation = readServiceUnit() !== null && existsSync(LINK_FILES_PATH);
   // A package or a systemd unit uses the same password file as this checkout. Keep the file in that
-  // case, because their router would start unencrypted without it.
+  // case, because it belongs to that installation.
   if (!isOwnInstallation && (context.host.isPackaged || unitState !== 'missing')) {
-    await dispatchCommand([reset], ['reset', '--force'], () => context);
+    await dispatchCommand([reset], ['reset', '--force', '--yes'], () => context);
     disableService();
     console.log(
       'The password file and log file were kept, because another copy of Weave Net is installed on this host.',
     );
     return;
   }
-  if (isRunning) await confirmPurge();
+  if (isRunning) await confirmContainerLoss();
   // Do not report where the default file's password went, because it is deleted below.
   const retirePasswordFiles = () =>
     context.host.retirePasswordFiles().filter(({ path }) => path !== DEFAULT_PASSWORD_PATH);
-  await dispatchCommand([reset], ['reset', '--force'], () => ({
+  await dispatchCommand([reset], ['reset', '--force', '--yes'], () => ({
     ...context,
     host: { ...context.host, retirePasswordFiles },
   }));
@@ -183,8 +176,8 @@ async function purge(isRunning: boolean): Promise<void> {
 
 async function main(): Promise<number> {
   const isPurge = args.includes('--purge');
-  if (args.some((arg) => arg !== '--purge')) {
-    throw new CliCommandError('Usage: npm stop [-- --purge]');
+  if (args.some((arg) => !isPurge || !['--purge', '--yes'].includes(arg))) {
+    throw new CliCommandError('Usage: npm stop [-- --purge [--yes]]');
   }
   const isRunning = await context.router.isRunning();
   if (!isPurge && !isRunning && !hasService) {
@@ -192,7 +185,7 @@ async function main(): Promise<number> {
     return EXIT_CODES.ok;
   }
   if (!context.host.isRoot) {
-    const command = sh`sudo env "PATH=$PATH" npm ${isPurge ? ['stop', '--', '--purge'] : 'stop'}`;
+    const command = sh`sudo env "PATH=$PATH" npm ${isPurge ? ['stop', '--', ...args] : 'stop'}`;
     throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
   if (hasService) await warnIfDockerIsStopped();

@@ -13,6 +13,7 @@ import {
   type CommandContext,
   defineChangeCommand,
 } from '../command-interface.js';
+import { confirmAdminLoss } from '../confirm-admin-loss.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
@@ -50,15 +51,18 @@ export const reset = defineChangeCommand({
   command: 'reset',
   describe: 'stop the router and remove everything it created on this host',
   builder: (yargs) =>
-    yargs.option('force', flag('clean up even if no router is running, or on Kubernetes')),
+    yargs
+      .option('force', flag('clean up even if no router is running, or on Kubernetes'))
+      .option('yes', flag("do not ask before deleting the state of a network's only admin")),
   resultFields: [],
-  async handler({ context, force }) {
+  async handler({ context, force, yes }) {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     let changed = router !== null;
     if (router !== null) {
       if (!force && (await context.router.report()).podNetwork)
         throw new CliCommandError(SERVES_PODS);
+      if (!yes) await confirmAdminLoss(true, context);
       await warnAboutJoinTokens(context);
       // Transfer this host's IP address ranges to another peer first, while the connections are
       // still open.
@@ -90,6 +94,7 @@ export const reset = defineChangeCommand({
             "Use 'weave reset --force' to clean up this host anyway.",
         );
       }
+      if (!yes) await confirmAdminLoss(false, context);
       problems.push(...context.host.removeLeftovers());
     }
     try {

@@ -17,7 +17,9 @@ import { readConfiguredDbPrefix } from './configured-db-prefix.js';
 const CLEAN_UP = resolvePackageFile(import.meta.url, 'dist/router/clean-up-main.js');
 
 /** The default is included, because it applies again once the saved settings have been removed. */
-const listDbPrefixes = (): string[] => [...new Set([readConfiguredDbPrefix(), DEFAULT_DB_PREFIX])];
+export const listDbPrefixes = (): string[] => [
+  ...new Set([readConfiguredDbPrefix(), DEFAULT_DB_PREFIX]),
+];
 
 function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {
   const argv = [CLEAN_UP, ...options];

@@ -35,6 +35,7 @@ import {
 import { withLaunchLock } from './launch-lock.js';
 import { confirm, readJoinToken } from './prompts.js';
 import { askToJoin } from './request-join.js';
+import { hasStateOfOnlyAdmin } from './stopped-admin.js';
 import { detectUnderlayAddresses } from './underlay-address.js';
 
 const DNS_TIMEOUT_MS = 2000;
@@ -70,6 +71,7 @@ export function createHostActions(): HostActions {
         options,
       ),
     findLeftovers: findLeftoverResources,
+    hasStateOfOnlyAdmin: () => hasStateOfOnlyAdmin((options) => printIdentity(options, {})),
     unmetRequirement: findUnmetRouterRequirement,
     readRouterHelp: () => runWeaver(['--help'], {}).stdout,
     describeLaunch: (request) => describeLaunch(withAbsolutePaths(request)),
@@ -163,12 +165,16 @@ function configErrors(): string | null {
     .join('; ');
 }
 
-function describeLaunch(request: LaunchRequest): RequestedSettings {
+function printIdentity(options: readonly string[], env: NodeJS.ProcessEnv): RequestedSettings {
   // With --check-config, the router reports all errors, and does not record them as a failed start.
-  const args = ['--check-config', '--print-identity', ...request.options];
-  const { status, stdout, stderr, error } = runWeaver(args, buildDaemonEnvironment(request));
+  const args = ['--check-config', '--print-identity', ...options];
+  const { status, stdout, stderr, error } = runWeaver(args, env);
   if (status !== 0) throw new CliCommandError(error?.message ?? stderr.trimEnd(), status ?? 1);
-  const requested = JSON.parse(stdout) as RequestedSettings;
+  return JSON.parse(stdout) as RequestedSettings;
+}
+
+function describeLaunch(request: LaunchRequest): RequestedSettings {
+  const requested = printIdentity(request.options, buildDaemonEnvironment(request));
   return usesHostConfigFile(requested) ? { ...requested, overrideWarnings: [] } : requested;
 }
 

@@ -1,5 +1,10 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
+import { EXIT_CODES } from '../../cli/command-interface.js';
+import {
+  DEFAULT_DB_PREFIX,
+  DEFAULT_PASSWORD_PATH,
+  StateFileName,
+} from '../../lib/api/host-resource-names.js';
 import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
 
 export const LINK_FILES_PATH = `${SOURCE_INSTALLATION_DIR}/link-files.sh`;
@@ -25,11 +30,8 @@ export function renderLegacyFileCheckScript(root = ''): string {
 /**
  * Returns the post-install script that the packages share with `npm start`.
  *
- * On a new installation, it creates an empty password file so that the network is encrypted by
- * default. The first `weave launch` or `weave join` stores the network password in that file.
- *
- * On an upgrade, it does not create that file, because the host may belong to an unencrypted
- * network.
+ * On a new installation, it creates an empty password file, so that a password which the user
+ * writes there is readable only by root.
  *
  * It then replaces a running router with the installed one (cli/activate-package-main.ts), and
  * fails if that is not possible.
@@ -71,10 +73,14 @@ ${renderPostInstallScript(`echo "To start a new network, run 'weave launch'. It 
 /**
  * Shell code that makes the host leave the network when the package is removed. It releases the
  * host's addresses and deletes its network devices. It also disables weave.service, unless that
- * unit belongs to Weave Net 2.
+ * unit belongs to Weave Net 2. A failure does not prevent the removal, but an only admin's
+ * unanswered question does.
  */
 export const LEAVE_NETWORK_SCRIPT = `  if ${IS_RUNNING_SYSTEM}; then
-    /usr/bin/weave reset >/dev/null 2>&1 || /usr/bin/weave reset --force >/dev/null 2>&1 || true
+    /usr/bin/weave reset --force >/dev/null || if [ $? = ${EXIT_CODES.unconfirmed} ]; then
+      echo "Weave Net was not removed. To remove it anyway, run '/usr/bin/weave reset --yes --force' first." >&2
+      exit 1
+    fi
   fi
   ${renderLegacyFileCheckScript()}  case $original in
     *.service) ;;
@@ -84,14 +90,24 @@ export const LEAVE_NETWORK_SCRIPT = `  if ${IS_RUNNING_SYSTEM}; then
 
 export const PRE_REMOVE_SCRIPT = `#!/bin/sh
 set -e
+if [ "$DEBIAN_FRONTEND" = noninteractive ]; then exec </dev/null; fi
 if [ "$1" = remove ]; then
 ${LEAVE_NETWORK_SCRIPT}fi
 `;
 
+/**
+ * A purge keeps the state of an admin that was not reset, for example because its router was frozen
+ * or a backup was unpacked after the removal. The program that could ask about it is gone by then.
+ */
 export const POST_REMOVE_SCRIPT = `#!/bin/sh
 set -e
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || true; fi
 if [ "$1" = purge ]; then
-  rm -rf /etc/weave /var/lib/weave /var/log/weave.log
+  if grep -qs '"caSeed"' ${DEFAULT_DB_PREFIX}${StateFileName.members}; then
+    echo "Kept /etc/weave and /var/lib/weave, because they hold the state of an admin. Delete them if its network no longer needs it."
+  else
+    rm -rf /etc/weave /var/lib/weave
+  fi
+  rm -f /var/log/weave.log
 fi
 `;

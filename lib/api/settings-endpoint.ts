@@ -53,6 +53,8 @@ export interface RequestedSettings extends RouterSettings, LaunchPlan {
   readonly nickname: string;
   /** Whether the stored state shows that this host is in a network, even one of Weave Net 2. */
   readonly hasRunBefore: boolean;
+  /** Whether the stored state is that of the only admin of a network that has other members. */
+  readonly isOnlyAdmin: boolean;
   /** The path prefix of the state files. */
   readonly dbPrefix: string;
 }

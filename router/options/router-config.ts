@@ -35,10 +35,12 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
+import type { EarlierNetwork } from './earlier-network.js';
 import { checkLegacyVariables } from './legacy-env-variables.js';
 import { findListenerConflicts } from './listener-conflicts.js';
 import {
   type FileReader,
+  type FileReadResult,
   type PasswordSource,
   readPassword,
   SYSTEMD_CREDENTIAL_NAME,
@@ -172,6 +174,9 @@ export interface LoadedConfig {
   readonly password: Uint8Array | null;
   /** Whether the stored state shows that this host belongs to an encrypted network. */
   readonly isMember: boolean;
+  readonly earlierNetwork: EarlierNetwork;
+  /** Whether the router runs without a password only because it has done so before. */
+  readonly isUnencryptedByAccident: boolean;
   /**
    * The path of the password file, or null if the password is not in a file that the router can
    * update.
@@ -202,8 +207,8 @@ export interface ConfigInput {
   readonly argv: readonly string[];
   readonly env: Readonly<NodeJS.ProcessEnv>;
   readonly readFile: FileReader;
-  /** Returns whether the state at this path prefix belongs to a member of an encrypted network. */
-  readonly hasMembership?: (dbPrefix: string) => boolean;
+  /** Returns the kind of network that the state at this path prefix belongs to. */
+  readonly readEarlierNetwork?: (dbPrefix: string) => EarlierNetwork;
   readonly hostName: string;
   readonly version: string;
 }
@@ -260,14 +265,6 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
     return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
   }
   return { kind: asked('print-peer-name') ? 'print-peer-name' : 'run', loaded };
-}
-
-/** Reports whether any source supplies a password, a password file or an explicitly empty one. */
-export function isPasswordConfigured(input: ConfigInput): boolean {
-  const env = readEnvironmentSettings(input.env);
-  const { settings: argv } = parseCommandLineSettings(input.argv);
-  const file = readConfigFile(input, [...env, ...argv]);
-  return passwordSource(file.settings, env, argv, input) !== null;
 }
 
 /** Returns the configuration file with the given settings merged in. It never has a password. */
@@ -327,19 +324,25 @@ function loadConfig(
       errors.push(peerError(peer, errorText(error), argv, file));
     }
   }
-  let isMember = values !== null && input.hasMembership?.(values['db-prefix']) === true;
+  const earlierNetwork = (values && input.readEarlierNetwork?.(values['db-prefix'])) ?? 'none';
+  let isMember = earlierNetwork === 'encrypted';
   let password: Uint8Array | null = null;
   let passwordFile: string | null = null;
-  let isPasswordUnset = false;
+  let isUnencryptedByAccident = false;
   try {
     const source = passwordSource(file.settings, env, argv.settings, input);
-    isPasswordUnset = source === null;
     // On Kubernetes, a password from the cluster, even an empty one, decides about encryption.
     if (values?.kubernetes === true && source !== null) isMember = false;
     const found = readPassword(source, input.readFile, isMember);
     password = found.password;
     passwordFile = found.file;
     warnings.push(...found.warnings);
+    const isUnset = source === null || (source === DEFAULT_PASSWORD_SOURCE && password === null);
+    if (isUnset && !isMember && values?.kubernetes === false) {
+      // A generated password would cut this host off from an unencrypted network.
+      isUnencryptedByAccident = earlierNetwork === 'unencrypted';
+      passwordFile = isUnencryptedByAccident ? null : DEFAULT_PASSWORD_PATH;
+    }
     if (isMember && source?.kind === 'text' && password === null) warnings.push(STAYS_ENCRYPTED);
   } catch (error) {
     if (!(error instanceof ConfigError)) throw error;
@@ -368,8 +371,7 @@ function loadConfig(
   if (errors.length > 0) return { loaded: null, errors };
   const config = buildConfig(values, peers, ipam, kubernetes, input.hostName);
   warnings.push(...exposureWarnings(config), ...getIpamConfigWarnings(ipam, config.name));
-  if (isPasswordUnset && !isMember) warnings.push(NO_PASSWORD);
-  else if (password !== null && isWeakPassword(decodeUtf8(password))) warnings.push(WEAK_PASSWORD);
+  if (password !== null && isWeakPassword(decodeUtf8(password))) warnings.push(WEAK_PASSWORD);
   if (isUnencrypted && config.trustedSubnets.length > 0) {
     warnings.push('--trusted-subnets has no effect without a password');
   }
@@ -381,6 +383,8 @@ function loadConfig(
     password,
     passwordFile,
     isMember,
+    earlierNetwork,
+    isUnencryptedByAccident,
     warnings,
     overrideWarnings,
     optionsForLog,
@@ -421,7 +425,10 @@ function readConfigFile(
 function findConfigFile({ readFile }: ConfigInput, settings: readonly OptionValueWithSource[]) {
   const asked = settings.findLast((setting) => setting.option === 'config');
   const path = asked?.value ?? optionSpecs.config.default;
-  return { asked, path, reading: readFile(path) };
+  // `weave reset` names /dev/null in order to inspect the state without the host's settings.
+  const reading: FileReadResult =
+    path === '/dev/null' ? { ok: true, text: '', mode: 0o600 } : readFile(path);
+  return { asked, path, reading };
 }
 
 /** Returns a warning for each setting in the configuration file that another source overrides. */
@@ -542,11 +549,15 @@ function passwordSource(
       value: credential,
     };
   }
-  if (!isPresent(DEFAULT_PASSWORD_PATH)) return null;
-  return { settingName: '--password-file', kind: 'file', value: DEFAULT_PASSWORD_PATH };
+  return isPresent(DEFAULT_PASSWORD_PATH) ? DEFAULT_PASSWORD_SOURCE : null;
 }
 
-const NO_PASSWORD = `no password is set, so traffic is not encrypted and any host that can reach this router can join the mesh; write a password to ${DEFAULT_PASSWORD_PATH}, or pass --password= to confirm that this is intended`;
+const DEFAULT_PASSWORD_SOURCE: PasswordSource = {
+  settingName: '--password-file',
+  kind: 'file',
+  value: DEFAULT_PASSWORD_PATH,
+};
+
 const STAYS_ENCRYPTED =
   "the empty password does not disable encryption, because this host is a member of an encrypted network; to leave that network, run 'weave reset'";
 const WEAK_PASSWORD =

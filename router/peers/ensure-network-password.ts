@@ -1,9 +1,10 @@
 /**
- * Generates the password for a new network. The package installs an empty password file, and the
- * router fills it in on its first start. Generating the password at first start rather than at
- * installation ensures that hosts created from the same disk image get different passwords.
+ * Generates the password for a new network. Doing so at the first start rather than at installation
+ * ensures that hosts created from the same disk image get different passwords.
  */
 
+import { chmodSync, mkdirSync } from 'node:fs';
+import { dirname } from 'node:path';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { generateNetworkPassword } from '../../lib/core/crypto/network-password.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
@@ -15,7 +16,7 @@ import { sh } from '../../lib/core/shell.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
- * If the password file is empty and this host is not a member of a network, generates a password,
+ * If the password file is missing or empty and this host is not a member of a network, generates a password,
  * saves it in that file, and returns the configuration with the new password. Otherwise returns the
  * configuration unchanged.
  * @throws {WeaveError} With code `password-missing` if the file cannot be written, or if this host
@@ -24,6 +25,12 @@ import type { LoadedConfig } from '../options/router-config.js';
 export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
   const { config, password, passwordFile, isMember } = loaded;
   if (password !== null || passwordFile === null || isMember) return loaded;
+  if (loaded.earlierNetwork === 'weave-net-2') {
+    throw new WeaveError(
+      'password-missing',
+      "this host has the database of Weave Net 2, which does not say whether its network has a password; run 'weave launch' with the old options and peers, and with the password in WEAVE_PASSWORD. If that network has no password, add --password=",
+    );
+  }
   const [peer] = config.peers;
   if (peer !== undefined) {
     throw new WeaveError(
@@ -39,10 +46,16 @@ export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): Loa
   }
   const generated = generateNetworkPassword(random);
   try {
+    createConfigDirectory(dirname(passwordFile));
     replaceFileSync(passwordFile, `${generated}\n`);
   } catch (error) {
     const text = `cannot save the new network password: ${errorText(error)}`;
     throw new WeaveError('password-missing', text);
   }
   return { ...loaded, password: encodeUtf8(generated) };
+}
+
+/** Creates a directory that is world-readable despite the router's umask, as `weave launch` does. */
+function createConfigDirectory(path: string): void {
+  if (mkdirSync(path, { recursive: true }) !== undefined) chmodSync(path, 0o755);
 }

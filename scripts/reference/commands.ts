@@ -15,6 +15,8 @@ const EXIT_CODE_MEANINGS: Record<keyof typeof EXIT_CODES, string> = {
   badInput: 'a value is malformed, or the router rejected the request as invalid',
   alreadyRunning: 'a router is already running, and cannot take the given options',
   absent: 'the required feature is disabled on the router',
+  unconfirmed:
+    "the command would delete the state of a network's only admin, and was not confirmed",
   refused: 'no router accepts the connection',
   timeout: 'the router did not respond in time',
 };

@@ -201,7 +201,8 @@ test('the examples set up a network unattended', async (t) => {
 
   await t.test('the playbook reports why a worker cannot join a reinstalled admin', async () => {
     await host1.ok(`set -e
-      ip link set host0 down; dpkg --purge weave-net; systemd-id128 new > /etc/machine-id`);
+      ip link set host0 down; weave reset --yes; dpkg --purge weave-net
+      systemd-id128 new > /etc/machine-id`);
     await host1.reboot();
     const { code, output } = await runPlaybook(folder, built);
     assert.equal(code, 2);

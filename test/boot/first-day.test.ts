@@ -122,21 +122,21 @@ test('the first day with a home machine and a rented server', async (t) => {
   const before = await Promise.all(machines.map((machine) => machine.ok(LIST_MACHINE_STATE)));
   const purge = async (): Promise<void> => {
     for (const [index, machine] of machines.entries()) {
-      await type(machine, 'npm stop -- --purge');
+      await type(machine, 'npm stop -- --purge --yes');
       assert.equal(await machine.ok(LIST_MACHINE_STATE), before[index]);
     }
   };
 
-  await t.test('three commands make the server a worker if it comes first', async () => {
+  await t.test('two commands make the server a worker if it comes first', async () => {
     const invitation = printedCommand(await type(server, 'npm start'), /^echo .* join /);
-    await type(home, printedCommand(await type(home, invitation), /^weave password rotate/));
+    await type(home, invitation);
     await expectOnlyAdminAtHome(home, server);
   });
   await t.test('a purge of the only admin asks first', async () => {
     const { stdout } = await home.sh(
       `${IN_CLONE} echo n | script -qc 'npm stop -- --purge' /dev/null`,
     );
-    assert.match(stdout, /the only admin[\s\S]*Nothing was changed/);
+    assert.match(stdout, /the only admin[\s\S]*nothing was changed/);
   });
   await t.test('a purge leaves nothing', purge);
 

@@ -189,24 +189,28 @@ test('two newly installed servers can reach each other, including after a reboot
 Both answer by name ${seconds} s after they have booted.
 A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are updated.`);
 
+  // The join has handed the network over to p2, which must not lose it without a question.
+  assert.match((await p2.sh('apt purge -y weave-net')).stderr, /weave reset --yes/);
+  assert.equal(await p2.ok('systemctl is-active weave'), 'active\n');
+
   // Purging the package must remove the bridge, the state and the /etc/hosts entries.
-  await p2.ok('apt purge -y weave-net');
-  assert.equal(await p2.ok('cat /etc/hosts'), '127.0.0.1\tlocalhost\n127.0.1.1\tp2\n');
-  assert.equal((await p2.sh('ip link show weave')).code, 1, 'the bridge is gone');
-  assert.equal((await p2.sh('ls /etc/weave /var/lib/weave')).code, 2, 'so are all files');
+  await p1.ok('apt purge -y weave-net');
+  assert.equal(await p1.ok('cat /etc/hosts'), '127.0.0.1\tlocalhost\n127.0.1.1\tp1\n');
+  assert.equal((await p1.sh('ip link show weave')).code, 1, 'the bridge is gone');
+  assert.equal((await p1.sh('ls /etc/weave /var/lib/weave')).code, 2, 'so are all files');
 
   // Install the RPM package on the same machine. rpm has its own package database.
   const rpm = readdirSync(packages).find((name) => name.endsWith('.rpm')) ?? '';
-  await p2.install(['rpm', '--nodeps', '--install', join(packages, rpm)]);
+  await p1.install(['rpm', '--nodeps', '--install', join(packages, rpm)]);
   // Join tokens are single-use, so create a new token.
-  const token = await p1.ok('weave join-token --replace p2');
+  const token = await p2.ok('weave join-token --replace p1');
   const again = /echo \S+ \| weave join \S+/.exec(token)?.[0] ?? '';
-  assert.match(await p2.ok(`${again} 2>&1`), /^Joined the network/m);
+  assert.match(await p1.ok(`${again} 2>&1`), /^Joined the network/m);
   await waitFor('the connection', DEADLINE_MS, async () =>
-    /established encrypted .*\(p1\)/.test(await p2.ok('weave status connections')),
+    /established encrypted .*\(p2\)/.test(await p1.ok('weave status connections')),
   );
-  assert.equal(await p2.ok('systemctl is-active weave'), 'active\n');
-  await p2.install(['rpm', '--erase', 'weave-net']);
-  assert.equal((await p2.sh('ip link show weave')).code, 1, 'the bridge is gone');
-  assert.equal((await p2.sh('ls /usr/bin/weave /usr/lib/weave-net')).code, 2);
+  assert.equal(await p1.ok('systemctl is-active weave'), 'active\n');
+  await p1.install(['rpm', '--erase', 'weave-net']);
+  assert.equal((await p1.sh('ip link show weave')).code, 1, 'the bridge is gone');
+  assert.equal((await p1.sh('ls /usr/bin/weave /usr/lib/weave-net')).code, 2);
 });

@@ -78,8 +78,7 @@ test('what is installed is what runs', async (t) => {
 
   await p1.ok(`systemd-id128 new > /etc/machine-id; ${connect(1)}`);
   await p2.ok(`systemd-id128 new > /etc/machine-id; ${connect(2)}`);
-  await p1.ok(`install -D -m 600 /dev/null /etc/weave/password
-    ${CLONE}/weave launch --nickname=first --mtu=1300 --ipalloc-range=10.77.0.0/16`);
+  await p1.ok(`${CLONE}/weave launch --nickname=first --mtu=1300 --ipalloc-range=10.77.0.0/16`);
   await p2.ok(
     (await p1.ok(`${CLONE}/weave join-token`)).replace(/\| .*join/, `| ${CLONE}/weave join`),
   );

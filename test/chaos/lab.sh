@@ -104,7 +104,7 @@ add_host() {
   echo 127.0.0.1 localhost >"$disk/etc/hosts"
   echo nameserver 198.51.100.53 >"$disk/etc/resolv.conf"
   : >"$disk/etc/rc.local"
-  # The packages create this empty file, which makes the first launch generate a password.
+  # The packages create this empty file.
   install -D -m 600 /dev/null "$disk/etc/weave/password"
   if [ "$3" != public ]; then
     echo "$3" >"$disk/site"

@@ -327,7 +327,7 @@ class ScenarioRun {
       ...this.#listStages(model),
     );
     const hosts = model.hosts.filter(isRunning);
-    for (const { id } of hosts) await this.#execute(`on ${id} "weave reset"`);
+    for (const { id } of hosts) await this.#execute(`on ${id} "weave reset --yes"`);
     for (const host of hosts) host.router = 'stopped';
     await this.#settle([], () => hosts.map((host) => checkLeftovers(sandbox, host)));
   }

@@ -61,7 +61,7 @@ const PASSWORD = '--password=the-network-of-this-test';
 const reset = async ({ here, there }: HostPair, ...scripts: string[]): Promise<void> => {
   await Promise.all(
     [here, there].map((host, index) =>
-      host.ok(`weave reset --force; rm -rf /etc/weave; ufw --force reset; nft flush ruleset
+      host.ok(`weave reset --force --yes; rm -rf /etc/weave; ufw --force reset; nft flush ruleset
         ip route flush type unreachable
         ! [ -e /run/other ] || { kill $(cat /run/other) || true; rm /run/other; }
         ${scripts[index] ?? ''}`),

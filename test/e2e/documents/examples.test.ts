@@ -47,7 +47,7 @@ const TESTED_ELSEWHERE = {
   'docs/guides/home-and-cloud.md': 'cluster/home-and-cloud',
   'docs/guides/kubernetes.md': 'cluster/install',
   'docs/guides/operate.md': 'boot/service',
-  'docs/guides/migration.md': 'interop/migration',
+  'docs/guides/migration.md': 'interop/migration-guide',
   'docs/guides/multicast.md': 'e2e/documents/multicast',
   'docs/development/releasing.md': 'unit/deploy/release-files',
   'docs/guides/second-network.md': 'cluster/beside',
@@ -70,10 +70,13 @@ interface Step {
   code: number;
 }
 
-/** Returns the steps that form a network of `count` hosts. Each host needs its own join token. */
+/** Returns the steps that form a network of `count` hosts, of which the first two are admins. */
 const joining = (count: number): Step[] =>
   Array.from({ length: count }, (_, index) => [
-    { host: 'host1', command: index === 0 ? 'weave launch' : 'weave join-token' },
+    {
+      host: 'host1',
+      command: ['weave launch', 'weave join-token --admin'][index] ?? 'weave join-token',
+    },
     { host: `host${index + 1}`, command: `echo ${SAMPLE_TOKEN} | weave join 192.0.2.1` },
   ])
     .flat()

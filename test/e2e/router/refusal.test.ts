@@ -16,7 +16,7 @@ import { waitFor } from '../../support/wait.js';
 e2e('a second router refuses to start on a host where one is running', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ password: PASSWORD });
-  const same = [process.execPath, WEAVER, '--name', h1.name, '--nickname', 'again'];
+  const same = [process.execPath, WEAVER, '--name', h1.name, '--nickname', 'again', '--password='];
   const own = ['--db-prefix', join(h1.folder, 'db'), '--socket', h1.socketPath];
   const first = await lab.exec(h1.netns, [...same, ...own], { timeoutMs: 15_000 });
   assert.notEqual(first.code, 0);

@@ -6,8 +6,9 @@ import { switchedHosts } from './topologies.js';
 import { NEAR } from './underlay.js';
 import { WholeHost } from './whole-host.js';
 
-/** What `npm start` runs once the clone is built. */
+/** What `npm start` and `npm stop` run once the clone is built. */
 export const NPM_START = `${process.execPath} ${join(projectRoot, 'dist/scripts/start.js')}`;
+export const NPM_STOP = `${process.execPath} ${join(projectRoot, 'dist/scripts/stop.js')}`;
 
 /**
  * Boots up to three hosts on one switch.

@@ -10,12 +10,12 @@ import { syncBuiltinESMExports } from 'node:module';
 import { createServer } from 'node:net';
 import { constants, hostname } from 'node:os';
 import { inspect } from 'node:util';
-import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
 import { systemClock } from '../../../lib/core/clock.js';
 import { SysError } from '../../../lib/core/errors.js';
 import { HealthTracker } from '../../../lib/core/health-tracker.js';
 import { TICK_MS } from '../../../lib/core/io/periodic-task.js';
 import { systemRandom } from '../../../lib/sys/random.js';
+import { readEarlierNetwork } from '../../../router/options/earlier-network.js';
 import { readLocalFile } from '../../../router/options/read-local-file.js';
 import { parseStartupAction } from '../../../router/options/router-config.js';
 import { createLogger } from '../../../router/process/create-logger.js';
@@ -115,7 +115,7 @@ async function startRouter(): Promise<RouterInstance> {
     argv: process.argv.slice(2),
     env: process.env,
     readFile: readLocalFile,
-    hasMembership: hasStoredMembership,
+    readEarlierNetwork,
     hostName: hostname(),
     version,
   });

@@ -66,6 +66,10 @@ export class FakeHost implements HostActions {
     return this.leftovers;
   }
 
+  hasStateOfOnlyAdmin() {
+    return this.requested.isOnlyAdmin;
+  }
+
   unmet: string | null = null;
 
   unmetRequirement() {
@@ -89,6 +93,7 @@ export class FakeHost implements HostActions {
     name: '82:00:00:00:00:01',
     isNameConfigured: false,
     hasRunBefore: false,
+    isOnlyAdmin: false,
     nickname: 'host1',
     dbPrefix: '/var/lib/weave/weave',
   };

@@ -8,7 +8,7 @@ import { WEAVER } from '../../support/lab/host.js';
 test('SIGHUP during startup does not kill the router', async () => {
   // With an unwritable state directory, the router fails before it changes anything on this
   // host.
-  const options = ['--db-prefix', '/dev/null/weave'];
+  const options = ['--db-prefix', '/dev/null/weave', '--password='];
   const router = spawn(process.execPath, [WEAVER, ...options], {
     stdio: ['ignore', 'ignore', 'pipe'],
   });

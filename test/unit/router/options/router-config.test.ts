@@ -27,6 +27,7 @@ interface Given {
   readonly files?: Record<string, string>;
   readonly mode?: number;
   readonly isMember?: boolean;
+  readonly hasRunUnencrypted?: boolean;
 }
 
 function start(argv: readonly string[], given: Given = {}): StartupAction {
@@ -41,7 +42,8 @@ function start(argv: readonly string[], given: Given = {}): StartupAction {
     argv,
     env,
     readFile,
-    hasMembership: () => given.isMember === true,
+    readEarlierNetwork: () =>
+      given.isMember ? 'encrypted' : given.hasRunUnencrypted ? 'unencrypted' : 'none',
     hostName: 'host1',
     version: '3.0.0',
   });
@@ -130,7 +132,7 @@ test('uses the default configuration when no options are given', () => {
   });
   assert.ok(Object.isFrozen(config));
   assert.deepEqual([password, optionsForLog], [null, '']);
-  assert.match(warnings.join(), /^no password is set, so traffic is not encrypted/);
+  assert.deepEqual(warnings, []);
 });
 
 test('each option changes its own configuration fields and no others', () => {
@@ -359,6 +361,19 @@ test('rejects invalid option values and conflicting options', () => {
   assert.match(refused(['--max-protocol-version=1']), /2 or 3/);
 });
 
+test('a new host gets a password file unless it has an empty password or has run unencrypted', () => {
+  const outcome = (argv: readonly string[], given: Given) => {
+    const { passwordFile, isUnencryptedByAccident } = loaded(argv, given);
+    return [passwordFile, isUnencryptedByAccident];
+  };
+  for (const files of [{}, { [DEFAULT_PASSWORD_PATH]: '' }]) {
+    assert.deepEqual(outcome([], { files }), [DEFAULT_PASSWORD_PATH, false]);
+    assert.deepEqual(outcome(['--password='], { files }), [null, false]);
+    assert.deepEqual(outcome([], { files, hasRunUnencrypted: true }), [null, true]);
+    assert.deepEqual(outcome(['--password='], { files, hasRunUnencrypted: true }), [null, false]);
+  }
+});
+
 test('a member of an encrypted network needs no password, and cannot disable encryption', () => {
   const given = { isMember: true, files: { '/p': '' } };
   for (const argv of [[], ['--password-file=/p']]) {
@@ -370,7 +385,10 @@ test('a member of an encrypted network needs no password, and cannot disable enc
 });
 
 test('--min-protocol-version=3 requires a password and causes a warning if the password is weak', () => {
-  assert.match(refused(['--min-protocol-version=3']), /^--min-protocol-version: .*password/);
+  assert.match(
+    refused(['--min-protocol-version=3', '--password=']),
+    /^--min-protocol-version: .*password/,
+  );
   const strong = 'gJ8mTq2ZrXw5VhLs9KdPcYb4';
   const { config, warnings } = loaded(['--min-protocol-version=3'], {
     env: { WEAVE_PASSWORD: strong },
@@ -427,7 +445,10 @@ test('the options of the Docker API proxy and the Swarm plugin name their replac
 test('warns about an open control API, and about trusted subnets without a password', () => {
   const open = ['--http-addr=:6784', '--http-changes=any'];
   assert.match(loaded(open).warnings.join(), /anyone who can reach --http-addr controls/);
-  assert.match(loaded(['--trusted-subnets=10.0.0.0/8']).warnings.join(), /no effect without/);
+  assert.match(
+    loaded(['--trusted-subnets=10.0.0.0/8', '--password=']).warnings.join(),
+    /no effect without/,
+  );
   const env = { WEAVE_PASSWORD: 'gJ8mTq2ZrXw5VhLs9KdPcYb4' };
   for (const option of [...open, '--trusted-subnets=10.0.0.0/8']) {
     assert.deepEqual(loaded([option], { env }).warnings, [], option);
@@ -540,9 +561,9 @@ test('exits with 125 for an unknown option and with 0 for --help and --version',
 });
 
 test('--check-config reports all errors in one run', () => {
-  const good = start(['--check-config']);
+  const good = start(['--check-config'], { env: { WEAVE_PASSWORD: 'weave' } });
   assert.ok(good.kind === 'exit' && good.code === 0 && good.stdout === 'ok\n');
-  assert.match(good.stderr, /^warning: no password/);
+  assert.match(good.stderr, /^warning: the password is easy to guess/);
   const bad = refused(['--check-config', '--nope', '--port=x']);
   assert.match(bad, /^--nope: unknown option; see 'weaver --help'\n--port: expected/);
 });

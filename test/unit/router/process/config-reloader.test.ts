@@ -16,6 +16,8 @@ const STARTED: LoadedConfig = {
   password: encodeUtf8('one'),
   passwordFile: '/p',
   isMember: true,
+  earlierNetwork: 'encrypted',
+  isUnencryptedByAccident: false,
   warnings: [],
   overrideWarnings: [],
   optionsForLog: '',
