@@ -33,7 +33,6 @@ import {
   type RouterConfig,
   type StartupAction,
 } from './options/router-config.js';
-import { watchForMissingPassword } from './options/unencrypted-warning.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
 import { ensureNetworkPassword } from './peers/ensure-network-password.js';
 import { readSystemIds } from './peers/system-ids.js';
@@ -173,7 +172,6 @@ class Daemon {
     // Log the options only now, because a Kubernetes cluster supplies some, such as the pod range.
     log.info('configuration loaded', { options: loaded.optionsForLog });
     for (const warning of loaded.warnings) log.warn(warning);
-    health.watch(watchForMissingPassword(loaded, readConfig));
 
     const reloader = new ConfigReloader(loaded, {
       readConfig,
@@ -192,6 +190,8 @@ class Daemon {
     });
     // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
+    const { watchForMissingPassword } = await import('./peers/unencrypted-warning.js');
+    health.watch(watchForMissingPassword(loaded, readConfig));
     const router = new Router(loaded, {
       env,
       version,

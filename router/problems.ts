@@ -29,12 +29,6 @@ export const SETTING_NOT_APPLIED = defineWarning('setting-not-applied', {
   advice: "correct the settings, test them with 'weaver --check-config', and reload the router",
 });
 
-export const NO_PASSWORD = defineWarning('no-password', {
-  meaning: 'The network is not encrypted, and no `--password=` says that this is intended.',
-  advice:
-    "to encrypt it, run 'weave stop' on all hosts, and launch each with --password-file and the same password; to keep it unencrypted, launch this host with --password=",
-});
-
 export const STATE_DAMAGED = defineWarning('state-damaged', {
   meaning: 'A state file was damaged or deleted, so the router started without its contents.',
   advice: 'set again what was lost, and delete the copy of the damaged file',

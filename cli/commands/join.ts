@@ -37,7 +37,6 @@ import {
   joinLines,
   printResult,
 } from '../command-interface.js';
-import { completeHandOver } from '../complete-hand-over.js';
 import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
 import { formatTokenTable } from '../format-membership.js';
 import { type JoinInvitation, requestJoinInvitation } from '../request-join-invitation.js';
@@ -48,6 +47,7 @@ import {
   withTwoDashes,
 } from '../router-arguments.js';
 import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
+import { completeHandOver } from './complete-hand-over.js';
 import { type JoinPlan, joinNetwork } from './join-network.js';
 import { findHost } from './members.js';
 

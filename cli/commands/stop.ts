@@ -13,8 +13,8 @@ import {
   type CommandContext,
   defineChangeCommand,
 } from '../command-interface.js';
-import { confirmAdminLoss } from '../confirm-admin-loss.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
+import { confirmAdminLoss } from './confirm-admin-loss.js';
 import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;

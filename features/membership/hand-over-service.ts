@@ -24,7 +24,7 @@ const SIGNATURE_BYTES = 64;
 const SIGNATURE_LABEL = 'weave-net 3 hand-over';
 const POLL_MS = 100;
 const TIMEOUT_MS = 15_000;
-/** Any member can forge a query, so the signatures and the records that queries cause are limited. */
+/** Any member can forge a query, so the signatures and records that queries cause are limited. */
 const REPLY_RATE = { capacity: 20, refillMs: POLL_MS / 2 } as const;
 const GRANT_RATE = { capacity: 16, refillMs: 60_000 } as const;
 

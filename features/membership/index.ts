@@ -22,6 +22,7 @@ import { isUnderlayLinkUp } from './underlay-link.js';
 export { createAuthority } from './member-directory.js';
 export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.js';
 export { type ConfiguredPassword, MembershipStore } from './membership-store.js';
+export { PASSWORD_OUTDATED } from './problems.js';
 
 const MEMBER_POLL_INTERVAL_MS = 1_000;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;

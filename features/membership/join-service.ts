@@ -175,7 +175,10 @@ export class JoinService {
     if (limits.handsOver && (!limits.isAdmin || replaces !== undefined)) {
       throw invalidToken('a hand-over token must be an admin token that replaces no member');
     }
-    const obstacle = limits.handsOver ? findHandOverObstacle(this.#context, null) : null;
+    // A successor whose join was interrupted needs another token if the first one has expired.
+    const findSuccessor = () =>
+      members?.list().find(({ name, isAdmin }) => isAdmin && this.isSuccessor(name))?.name ?? null;
+    const obstacle = limits.handsOver ? findHandOverObstacle(this.#context, findSuccessor()) : null;
     if (obstacle !== null) {
       const text = `this network cannot be handed over, because ${obstacle}; to add a host, omit --hand-over`;
       throw new RequestError('hand-over-refused', text, 409);

@@ -484,7 +484,7 @@ export class MembershipStore {
         ? "this host changed the password, but has lost the new one, for example because it was restored from an older backup. To make it an admin again, configure the new password and restart the router. If no host or backup has that password, run 'weave password rotate --force'"
         : "this host is a worker. To make it an admin, run 'weave join-token --admin' on an admin and run the printed command here";
     const advice = isAdmin
-      ? PASSWORD_OUTDATED.advice
+      ? 'remove it from the configuration'
       : `${promotion}. To keep it a worker, ` +
         (file === null ? 'remove the password from the configuration' : 'empty that file');
     const text = `${source} is not the current network password and is ignored`;

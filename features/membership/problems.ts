@@ -24,8 +24,9 @@ export const PASSWORD_FORKED = defineWarning('password-forked', {
 });
 
 export const PASSWORD_OUTDATED = defineWarning('password-outdated', {
-  meaning: "The password in this host's configuration is not the current one, and is ignored.",
-  advice: 'remove it from the configuration',
+  meaning:
+    "The password in this host's configuration is outdated and is ignored, or is missing although no `--password=` asks for an unencrypted network.",
+  advice: 'remove an outdated password from the configuration',
 });
 
 export const CERTIFICATE_UNSUPPORTED = defineWarning('certificate-unsupported', {

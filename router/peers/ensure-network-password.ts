@@ -16,9 +16,9 @@ import { sh } from '../../lib/core/shell.js';
 import type { LoadedConfig } from '../options/router-config.js';
 
 /**
- * If the password file is missing or empty and this host is not a member of a network, generates a password,
- * saves it in that file, and returns the configuration with the new password. Otherwise returns the
- * configuration unchanged.
+ * If the password file is missing or empty and this host is not a member of a network, generates a
+ * password, saves it in that file, and returns the configuration with the new password. Otherwise
+ * returns the configuration unchanged.
  * @throws {WeaveError} With code `password-missing` if the file cannot be written, or if this host
  *   is meant to be part of an existing network and so needs that network's password.
  */

@@ -91,7 +91,7 @@ export interface JoinRequest {
   readonly token: string;
 }
 
-/** Makes the issuer of a hand-over token a worker. Call it on the host that joined with the token. */
+/** Makes the issuer of a hand-over token a worker. Call it on the host that used the token. */
 export const HAND_OVER_ENDPOINT = definePostEndpoint<HandOverRequest, HandOverReply>(
   '/join/hand-over',
   { timeoutMs: 30_000, disabledMessage: 'a network without a password has no admins' },

@@ -1,5 +1,5 @@
 /**
- * Tests that the first join hands the network over, and that only the founding command prints tokens.
+ * Tests that the first join hands the network over, and that only the founder prints tokens.
  *
  * @suite ci
  */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CommandContext } from '../../../cli/command-interface.js';
-import { confirmAdminLoss } from '../../../cli/confirm-admin-loss.js';
+import { confirmAdminLoss } from '../../../cli/commands/confirm-admin-loss.js';
 import { fake } from '../../support/context.js';
 import { fixture } from './fixture.js';
 

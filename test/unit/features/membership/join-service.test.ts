@@ -210,7 +210,9 @@ test('only the host that redeemed a hand-over token is the successor, and it may
     [HOST, ISSUER].map((name) => service.isSuccessor(name)),
     [true, false],
   );
-  assert.throws(() => service.issueToken(limits), /is an admin too/);
+  const second = tokenOf(service, limits);
+  assert.throws(() => startJoin(t, service, second).proceed(), /no longer valid/);
+  assert.equal(joinAs(t, service, second, host).password, PASSWORD);
 });
 
 test('only an admin token transfers the password, and the certificate is saved before the reply', (t) => {

@@ -1,7 +1,12 @@
 /** Warns while the router runs without a password although the user has never asked for that. */
+import { PASSWORD_OUTDATED } from '../../features/membership/index.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { NO_PASSWORD } from '../problems.js';
-import type { LoadedConfig, StartupAction } from './router-config.js';
+import type { LoadedConfig, StartupAction } from '../options/router-config.js';
+
+const TEXT =
+  'this network has no password, so its traffic is not encrypted and any host that can reach this one can join';
+const ADVICE =
+  "to encrypt it, run 'weave stop' on all hosts, and launch each with --password-file and the same password; to keep it unencrypted, launch this host with --password=";
 
 /**
  * Returns a source for `HealthTracker.watch`. It reads the configuration again while it warns,
@@ -19,8 +24,6 @@ export function watchForMissingPassword(
       const { password, passwordFile, isUnencryptedByAccident } = action.loaded;
       isUnconfirmed = isUnencryptedByAccident || password !== null || passwordFile !== null;
     }
-    const text =
-      'this network has no password, so its traffic is not encrypted and any host that can reach this one can join';
-    return isUnconfirmed ? NO_PASSWORD.create('security', text) : null;
+    return isUnconfirmed ? PASSWORD_OUTDATED.create('membership/no-password', TEXT, ADVICE) : null;
   };
 }
