@@ -26,8 +26,9 @@ export async function confirmAdminLoss(isRunning: boolean, context: CommandConte
 
 async function isRunningAsOnlyAdmin(context: CommandContext): Promise<boolean> {
   const { members, localPeer } = await context.router.report();
+  if (members?.role !== 'admin') return false;
   // A Weave Net 2 host has the password too.
-  if (!members || members.legacyPeers.length > 0) return false;
+  if (members.legacyPeers.length > 0) return false;
   const others = members.hosts.filter(({ peer }) => peer !== localPeer);
   if (!isOnlyAdmin(members.role, others)) return false;
   // A Kubernetes cluster keeps the password in its Secret.

@@ -141,10 +141,7 @@ e2e(
     await launch(server);
     const oldPassword = passwordOf(server);
     const spare = await invite(server, '--admin');
-    const { stderr } = await home.weave(...(await invite(server, '--admin')), ...optionsOf(home));
-    const advice = /^ +weave (.*)$/m.exec(stderr)?.[1] ?? assert.fail(stderr);
-    for (const command of advice.split(' && weave '))
-      await home.weaveOk(...command.replaceAll("'", '').split(' '));
+    await home.weaveOk(...(await invite(server, '--hand-over')), ...optionsOf(home));
     await assertHealthy(home, server);
     assert.deepEqual(
       [await isAdmin(home), await isAdmin(server), passwordOf(server)],
