@@ -25,7 +25,7 @@ import type { Logger } from '../../lib/core/log.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type { NetworkMembership } from './network-membership.js';
-import type { PolicyEntry } from './trust-record.js';
+import { type PolicyEntry, RECORD_PREFIX } from './trust-record.js';
 
 /** Maximum number of superseded policy entries (status `lost`) to remember for warnings. */
 const MAX_LOST_ENTRIES = 2_000;
@@ -197,6 +197,9 @@ export class EnforcedPolicies {
       // that is older than the saved policy entry.
       const isSettled = record && (record.isActive || record.version >= version || isSynced);
       if (isSettled || subjectOf(text) === null) return [];
+      // The rule stood for a record that was unreadable until this host was upgraded.
+      const id = text.startsWith(RECORD_PREFIX) ? text.slice(RECORD_PREFIX.length) : '';
+      if (members.store.records.has(id)) return [];
       if (isRotated && entry.status === 'signed') {
         log.warn('policy entry dropped by a password rotation', { [type]: text });
         return [];

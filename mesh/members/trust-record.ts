@@ -291,6 +291,9 @@ export function isCaKeyLinkValid(link: CaKeyLink, isSigned: SignatureVerifier): 
   return isSigned(from, link.signature, LINK_LABEL, from, fromHex(link.to));
 }
 
+/** Starts the text of the rule that stands for an unreadable record. The record's ID follows. */
+export const RECORD_PREFIX = 'record:';
+
 /**
  * Decodes a record without verifying its signature. The result does not share memory with `input`.
  * @throws {DecodeError} If the record is malformed or too large.
@@ -317,7 +320,7 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
   // As a rule that no version can parse, the unknown restriction denies all access, is reported,
   // survives a rotation, and can be removed by an admin.
   if (isUnreadable)
-    entries.push({ type: 'rule', text: `record:${id}`, version: 0, isActive: true, author });
+    entries.push({ type: 'rule', text: RECORD_PREFIX + id, version: 0, isActive: true, author });
   const isSnapshot = (flags & SNAPSHOT_FLAG) !== 0;
   return { id, caKey, isSnapshot, author, entries, entryCount: count, unknownEntryCount, bytes };
 }

@@ -216,6 +216,18 @@ scenario(
   },
 );
 
+scenario('an upgrade ends the closure for a record that it can read', (h1, h2, run) => {
+  const [id] = h2.members.store.records.keys();
+  const { caKey, entries } = h2.store.state.signedRules;
+  const standIn = { text: `record:${id}`, author: 1, version: 0, status: 'signed' as const };
+  h2.store.update({ signedRules: { caKey, entries: [...entries, standIn] } });
+  h2.start(POLICY_PASSWORD);
+  assert.ok(h2.source.hasUnparsableRules);
+  h2.node.connect([h1.node]);
+  run();
+  assert.deepEqual([h2.rules, h2.warnings], ['app [db], web [db]', '']);
+});
+
 scenario(
   'an admin that has lost its membership records can remove a rule before it synchronises',
   (h1, h2, run) => {
