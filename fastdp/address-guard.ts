@@ -248,8 +248,8 @@ function mayCrossAnyRelay({ kind, buffer, offset, ipOffset }: Frame): boolean {
 
 /**
  * Returns whether the IP packet at `ip` is for a multicast group that hosts do not join
- * automatically. Those are the groups of all nodes, all routers and solicited nodes, and that of all
- * snoopers (RFC 4286), which a Linux bridge joins.
+ * automatically. Those are the groups of all nodes, all routers and solicited nodes, and that of
+ * all snoopers (RFC 4286), which a Linux bridge joins.
  */
 export function isToVoluntaryGroup(buffer: Uint8Array, ip: number, isIpv6: boolean): boolean {
   if (!isIpv6) {

@@ -33,7 +33,7 @@ interface Variant {
   readonly isOverIpv6?: boolean;
   /** Whether both routers check every frame against 100 guarded ranges. */
   readonly isGuarded?: boolean;
-  /** Whether the sender is a worker, and the receiver a closed admin with a rule for its workload. */
+  /** Whether the sender is a worker, and the receiver an admin with a rule for its workload. */
   readonly isToAdmin?: boolean;
 }
 

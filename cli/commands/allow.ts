@@ -9,6 +9,7 @@ import {
 } from '../../lib/api/allow-and-route-endpoints.js';
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import { errorText } from '../../lib/core/errors.js';
+import { sh } from '../../lib/core/shell.js';
 import { assessHostHealth, listAbsentHosts } from '../../lib/health/host-health.js';
 import { formatProblemLines } from '../../lib/health/problem-list.js';
 import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
@@ -152,7 +153,7 @@ export const allow = defineChangeCommand({
       ? `${outside.reason}, so these rules do not protect it:`
       : `${target} ${now} accepts only:`;
     const summary =
-      `weave allow ${from} ${to}` === FLAT_COMMAND
+      sh`weave allow ${from} ${to}` === FLAT_COMMAND
         ? [`Admins are ${now} ${isNew ? 'open' : 'closed'} to workers, wherever no rule applies.`]
         : reply.openCommand !== null
           ? [`${target} stays closed to everyone. To open it, run '${reply.openCommand}'.`]

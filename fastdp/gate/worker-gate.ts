@@ -82,7 +82,7 @@ export class WorkerGate {
     return true;
   }
 
-  /** Returns whether the gate is in use, and would treat a frame differently if a worker sent it. */
+  /** Returns whether the gate would treat a frame differently if a worker had sent it. */
   dependsOnSender(frame: FrameBytes): boolean {
     if (this.#state === null) return false;
     const kind = this.#packet.read(frame);

@@ -11,6 +11,7 @@ import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
+import { getMacRange } from './container-macs.js';
 import {
   decodeNetworkRecord,
   encodeNetworkEntries,
@@ -19,7 +20,6 @@ import {
   type NetworkKind,
   withoutNames,
 } from './network-entry.js';
-import { getMacRange } from './networks/container-macs.js';
 
 interface ListedNetworkEntry extends NetworkEntry {
   readonly origin: PeerName;

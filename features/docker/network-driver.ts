@@ -10,6 +10,7 @@
 
 import { RequestError } from '../../lib/core/errors.js';
 import { cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
+import { deriveMac } from './container-macs.js';
 import { type DockerContext, getNetworkKind, isOpen } from './context.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { DockerLease } from './leases.js';
@@ -20,7 +21,6 @@ import {
   createOverlapError,
 } from './network-advice.js';
 import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.js';
-import { deriveMac } from './networks/container-macs.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { PortBinder } from './networks/port-binder.js';
 import type { DockerEndpoint } from './state.js';

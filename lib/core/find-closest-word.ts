@@ -16,7 +16,7 @@ export function findClosestWord(typed: string, known: Iterable<string>): string 
     ?.candidate;
 }
 
-/** Returns the edit distance between two strings, in which swapping two neighbours is one change. */
+/** Returns the edit distance between two strings. Swapping two neighbours is one change. */
 function editDistance(from: string, to: string): number {
   let before: number[] = [];
   let row = Array.from({ length: to.length + 1 }, (_, index) => index);

@@ -17,6 +17,7 @@ export const rulesContext = (given: Fake<Context> = {}): Context => ({
     workloads: { registry: { isAttached: () => false } },
     lans: { directory: { listOffers: () => new Map(), isGatewayFor: () => false } },
     source: { hasUnparsableRules: false },
+    gate: { listClosedHosts: () => [] },
     faults: { listUnenforcingHosts: () => [] },
   }),
   ...fake<Context>(given),

@@ -27,9 +27,9 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
+import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from '../container-macs.js';
 import type { NetworkKind } from '../network-entry.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
-import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from './container-macs.js';
 
 const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
 export const ISOLATION_TABLES = [

@@ -58,7 +58,8 @@ e2e(
     await home.importBusyboxImages();
     await home.ok(`set -e; ip netns add nas; ip link add lan up type veth peer name eth0 netns nas
     ip addr add 192.168.1.2/24 dev lan; ip -n nas addr add 192.168.1.9/24 dev eth0
-    ip -n nas link set eth0 up; rm -f /etc/resolv.conf; echo nameserver 192.168.1.9 >/etc/resolv.conf
+    ip -n nas link set eth0 up
+    rm -f /etc/resolv.conf; echo nameserver 192.168.1.9 >/etc/resolv.conf
     ip netns exec nas dnsmasq -C /dev/null -R -h --host-record=nas.lan,192.168.1.9`);
     await connectHosts(hosts, []);
     await Promise.all([

@@ -478,11 +478,13 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it waits once for each table and store, whose waits are tested above': [
     'lib/core/io/commit-barrier.ts commitChanges',
     'features/grants/grant-service.ts commit',
+    'features/rules/admin-gate.ts commit',
     'features/rules/rule-commands.ts #commit',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
     'features/publications/publication-service.ts commit',
+    'host/boot/boot-protector.ts #releasing',
     'lib/core/scope.ts #stopping',
     'router/process/config-reloader.ts #lastReload',
   ],

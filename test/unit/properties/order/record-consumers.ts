@@ -234,7 +234,10 @@ const rules: Consumer = {
     const context = rulesContext({
       ...{ authority, containers, mesh: replica.mesh, env: replica.env },
       names: { table: names.table, domain: DOMAIN },
-      enforcement: { names: tracker, rules: RULES, enforcer: null, exemption: null },
+      enforcement: {
+        ...{ names: tracker, rules: RULES, allRules: RULES, enforcer: null, exemption: null },
+        blockedFlows: { list: () => [] },
+      },
       source: { describeOrigins: () => ({}), check: () => {}, diff: () => [] },
     });
     const publishers = createPublisherCheck(context, context.authority);

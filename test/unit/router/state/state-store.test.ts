@@ -43,6 +43,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     externalPorts: [],
     enabledForwarding: null,
     guardedAddresses: [],
+    protectedTargets: [],
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },
     ruleNames: {
