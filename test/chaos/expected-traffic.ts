@@ -99,6 +99,19 @@ function expectLink(model: Model, a: Host, b: Host): Expectation {
   return broken('the hosts cannot reach each other');
 }
 
+const isTrusted = ({ role, isDemoted }: Host): boolean => role === 'admin' || isDemoted;
+
+/** Returns whether a connection to a target without rules is stopped for coming from a worker. */
+function expectGate(model: Model, from: OverlayEndpoint | Printer, to: Host): Expectation {
+  const route =
+    from.kind === 'printer' && approvedRoutes(model, from.lan).find((each) => !each.masquerades);
+  const sender = isOnOverlay(from) ? from.host : route ? hostById(model, route.gateway) : to;
+  if (isTrusted(sender) || !isTrusted(to) || to.role === 'removed') return OPEN;
+  return model.environment.usesKernelPath
+    ? unspecified('trustedSubnets')
+    : blocked('the admin is closed to workers');
+}
+
 /** Applies the access rules that the host `enforcer` knows. */
 function expectRules(
   model: Model,
@@ -115,7 +128,7 @@ function expectRules(
   const sources =
     from.kind === 'printer' ? [subnetOf(from.lan)] : from.kind === 'vm' ? [] : from.names;
   const rules = enforcer.ruleSet.rules.filter((rule) => targets.includes(rule.to));
-  if (rules.length === 0) return OPEN;
+  if (rules.length === 0) return to.kind === 'printer' ? OPEN : expectGate(model, from, to.host);
   const applicable = rules.filter((rule) => protocol === 'tcp' || !rule.isTcpOnly);
   if (applicable.some((rule) => rule.from === 'any')) return OPEN;
   if (!applicable.some((rule) => sources.includes(rule.from))) {

@@ -8,6 +8,7 @@ export const LIMITS = {
     'their traffic is first relayed through a third host',
   ],
   kernelForwards: ['docs/guides/performance.md', 'The kernel forwards frames over VXLAN'],
+  trustedSubnets: ['docs/concepts/security.md', 'It does not apply within [trusted subnets]'],
   routerStopped: ['docs/guides/hosts.md', 'Workloads keep their interfaces'],
   hostAbsent: ['docs/reference/problems.md', 'A host or its router does not respond.'],
   exitBlocked: ['docs/reference/problems.md', 'because the chosen exit node cannot be used'],

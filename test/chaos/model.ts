@@ -39,6 +39,8 @@ export interface Host extends HostEnvironment {
   formerNames: string[];
   /** Null if the host has not joined, or has been reset. */
   role: 'admin' | 'worker' | 'removed' | null;
+  /** Whether a rotation has made this admin a worker, which leaves it the grant `*`. */
+  isDemoted: boolean;
   kind: TokenKind;
   /** The reusable token with which the host joined, and its command, which it can repeat. */
   joinedWith: { readonly token: string; readonly name: string; readonly command: string } | null;
@@ -115,6 +117,7 @@ export interface Model {
 export const unjoinedState = () => ({
   formerNames: [],
   role: null,
+  isDemoted: false,
   kind: 'permanent' as const,
   joinedWith: null,
   hasExpired: false,

@@ -153,7 +153,7 @@ function erase(model: Model, host: Host): void {
 function rotatePassword(model: Model, admin: Host): void {
   for (const token of model.tokens) token.isValid = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
-    other.role = 'worker';
+    Object.assign(other, { role: 'worker', isDemoted: true });
   }
 }
 
@@ -761,6 +761,16 @@ function listRuleEditors(model: Model): Host[] {
 export const formatRule = ({ from, to, isTcpOnly }: Rule): string =>
   `${from} ${to}${isTcpOnly ? ':80' : ''}`;
 
+/** Writes a name in full, so that it is not refused for resembling another while it is absent. */
+const qualify = (end: string): string =>
+  /^(any|nobody)$|\//.test(end) ? end : `${end}.weave.local`;
+
+/** Adds `nobody TARGET` for each target that would lose its last rule. */
+function keepClosed(before: readonly Rule[], after: readonly Rule[]): Rule[] {
+  const lost = before.map(({ to }) => to).filter((to) => after.every((rule) => rule.to !== to));
+  return [...[...new Set(lost)].map((to) => ({ from: 'nobody', to, isTcpOnly: false })), ...after];
+}
+
 function changeRules(model: Model, admin: Host, title: string, command: string, rules: Rule[]) {
   return {
     title: `${title} by ${admin.id}`,
@@ -789,8 +799,8 @@ const RULES: Record<string, Operation> = {
             const rule = { from, to, isTcpOnly };
             const { rules } = admin.ruleSet;
             const next = rules.some(isAdded(rule)) ? [...rules] : [...rules, rule];
-            const text = formatRule(rule);
-            return changeRules(model, admin, text, `weave allow --yes ${text}`, next);
+            const args = formatRule({ ...rule, from: qualify(from), to: qualify(to) });
+            return changeRules(model, admin, formatRule(rule), `weave allow --yes ${args}`, next);
           }),
         ),
       );
@@ -800,14 +810,16 @@ const RULES: Record<string, Operation> = {
       admin.ruleSet.rules.map((rule) => {
         const others = admin.ruleSet.rules.filter((other) => other !== rule);
         const text = formatRule(rule);
-        return changeRules(model, admin, text, `weave allow --yes --remove ${text}`, others);
+        const next = rule.from === 'nobody' ? others : keepClosed([rule], others);
+        return changeRules(model, admin, text, `weave allow --yes --remove ${text}`, next);
       }),
     ),
   'rule-file': (model) =>
     listRuleEditors(model).flatMap((admin) => {
       const kept = admin.ruleSet.rules.slice(-1);
       const command = `echo ${kept.map(formatRule)} | weave allow --yes --file -`;
-      return kept.length === 0 ? [] : [changeRules(model, admin, 'keep the newest', command, kept)];
+      const next = keepClosed(admin.ruleSet.rules, kept);
+      return kept.length === 0 ? [] : [changeRules(model, admin, 'keep the newest', command, next)];
     }),
 };
 

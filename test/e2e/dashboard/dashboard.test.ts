@@ -66,6 +66,7 @@ e2e(
     await h2.weaveOk('allow', 'web', 'db:5432');
     await waitForText(page, '#rules', /^web -> db tcp.5432matches nothing.*added by host2$/);
     await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
+    await h2.weaveOk('allow', '--remove', 'nobody', 'db');
     await h3.weaveOk('dns-add', w3?.netns ?? '', '-h', 'cache.weave.local');
     await waitForText(page, '#workloads tr', /^cachehost3running/);
     await waitForText(page, '#hosts tr', /^host2admin, \d(?!.*\d{14})/);

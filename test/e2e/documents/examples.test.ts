@@ -70,13 +70,10 @@ interface Step {
   code: number;
 }
 
-/** Returns the steps that form a network of `count` hosts, of which the first two are admins. */
+/** Returns the steps that form a network of `count` hosts. Each host needs its own join token. */
 const joining = (count: number): Step[] =>
   Array.from({ length: count }, (_, index) => [
-    {
-      host: 'host1',
-      command: ['weave launch', 'weave join-token --admin'][index] ?? 'weave join-token',
-    },
+    { host: 'host1', command: index === 0 ? 'weave launch' : 'weave join-token' },
     { host: `host${index + 1}`, command: `echo ${SAMPLE_TOKEN} | weave join 192.0.2.1` },
   ])
     .flat()

@@ -70,6 +70,7 @@ e2e('the problems of a host clear, whichever call has failed', [], async (lab, t
     rules: [
       causingProblem(weave(host, 'allow db mistyped')),
       weave(host, 'allow --remove db mistyped'),
+      weave(host, 'allow --remove nobody mistyped'),
     ],
     routes: [weave(host, `route add ${secondLan}`), weave(host, `route remove ${secondLan}`)],
     'exit node': [weave(host, 'route add default'), weave(host, 'route remove default')],

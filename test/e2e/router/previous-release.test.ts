@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.js';
-import { changeRule, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
+import { changeRule, NAMED_ARGS, startNamed, undoRule } from '../../support/lab/named-hosts.js';
 import { requirePreviousRelease } from '../../support/lab/previous-release.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -80,8 +80,8 @@ e2e(
     await waitFullMesh(hosts);
     assert.equal(await keyOf(h1), key);
     assert.match(await h1.weaveOk('allow'), /^web -> db .*\nweb -> mail /m);
-    await changeRule(h1, 'web db', 'remove');
-    await changeRule(h3, 'web mail', 'remove');
+    await undoRule(h1, 'web db');
+    await undoRule(h3, 'web mail');
     await allReachEachOther({ web, db, mail, later: await attach(h1, 'later') });
   },
 );

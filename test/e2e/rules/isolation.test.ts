@@ -20,6 +20,7 @@ import {
   Member,
   NAMED_KERNEL_ARGS,
   startNamed,
+  undoRule,
 } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -143,7 +144,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
     );
     await expectOpen(host, far.ipv4);
     await expectClosed(containers, bothFamilies(far));
-    await changeRule(h2, `${h1.nickname} far`, 'remove');
+    await undoRule(h2, `${h1.nickname} far`);
   },
 
   'containers cannot send VXLAN packets to another host': async ({ h2, containers }, lab) => {

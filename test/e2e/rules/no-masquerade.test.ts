@@ -17,6 +17,7 @@ import {
   Member,
   NAMED_ARGS,
   startNamed,
+  undoRule,
 } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -170,7 +171,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
     );
     await expectDropped('the neighbour', neighbour, gateway, laptop);
     await expectSource(neighbour, gateway, '192.168.1.2', NEIGHBOUR);
-    await h1.weaveOk('allow', '--remove', LAPTOP, h2.nickname, '--yes');
+    await undoRule(h1, `${LAPTOP} ${h2.nickname}`);
   },
 
   'workloads and unapproved hosts cannot use the address of a LAN machine': async (
@@ -301,7 +302,7 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('routes without masquera
       for (const address of [LAPTOP, TILL])
         assert.ok(await phone.reaches(address, IPP, underLoad(5000)));
       assert.doesNotMatch((await h2.weave('doctor')).stdout, /FAULT +rule/);
-      await h1.weaveOk('allow', '--remove', source, PHONE, '--yes');
+      await undoRule(h1, `${source} ${PHONE}`);
     }
   },
 

@@ -23,7 +23,7 @@ import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import { fc } from '../../support/fast-check.js';
 import type { Host } from '../../support/lab/host.js';
-import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
+import { changeRule, Member, startNamed, undoRule } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { SEED_OFFSET } from '../../support/seed.js';
 import { searchSize } from '../../support/thoroughness.js';
@@ -194,7 +194,7 @@ e2eOnEitherPath(
       const texts = rules.map(textOf);
       const host = hosts[at % hosts.length] as Host;
       for (const text of texts) if (!before.includes(text)) await changeRule(host, text);
-      for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
+      for (const text of before) if (!texts.includes(text)) await undoRule(host, text);
       before = texts;
       const model = modelOf(members, rules);
       const expected = probes.map((trial) => evaluateConnection(model, 'ingress', trial).isAllowed);

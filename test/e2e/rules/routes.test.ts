@@ -14,6 +14,7 @@ import {
   Member,
   NAMED_ARGS,
   startNamed,
+  undoRule,
 } from '../../support/lab/named-hosts.js';
 import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
@@ -81,7 +82,7 @@ e2eOnBothPaths(
     );
     for (const gateway of [h1, h2])
       assert.doesNotMatch(await gateway.weaveOk('allow'), /host3 -> printer icmp/);
-    await changeRule(h3, `web printer:${IPP}`, 'remove');
+    await undoRule(h3, `web printer:${IPP}`);
 
     await h1.stopRouter('SIGKILL');
     lab.ip(h1.netns, ['link set eth0 down']);

@@ -60,12 +60,12 @@ e2e(
     assert.equal(invalid.code, 2);
     assert.match(invalid.stderr, /\n {2}line 2: api\.example\.com is not a workload/);
     assert.match((await runWithFile(h1, 'any db\nweb host2:22\n')).stderr, /to host2 .*add --yes/s);
-    assert.match((await runWithFile(h1, '')).stderr, /contains no rules.*add --yes/s);
     const second = await runWithFile(h1, `web db:${PORT}\n`);
     assert.equal(
       second.stdout,
       '- nobody db\n+ web db:5432\nThe rules now match the file (1 rule).\n',
     );
+    assert.match((await runWithFile(h1, '')).stderr, /contains no rules.*add --yes/s);
     await waitFor('the allowed source', 10_000, () => web.reaches(db.ipv4, PORT));
     clearInterval(timer);
     assert.ok(![...db.heard].includes('intrusion'), SAFETY_VIOLATION);
@@ -98,10 +98,12 @@ e2e(
       await h1.weaveOk('allow', 'web', '198.51.100.7:443'),
       /^\S+ is outside the overlay/,
     );
-    const rules = `web db:${PORT}\nweb bd\nbackup db\nweb host2:22\nweb 192.168.1.9:631\n`;
+    const rules = `web db:${PORT}\nweb bd.weave.local\nbackup db\nweb host2:22\nweb 192.168.1.9:631\n`;
     assert.equal((await runWithFile(h1, rules, '--yes')).code, 0);
     await waitForEvent(h2, 'host1 added rule web -> db tcp/5432\n');
     await waitForEvent(h2, 'host1 removed rule web -> 198.51.100.7/32 tcp/443\n');
+    await h1.weaveOk('allow', '--remove', 'nobody', '198.51.100.7');
+    await waitForEvent(h2, 'host1 removed rule nobody -> 198.51.100.7/32\n');
     await waitForEvent(h1, 'host2 started offering a route to 192.168.1.0/24\n');
 
     const doctor = (await h2.weave('doctor')).stdout;

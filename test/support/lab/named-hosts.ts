@@ -2,6 +2,7 @@
  * Starts hosts with overlay addresses and DNS names, and attaches workloads whose sockets live in
  * the test process.
  */
+import type { AllowRuleChangeReply } from '../../../lib/api/allow-and-route-endpoints.js';
 import { startMesh } from '../e2e.js';
 import { runSync } from '../shell.js';
 import { NamespaceSockets } from '../traffic/station.js';
@@ -63,11 +64,22 @@ export async function startNamed(
 /**
  * Adds or removes an allow rule through the API. Unlike the CLI, it does not wait for other hosts.
  */
-export async function changeRule(host: Host, rule: string, action = 'add'): Promise<void> {
+export async function changeRule(
+  host: Host,
+  rule: string,
+  action = 'add',
+): Promise<AllowRuleChangeReply> {
   const [from, to] = rule.split(' ');
   const body = JSON.stringify({ from, to, action });
   const reply = await host.api('POST', '/rules', body, { 'Content-Type': 'application/json' });
   if (reply.status !== 200) throw new Error(`${action} ${rule}: ${reply.body}`);
+  return JSON.parse(reply.body) as AllowRuleChangeReply;
+}
+
+/** Removes a rule, and opens its target again if that was its last one. */
+export async function undoRule(host: Host, rule: string): Promise<void> {
+  const { added } = await changeRule(host, rule, 'remove');
+  for (const closing of added) await changeRule(host, closing, 'remove');
 }
 
 /** Rotates the password on one admin, and waits until that has made the other hosts workers. */
