@@ -8,12 +8,11 @@ import { truncateForErrorMessage } from './untrusted-text.js';
 export function findClosestWord(typed: string, known: Iterable<string>): string | undefined {
   const word = truncateForErrorMessage(typed);
   const limit = word.length < 3 ? 0 : word.length < 5 ? 1 : 2;
-  const near = [...known].map((candidate) => ({
-    candidate,
-    changes: editDistance(word, candidate),
-  }));
-  return near.filter(({ changes }) => changes <= limit).sort((a, b) => a.changes - b.changes)[0]
-    ?.candidate;
+  const swapped = word.length === 2 ? `${word[1]}${word[0]}` : null;
+  return [...known]
+    .map((candidate) => ({ candidate, changes: editDistance(word, candidate) }))
+    .filter(({ candidate, changes }) => changes <= limit || candidate === swapped)
+    .sort((a, b) => a.changes - b.changes)[0]?.candidate;
 }
 
 /** Returns the edit distance between two strings. Swapping two neighbours is one change. */

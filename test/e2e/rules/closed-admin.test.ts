@@ -199,7 +199,7 @@ e2e(
       for (const [rule, error] of [
         ['web dbb:80', /Did you mean db\?/],
         ['wbe db:80', /Did you mean web\?/],
-        ['webb db:80', /Did you mean web\?/],
+        ['web bd:80', /Did you mean db\?/],
         ['web api', /Did you mean api\.shop\?/],
         ['web apii', /Did you mean api\.shop\?/],
         ['web api.example.com:443', /incoming traffic only/],
