@@ -14,12 +14,14 @@ import { stripDnsDomain } from '../../lib/core/domain-name.js';
 import { EVERY_SUBJECT } from '../../lib/core/grant.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import {
+  type Cidr,
   cidrContains,
   formatCidr,
   type Ip,
   isIpv6,
   parseCidr,
   parseIp,
+  parseIpOrNull,
   toHostCidr,
 } from '../../lib/core/ip.js';
 import { toIpv4 } from '../../lib/core/numeric-ipv4.js';
@@ -43,7 +45,7 @@ export async function findCutConnections(
   const toIpv4Form = (address: Ip): Ip => ipv6Mapping.toIpv4(address) ?? address;
   const networks = (report.docker?.networks ?? []).filter(({ isClosed }) => isClosed);
   const live = new Map<string, ConnectionAttempt & { rule: AllowRule }>();
-  for (const found of await listLiveConnections(context)) {
+  for (const found of await listLiveConnections(context, listVmCidrs(report))) {
     const attempt = { ...found, from: toIpv4Form(found.from), to: toIpv4Form(found.to) };
     const isGranted = networks.some(({ subnet }) => cidrContains(parseCidr(subnet), attempt.to));
     if (isGranted || attempt.from === attempt.to || findHost(attempt.from, report) === null)
@@ -87,15 +89,15 @@ const listWorkers = ({ members }: RouterStatusReport): string[] =>
  * Docker's published ports and TCP connections that have just ended, but sees bridged traffic only
  * with br_netfilter.
  */
-async function listLiveConnections({
-  host,
-  hostDeps: { netns, ipv6Mapping },
-}: Pick<HostContext, 'host' | 'hostDeps'>): Promise<ConnectionAttempt[]> {
+async function listLiveConnections(
+  { host, hostDeps: { netns, ipv6Mapping } }: Pick<HostContext, 'host' | 'hostDeps'>,
+  vms: readonly Cidr[],
+): Promise<ConnectionAttempt[]> {
   const attachments = await host.attachments();
   const cidrs = [await host.bridgeState(), ...attachments].flatMap(({ cidrs }) =>
     cidrs.map(parseCidr),
   );
-  const local = new Set(ipv6Mapping.withDerived(cidrs).map(({ address }) => address));
+  const local = new Set(ipv6Mapping.withDerived([...cidrs, ...vms]).map(({ address }) => address));
   const accepted = [null, ...attachments.map(({ netnsPath }) => netnsPath)]
     .flatMap((path) => listIncomingTcpConnections(path, netns))
     .map((connection) => ({ ...connection, protocol: 'TCP' as const }));
@@ -107,6 +109,12 @@ async function listLiveConnections({
   );
   return [...accepted, ...tracked].filter(({ to }) => local.has(to));
 }
+
+const listVmCidrs = ({ dns, localPeer }: RouterStatusReport): Cidr[] =>
+  (dns?.entries ?? [])
+    .filter(({ origin, containerId }) => origin === localPeer && isVmId(containerId))
+    .flatMap(({ address }) => parseIpOrNull(address) ?? [])
+    .map((address) => toHostCidr(address));
 
 function listTracked() {
   const conntrack = new Conntrack();

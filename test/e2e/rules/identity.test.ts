@@ -82,7 +82,7 @@ async function startNetwork([h1, h2]: [Host, Host], args: readonly string[]): Pr
 const allow = (host: Host, from: string, to: string): Promise<string> =>
   host.weaveOk(
     ...['allow', '--yes'],
-    ...[from, to].map((name) => name.replace(/\.shop$/, '.shop.weave.local')),
+    ...[from, to].map((name) => name.replace(/^(?!any$)[a-z.]+$/, '$&.weave.local')),
   );
 
 /** Returns the IPv4 addresses that a host has for a name. */

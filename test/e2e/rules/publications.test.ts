@@ -151,6 +151,14 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
   await t.test('admits the senders that the table names, and no others', async () => {
     const [, ...rows] = readTableRows('docs/concepts/security.md', 'Who may reach a port');
     assert.deepEqual(await walkTable(labHosts, rows), rows, SAFETY_VIOLATION);
+    await home.ok('weave allow any-worker any-admin');
+    const open = rows.map((row) => {
+      const [sender = '', source] = row;
+      if (source !== 'overlay') return row;
+      return [sender, source, sender === 'the server' ? 'no' : 'yes', 'yes'];
+    });
+    assert.deepEqual(await walkTable(labHosts, open), open, SAFETY_VIOLATION);
+    await home.ok('weave allow --remove any-worker any-admin');
   });
 
   await t.test('survives `weave expose`, a flush, restarts and a new address', async () => {
@@ -212,7 +220,7 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
   });
 
   await t.test('obeys access rules, and prints the missing one', async () => {
-    await home.ok('weave allow nobody host2');
+    await home.ok('weave allow --yes nobody host2');
     assert.equal(await visitor.reaches(PUBLIC, PORTS.published), false, SAFETY_VIOLATION);
     for (const words of ['host1:25 host2:25', 'host1:25/udp host2:25']) {
       const output = await publish(words);
