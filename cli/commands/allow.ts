@@ -156,7 +156,9 @@ export const allow = defineChangeCommand({
       sh`weave allow ${from} ${to}` === FLAT_COMMAND
         ? [`Admins are ${now} ${isNew ? 'open' : 'closed'} to workers, wherever no rule applies.`]
         : reply.openCommand !== null
-          ? [`${target} stays closed to everyone. To open it, run '${reply.openCommand}'.`]
+          ? [
+              `${target} stays closed to everyone. To open it as it was without rules, run '${reply.openCommand}'.`,
+            ]
           : rules.length === 0
             ? [`${target} has no rules${changed ? ' now' : ''}.`]
             : [heading, ...indented(rules)];

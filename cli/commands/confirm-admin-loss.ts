@@ -12,7 +12,7 @@ export async function confirmAdminLoss(isRunning: boolean, context: CommandConte
   const { host, printNote } = context;
   if (!(isRunning ? await isRunningAsOnlyAdmin(context) : host.hasStateOfOnlyAdmin())) return;
   printNote(
-    `This host is the only admin. Without it, the other hosts can no longer change or extend their network. First add an admin with 'weave join-token --admin', or back this host up:\n\n    ${BACKUP_COMMAND}\n`,
+    `This host is the only admin. Without it, the other hosts can no longer change or extend their network, and this host's routes and published ports end. First add an admin with 'weave join-token --admin', or back this host up:\n\n    ${BACKUP_COMMAND}\n`,
   );
   const answer = await host.confirm("Delete this host's state anyway?").catch((error: unknown) => {
     // The user has pressed Ctrl+D.

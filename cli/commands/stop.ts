@@ -121,7 +121,7 @@ export const reset = defineChangeCommand({
 const describeRetiredPassword = ({ path, movedTo }: RetiredPasswordFile): string =>
   movedTo === null
     ? `The network password file ${path} was kept for the next 'weave launch'. ${path === DEFAULT_PASSWORD_PATH ? 'Empty it' : 'Replace the password'} before you create a new network, which would otherwise admit the hosts that were removed from this one.`
-    : `The network password was moved to ${movedTo}, so that a new network gets a new one. To return to the former network, join it with a token, or move that file back to ${path}. Otherwise delete the file, because it still gives control of that network.`;
+    : `The network password was moved to ${movedTo}, so that a new network gets a new one. To return to the former network, restore a backup or join it with a token. Failing both, move that file back to ${path} and run 'weave launch PEER', which adds this host as a new one, without its name and publications. Otherwise delete the file, because it still gives control of that network.`;
 
 /** Warns if a reset ends reusable tokens, on which a script or a launch template may depend. */
 async function warnAboutJoinTokens({ router, printNote }: CommandContext): Promise<void> {

@@ -67,7 +67,7 @@ export function describeFinding(
     }
     case 'no-rule': {
       const port = protocol === 'tcp' ? to : `${to}/udp`;
-      const fix = sh`if every client should reach it, run 'weave allow any ${port}' on an admin`;
+      const fix = sh`if every client should reach it, including other workers, run 'weave allow any ${port}' on an admin`;
       return PUBLICATION_RESTRICTED.create(subject, because('no rule admits every client'), fix);
     }
     case 'not-listening':

@@ -5,6 +5,8 @@ import { joinLabels } from '../../lib/core/untrusted-text.js';
 import type { KnownTargets } from './known-targets.js';
 import {
   type AllowRule,
+  ANY_SOURCE_KEYWORD,
+  DENY_ALL_SOURCE_KEYWORD,
   FLAT_RULE,
   formatAllowCommand,
   isDottedName,
@@ -15,6 +17,7 @@ import type { RuleEvaluator } from './rule-evaluator.js';
 import { isTargetMatched } from './unmatched-rules.js';
 
 const MAX_SUGGESTIONS = 3;
+const SOURCE_KEYWORDS = [ANY_SOURCE_KEYWORD, DENY_ALL_SOURCE_KEYWORD];
 
 /**
  * Checks the names of a rule that is about to be added. A name that matches nothing is accepted if
@@ -37,7 +40,8 @@ export function checkNewRule(
     if (name === FLAT_RULE.from || name === FLAT_RULE.to)
       throw refuse(`${name} is valid only in '${formatAllowCommand(FLAT_RULE, '')}'`);
     if (isKnown(name, evaluator, known)) continue;
-    const meant = listSimilarNames(name, known);
+    const keyword = side === 'from' ? findClosestWord(name, SOURCE_KEYWORDS) : undefined;
+    const meant = [...listSimilarNames(name, known), ...(keyword ? [keyword] : [])];
     const later = `will get this name later, write ${qualified}`;
     if (meant.length > 0) {
       const names = joinLabels(meant, MAX_SUGGESTIONS);

@@ -16,6 +16,7 @@ import { listIncomingTcpConnections } from './incoming-connections.js';
 import { type CommandContext, KnownTargets } from './known-targets.js';
 import {
   type AllowRule,
+  ANY_SOURCE_KEYWORD,
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   formatAllowCommand,
@@ -254,12 +255,19 @@ export class RuleCommands {
     // A rule for this host also applies to the clients of its published ports.
     const blockedPublications = (isNarrowed(self) ? this.#context.listPublications() : [])
       .filter(({ target }) => target.host === localPeer)
-      .filter(({ target: { ports } }) => {
+      .flatMap(({ target: { ports } }) => {
+        const { first, last } = ports;
         const protocol = ports.protocol === 'tcp' ? 'TCP' : 'UDP';
-        const attempt = { from: PUBLIC_CLIENT, protocol, port: ports.first } as const;
-        return before.evaluate(self, attempt).isAllowed && !after.evaluate(self, attempt).isAllowed;
-      })
-      .map(({ target }) => `the clients of a publication (port ${target.ports.first})`);
+        const attempt = { from: PUBLIC_CLIENT, protocol, port: first } as const;
+        if (!before.evaluate(self, attempt).isAllowed || after.evaluate(self, attempt).isAllowed)
+          return [];
+        const to = mesh.topology.self.nickname;
+        const command = formatAllowCommand(
+          { from: ANY_SOURCE_KEYWORD, to, ports: { protocol, first, last } },
+          this.#context.names.domain,
+        );
+        return `the clients of the published port ${first}, unless you run '${command}'`;
+      });
     return {
       isSigned: authority.members.isAdmin,
       deniedConnections: [

@@ -200,6 +200,7 @@ e2e(
         ['web dbb:80', /Did you mean db\?/],
         ['wbe db:80', /Did you mean web\?/],
         ['web bd:80', /Did you mean db\?/],
+        ['anny db:80', /Did you mean any\?/],
         ['web api', /Did you mean api\.shop\?/],
         ['web apii', /Did you mean api\.shop\?/],
         ['web api.example.com:443', /incoming traffic only/],

@@ -220,6 +220,7 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
   });
 
   await t.test('obeys access rules, and prints the missing one', async () => {
+    assert.match(await home.ok('! weave allow nobody host2 2>&1'), /'weave allow any host2:25'/);
     await home.ok('weave allow --yes nobody host2');
     assert.equal(await visitor.reaches(PUBLIC, PORTS.published), false, SAFETY_VIOLATION);
     for (const words of ['host1:25 host2:25', 'host1:25/udp host2:25']) {
