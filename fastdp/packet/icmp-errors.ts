@@ -5,7 +5,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
  *
  *   IPv4   Ethernet, tags | IP header (20) | type code sum 0000 mtu16 | original IP header, 8 bytes
- *   IPv6   Ethernet, tags | IP header (40) | type code sum mtu32      | original packet, 1280 in all
+ *   IPv6   Ethernet, tags | IP header (40) | type code sum mtu32      | packet; 1280 in total
  */
 import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
