@@ -69,7 +69,7 @@ e2e('the problems of a host clear, whichever call has failed', [], async (lab, t
     ],
     rules: [
       causingProblem(weave(host, 'allow db mistyped')),
-      weave(host, 'allow --remove db mistyped'),
+      causingProblem(weave(host, 'allow --remove db mistyped')),
       weave(host, 'allow --remove nobody mistyped'),
     ],
     routes: [weave(host, `route add ${secondLan}`), weave(host, `route remove ${secondLan}`)],
