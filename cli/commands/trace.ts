@@ -120,7 +120,9 @@ export const trace = defineCommand({
     const result = { ...path, fault: path.fault ?? published, policies, refusals };
     if (published !== null) firewall.push(`FAULT: ${published}\n`);
     printResult(context, [text, formatPolicies(policies), ...firewall].join(''), result);
-    const isAllowed = result.fault === null && policies.allowed !== false;
+    // Without a port, the question is about the path, and a closed admin is no fault of that.
+    const isDenied = policies.allowed === false && (given !== '' || !policies.isClosedAdmin);
+    const isAllowed = result.fault === null && !isDenied;
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });

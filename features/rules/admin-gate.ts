@@ -118,6 +118,7 @@ export class AdminGate implements Committable {
       ? { allowed: null, lines: [`unknown: ${cause}, except within trusted subnets`, advice] }
       : {
           allowed: false,
+          isClosedAdmin: true,
           lines: [`${protocol.toLowerCase()}/${port} is refused: ${cause}`, advice],
         };
   }

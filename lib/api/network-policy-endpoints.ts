@@ -29,6 +29,8 @@ export interface PolicyExplanationReply {
   readonly allowed: boolean | null;
   /** Output lines that state the verdict and the policies that led to it. */
   readonly lines: readonly string[];
+  /** Present if the connection is refused only because an admin is closed to workers. */
+  readonly isClosedAdmin?: true;
   /** The node's name, if the source is a node or a host-network pod. */
   readonly sourceNode?: string;
   /** Present if the destination is a Service's address, a host port or a node's own address. */

@@ -138,6 +138,7 @@ e2e(
         const trace = await host.ok('! weave trace app db 80');
         assert.match(trace, new RegExp(`host1 is closed to workers.*\\n.*: ${command}$`, 'm'));
       }
+      assert.match(await server.ok('weave trace host2 host1'), /closed to workers/);
       await home.ok(command);
       assert.equal(await attempt(server, db, APP), 'open');
       assert.equal(await attempt(server, ssh, APP), 'refused', SAFETY_VIOLATION);
