@@ -11,6 +11,7 @@ import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
+import { HandOverService } from '../../features/membership/hand-over-service.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
 import { decodePublicationMessage } from '../../features/publications/publication-checker.js';
@@ -30,7 +31,7 @@ import {
 } from '../../mesh/control-message.js';
 import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import { decodeMembershipMessage } from '../../mesh/members/membership-messages.js';
-import { decodeTrustRecordList } from '../../mesh/members/trust-record.js';
+import { decodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import { HolePunchManager } from '../../mesh/pair/hole-punch-manager.js';
 import { readNatCandidates } from '../../mesh/pair/nat-candidates.js';
@@ -49,6 +50,7 @@ import { PeerLivenessChecker } from '../../router/peers/peer-liveness-checker.js
 import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
 import { decodeContainerSummaries } from '../../workloads/containers/container-directory.js';
 import { fake } from '../support/context.js';
+import { testEnv } from '../support/env.js';
 import { asJson, assertIncludes, loadVectors, projectRoot } from '../support/vectors.js';
 
 const FILE = '3.0.0/messages.json';
@@ -155,6 +157,23 @@ function startIssuer(mesh: Mesh, note: Note): void {
   );
 }
 
+/** Starts a founder that is ready to hand its network over to any admin. */
+function startFounder(mesh: Mesh, note: Note): void {
+  const sign = (label: string, signed: Uint8Array): Uint8Array => {
+    note('sign')(label, signed);
+    return new Uint8Array(64);
+  };
+  const store = { records: new Map([['00'.repeat(16), fake<TrustRecord>({})]]) };
+  new HandOverService(
+    fake({
+      ...{ mesh, env: testEnv(), grants: null, isReady: () => true },
+      members: { isAdmin: true, hasAdminCertificate: () => true, store, hostKey: { sign } },
+      joinService: { isSuccessor: () => true },
+    }),
+    fake({}),
+  );
+}
+
 const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
   topology: (all) => all.map(({ payload }) => decodeCompactTopology(payload)),
   members: (all) =>
@@ -170,6 +189,7 @@ const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
   delivery: (all) => all.map(({ payload }) => decodeCheckMessage(payload)),
   publications: (all) => all.map(({ payload }) => decodePublicationMessage(payload)),
   join: (all) => replay(all, startIssuer),
+  'hand-over': (all) => replay(all, startFounder),
   direct: (all) => replay(all, startDirectLink),
 };
 

@@ -67,6 +67,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     activeGateways: {},
     routes: [],
     withdrawnRoutes: [],
+    unconfirmedHandOver: null,
     range: null,
     memberNicknames: {},
     removedPeers: [],
