@@ -14,6 +14,7 @@ const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
   'e2e/router/debian-package',
   'e2e/docker/compose',
+  'e2e/router/upgrade-in-use',
   'e2e/rules/identity',
   'e2e/router/healthy',
   'e2e/machines/dhcp',

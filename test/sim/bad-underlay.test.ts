@@ -1,6 +1,8 @@
 /**
  * Simulates two hosts on a faulty underlay. The routers must report accurate statistics and keep
  * any connection that still works.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

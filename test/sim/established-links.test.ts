@@ -3,6 +3,8 @@
  * connect while their threads and sockets stall and their underlay fails at random. Once the faults
  * have ended, a frame counts only if the receiving data plane writes it to the bridge, or if the
  * receiver's kernel tables allow its sender.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Tests delivery of workload frames while connections between hosts open and close. */
+/**
+ * Tests delivery of workload frames while connections between hosts open and close.
+ *
+ * @suite release
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../lib/core/bytes.js';

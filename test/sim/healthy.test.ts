@@ -1,6 +1,8 @@
 /**
  * Checks that no host reports problems in a healthy network, including large meshes, hosts behind
  * NAT and legacy peers. test/e2e/router/healthy.test.ts covers smaller networks with real routers.
+ *
+ * @suite release
  */
 
 import assert from 'node:assert/strict';

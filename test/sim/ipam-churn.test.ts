@@ -1,4 +1,8 @@
-/** Tests that the address range and the IPAM ring last when hosts keep coming and going. */
+/**
+ * Tests that the address range and the IPAM ring last when hosts keep coming and going.
+ *
+ * @suite release
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { AllocationState } from '../../ipam/allocation/allocation-state.js';

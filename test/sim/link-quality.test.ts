@@ -2,7 +2,7 @@
  * Tests that routes leave a bad link for a better relay, and only then. Host 1 pings host 2, and
  * the other hosts can relay.
  *
- * @suite ci
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

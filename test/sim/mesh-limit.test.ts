@@ -1,6 +1,8 @@
 /**
  * Tests meshes with more routers than the connection limit. The mesh must stay connected for any
  * limit and join order.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -2,6 +2,8 @@
  * Tests multicast in simulated meshes, with thousands of joins and leaves during restarts and
  * partitions. A subscribed host must receive the group from every reachable host, and no state may
  * remain for departed hosts or listeners.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

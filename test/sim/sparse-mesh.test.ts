@@ -1,4 +1,8 @@
-/** Tests large meshes, in which each host keeps a few connections and opens more on demand. */
+/**
+ * Tests large meshes, in which each host keeps a few connections and opens more on demand.
+ *
+ * @suite release
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -2,7 +2,7 @@
  * Tests the dashboard in a real browser, against running routers and synthetic networks of various
  * sizes. Set `WEAVE_SCREENSHOTS=DIR` to save the screenshots used in docs/status-page/.
  *
- * @suite ci
+ * @suite release
  * @tools chromium
  */
 import assert from 'node:assert/strict';

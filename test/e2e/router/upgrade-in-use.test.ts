@@ -30,6 +30,9 @@ import { WholeHost } from '../../support/lab/whole-host.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
+// npm puts this checkout's `weave` first, which would hide the release that a host has installed.
+process.env['PATH'] = process.env['PATH']?.replaceAll(/[^:]*node_modules\/\.bin:/g, '');
+
 const SOON_MS = 30_000;
 const RESTARTING = '/run/restarting';
 const BLOG = `
@@ -114,6 +117,8 @@ for (const [title, order] of Object.entries(ORDERS)) {
       }),
     );
     await connectHosts([home, server], []);
+    const maps = await home.ok(`cat /proc/$(weave report -f '{{.WeaveNet.pid}}')/maps`);
+    assert.match(maps, /weave-net\/release-/);
     const issued = await home.ok('weave join-token --uses 2 --grant web');
     const join = `echo ${/weave-[\w-]{54,}/.exec(issued)?.[0]} | weave join 192.0.2.2`;
     await cabin.ok(`set -e; ${join}; ip netns add web; weave attach --name web web`);
