@@ -48,6 +48,8 @@ export interface TestDurations {
    * work out of the measurements.
    */
   readonly settleMs: number;
+  /** How often the tests of TCP throughput and of frame rates are repeated in a round. */
+  readonly turns: number;
   readonly tcpSeconds: number;
   readonly manyStreamsSeconds: number;
   readonly floodSeconds: number;
@@ -57,6 +59,7 @@ export interface TestDurations {
 
 const FULL: TestDurations = {
   settleMs: 9_000,
+  turns: 1,
   tcpSeconds: 5,
   manyStreamsSeconds: 4,
   floodSeconds: 2,
@@ -65,11 +68,20 @@ const FULL: TestDurations = {
 };
 const QUICK: TestDurations = {
   settleMs: 1_500,
+  turns: 1,
   tcpSeconds: 3,
   manyStreamsSeconds: 2,
   floodSeconds: 1,
   pacedSeconds: 1,
   pings: 1000,
+};
+/** A shared machine's speed changes within seconds, so two builds alternate in short turns. */
+const COMPARING: TestDurations = {
+  ...FULL,
+  turns: 8,
+  tcpSeconds: 2,
+  manyStreamsSeconds: 2,
+  floodSeconds: 1,
 };
 
 export const WORKLOAD_MTU = 1376;
@@ -100,7 +112,8 @@ export type ParsedBenchCommand =
   | { readonly kind: 'usage'; readonly error: string | null };
 
 export function selectTestDurations(options: BenchOptions): TestDurations {
-  return options.quick ? QUICK : FULL;
+  if (options.quick) return QUICK;
+  return options.against === null ? FULL : COMPARING;
 }
 
 /**

@@ -126,7 +126,20 @@ async function runSpeedTests(
   step: StepRunner,
 ): Promise<void> {
   const { lab } = network;
-  await step('TCP', async () => {
+  /** Runs a test once for each turn, and keeps the means of its results. */
+  const inTurns: StepRunner = async (name, take) => {
+    const results: Partial<BenchMetricValues>[] = [];
+    for (let turn = 0; turn < durations.turns; turn++)
+      await step(name, async () => {
+        results.push(await take());
+        return {};
+      });
+    for (const key of Object.keys(results[0] ?? {}) as BenchMetricKey[]) {
+      const all = results.flatMap((result) => result[key] ?? []);
+      values[key] = all.length === 0 ? null : all.reduce((a, b) => a + b) / all.length;
+    }
+  };
+  await inTurns('TCP', async () => {
     // Discard one reading of the event loop delay. Each reading resets the statistic, so the next
     // reading covers only the TCP test.
     await running.loopDelayP99Ms?.();
@@ -138,7 +151,7 @@ async function runSpeedTests(
       loopDelayP99Ms: (await running.loopDelayP99Ms?.()) ?? null,
     };
   });
-  await step('TCP x4', async () => {
+  await inTurns('TCP x4', async () => {
     const { megabits } = await measureTcp(lab, running, 4, durations.manyStreamsSeconds);
     return { tcp4Mbps: megabits };
   });
@@ -152,7 +165,7 @@ async function runSpeedTests(
     loss: BenchMetricKey,
   ): Promise<void> => {
     const datagrams = { payloadBytes, group: 1 };
-    await step(`UDP ${payloadBytes}`, async () => {
+    await inTurns(`UDP ${payloadBytes}`, async () => {
       const flood = await measureUdp(lab, running, datagrams, durations.floodSeconds, 0);
       return { [fps]: flood.framesPerSecond };
     });
