@@ -2,21 +2,80 @@
  * Parses and checks a placement, which says on which hosts each service of a Compose project runs.
  * It is the same on every host, so each host can tell which networks and volumes it would split.
  */
+import { formatPlaces, type Place } from '../lib/api/placement-endpoints.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { REPLICATED_LABEL } from '../lib/core/compose-labels.js';
+import { sh } from '../lib/core/shell.js';
 import { toSafeWord } from '../lib/core/untrusted-text.js';
-import { CommandUsageError } from './command-interface.js';
+import { CliCommandError, CommandUsageError } from './command-interface.js';
+import { listBaseImages } from './io/compose-override.js';
 import type { ComposeProject, ComposeService } from './io/compose-project.js';
 
 /** The services of each host, by the host's nickname. */
 export type Placement = ReadonlyMap<string, readonly string[]>;
 
-type Project = Pick<ComposeProject, 'services' | 'volumes'>;
+type Project = Pick<ComposeProject, 'services' | 'volumes' | 'toRealPath'>;
 
 /** These match the paths that describe a host, so that each service should see its own host's. */
 const HOST_PATHS = [
   /^\/$/,
   /^\/(dev|proc|sys|lib\/modules|var\/lib\/docker|etc\/(localtime|timezone))(\/|$)/,
   /\/docker\.sock$/,
+];
+
+/**
+ * Returns the placement that the user typed, or else that of the network, or else the one that this
+ * host had. `notes` says how it relates to the network's.
+ * @throws {CliCommandError} If it does not fit the project, or a worker takes a service for itself.
+ */
+export function choosePlacement(
+  given: string[],
+  project: ComposeProject,
+  { nickname: host, members, placements }: RouterStatusReport,
+) {
+  const known = placements?.find((each) => each.project === project.label);
+  const signed = known?.isSigned ? known.places : null;
+  const isAdmin = members?.role === 'admin';
+  const notes: string[] = [];
+  let words = given;
+  if (given.length === 0 && signed !== null) {
+    const all = Object.keys(project.services);
+    const placed = signed.flatMap(({ services }) => services);
+    const [added, lacking] = [without(all, placed), without(placed, all)];
+    const command = sh`'weave compose ${formatPlaces(signed)}'`;
+    if (added.length > 0)
+      throw new CliCommandError(`no host runs ${added}; add that to ${command} on an admin`);
+    if (lacking.length > 0)
+      notes.push(
+        `The placement has ${lacking}, but this copy of the project does not. Update the copy, or remove that from ${command} on an admin.`,
+      );
+    words = formatPlaces(
+      signed.map((place) => ({ ...place, services: without(place.services, lacking) })),
+    );
+  } else if (given.length === 0) {
+    const { placement } = project.recorded;
+    words = placement.length > 0 ? placement : formatPlaces(known?.places ?? []);
+  }
+  if (words.length === 0) return { placement: null, needsSigning: false, notes };
+  const placement = parsePlacement(words, project, host);
+  const isNew = given.length > 0 || signed === null;
+  const describe = (places: readonly Place[]): string =>
+    `${places.flatMap((each) => each.services.map((service) => `${each.host}=${service}`)).sort()}`;
+  if (members && !isAdmin && isNew && describe(signed ?? []) !== describe(toPlaces(placement))) {
+    const advice = sh`run 'weave compose ${formatPlaces(toPlaces(placement))}' on an admin`;
+    const own = signed?.find((each) => each.host === host)?.services ?? [];
+    const taken = signed === null ? [] : without(placement.get(host) ?? [], own);
+    if (taken.length > 0)
+      throw new CliCommandError(
+        `the network does not place ${taken} on this host; first ${advice}`,
+      );
+    notes.push(`The network does not have this placement. To record it, ${advice}.`);
+  }
+  return { placement, needsSigning: isAdmin && isNew, notes };
+}
+
+const without = (all: readonly string[], others: readonly string[]): string[] => [
+  ...new Set(all.filter((each) => !others.includes(each))),
 ];
 
 /**
@@ -47,8 +106,8 @@ export function parsePlacement(words: string[], project: Project, localHost: str
   return placement;
 }
 
-export const formatPlacement = (placement: Placement): string =>
-  [...placement].map(([host, services]) => `${host}=${services}`).join(' ');
+export const toPlaces = (placement: Placement): Place[] =>
+  [...placement].map(([host, services]) => ({ host, services }));
 
 /** Returns the hosts that run any of the services. */
 export const hostsOf = (placement: Placement, services: readonly string[]): string[] =>
@@ -84,20 +143,31 @@ function listLocalDependencies(service: ComposeService): [setting: string, other
   );
 }
 
-/** Returns the volumes and bind mounts whose data is on the host. */
-export function listMounts({ services, volumes }: Project) {
-  const isRemote = (key: string): boolean => {
-    const { driver = 'local', driver_opts } = volumes[key] ?? {};
-    return driver !== 'local' || /^(nfs|cifs|ceph)/.test(driver_opts?.['type'] ?? '');
-  };
+/** Returns a sentence for each departing container that Compose would remove with its data's name. */
+export function findBuildLosses(local: readonly string[], project: ComposeProject): string[] {
+  const bases = listBaseImages(project, local).filter((each) => !local.includes(each));
+  return project.containers.flatMap(({ service, name, volumes }) =>
+    bases.includes(service) && volumes.some((volume) => /^[\da-f]{64}$/.test(volume))
+      ? `An image here is built from ${service}, so Compose would remove ${name} and orphan its anonymous volume. Copy its data, and remove the container first.`
+      : [],
+  );
+}
+
+/** Returns the volumes and bind mounts whose data is on the host, by real name or path. */
+export function listMounts({ services, volumes, toRealPath }: Project) {
   return Object.entries(services).flatMap(([service, { volumes: mounts = [] }]) =>
     mounts.flatMap(({ type, target, source = `${service}:${target}`, read_only }) => {
-      if (!(type === 'bind' || (type === 'volume' && !isRemote(source)))) return [];
-      const path = source.replace(/(?<=.)\/+$/, '');
+      const volume = type === 'volume' ? volumes[source] : undefined;
+      const { name = source, driver = 'local', driver_opts: options = {} } = volume ?? {};
+      if (driver !== 'local' || /^(nfs|cifs|ceph)/.test(options['type'] ?? '')) return [];
+      const isBound = /(^|,)r?bind(,|$)/.test(options['o'] ?? '');
       // A volume is not copied with the project, so it counts even if no service writes to it.
-      return HOST_PATHS.some((pattern) => pattern.test(path))
-        ? []
-        : { service, path, hasData: type === 'volume' || !read_only };
+      if (type === 'volume' && !isBound) return { service, path: name, hasData: true };
+      if (type !== 'bind' && !isBound) return [];
+      const typed = (options['device'] ?? source).replace(/(?<=.)\/+$/, '');
+      const path = toRealPath(typed).replace(/^.*\/docker\/volumes\/([^/]+)\/_data\b/, '$1');
+      const isOfHost = [typed, path].some((each) => HOST_PATHS.some((p) => p.test(each)));
+      return isOfHost && path.startsWith('/') ? [] : { service, path, hasData: !read_only };
     }),
   );
 }

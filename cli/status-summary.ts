@@ -11,6 +11,7 @@ import {
   formatVerdict,
   HOST_STATE_LABELS,
 } from '../lib/api/overview-format.js';
+import { formatPlaces } from '../lib/api/placement-endpoints.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { formatPublication } from '../lib/api/status-report.js';
 import { compareSeverities } from '../lib/core/problem.js';
@@ -131,5 +132,8 @@ function settingLines(report: RouterStatusReport): string[] {
       .flat()
       .map((route) => `Route:       ${route}`),
     ...(report.publications ?? []).map((each) => `Published:   ${formatPublication(each)}`),
+    ...(report.placements ?? []).map(
+      ({ project, places }) => `Project:     ${project}: ${formatPlaces(places).join(' ')}`,
+    ),
   ];
 }

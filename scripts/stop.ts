@@ -4,12 +4,13 @@
  */
 
 import { spawnSync } from 'node:child_process';
-import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from 'node:fs';
+import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
 import { dispatchCommand } from '../cli/command-line-parser.js';
 import { confirmAdminLoss } from '../cli/commands/confirm-admin-loss.js';
 import { reset, stop } from '../cli/commands/stop.js';
+import { splitOverride } from '../cli/io/compose-override.js';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
 import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
@@ -27,7 +28,6 @@ import {
 import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.js';
 import { errorCode } from '../lib/core/errors.js';
-import { readOrNull, readTextOrNull } from '../lib/core/io/tolerant-read.js';
 import { sh } from '../lib/core/shell.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
@@ -135,12 +135,13 @@ function explainComposeOverrides(): void {
     timeout: 10_000,
   });
   for (const file of new Set(stdout?.split(/[,\n]/))) {
-    // An image can set the label. FIFOs, devices and files in /proc, which can block, have no size.
-    const size = readOrNull(() => statSync(file).size);
-    if (!size || size > 1e6 || !readTextOrNull(file)?.startsWith("# Written by 'weave compose'."))
-      continue;
+    const { own, ours } = splitOverride(file);
+    if (ours === '') continue;
+    const step = own
+      ? sh`delete the section at the end of ${file}`
+      : `run '${sh`rm ${file}`}', and delete any COMPOSE_FILE line in its .env that names that file`;
     console.log(
-      `A Compose project still needs Weave Net. To change that, run '${sh`rm ${file}`}', and delete any COMPOSE_FILE line in its .env that names that file. Then run 'docker compose up -d --force-recreate' in its directory, with your other -f and -p options. All of its services then run on this host, without the data that is on other hosts.`,
+      `A Compose project still needs Weave Net. To change that, ${step}. Then run 'docker compose up -d --force-recreate' in its directory, with your other -f and -p options. All of its services then run on this host, without the data that is on other hosts.`,
     );
   }
 }

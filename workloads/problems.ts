@@ -25,8 +25,8 @@ export const WORKLOAD_SETTINGS_LOST = defineWarning('workload-settings-lost', {
 
 export const COMPOSE_SERVICE_SPLIT = defineWarning('compose-service-split', {
   meaning:
-    'A Compose service with a volume runs on several hosts, so its name may resolve to containers with different data.',
-  advice: "find its containers with 'weave ps', and remove any that are not intended",
+    'A Compose project differs from its placement, or a service with a volume runs on several hosts.',
+  advice: "say where each service runs with 'weave compose', and run the command that it prints",
 });
 
 export const CONTAINER_LABEL_AMBIGUOUS = defineWarning('container-label-ambiguous', {

@@ -9,17 +9,20 @@
 
 import { spawnSync } from 'node:child_process';
 import { existsSync, realpathSync } from 'node:fs';
-import { parseEnv } from 'node:util';
+import { basename, dirname, join } from 'node:path';
+import { toProjectLabel } from '../../lib/core/compose-labels.js';
 import { sh } from '../../lib/core/shell.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import {
+  type Build,
   chooseOverride,
-  ELSEWHERE_PROFILE,
   fail,
+  hasPlacement,
   isGenerated,
   read,
   readOverride,
   repeat,
+  splitOverride,
 } from './compose-override.js';
 
 export interface ComposeNetwork {
@@ -29,10 +32,24 @@ export interface ComposeNetwork {
   readonly driver?: string;
   readonly driver_opts?: Record<string, string>;
   readonly enable_ipv6?: boolean;
-  readonly ipam?: { readonly driver?: string; readonly config?: unknown };
+  readonly internal?: boolean;
+  readonly labels?: Record<string, string>;
+  readonly ipam?: {
+    readonly driver?: string;
+    readonly config?: readonly {
+      readonly subnet?: string;
+      readonly ip_range?: string;
+      readonly gateway?: string;
+      readonly aux_addresses?: Record<string, string>;
+    }[];
+  };
 }
 
+type ComposeVolume = Partial<Pick<ComposeNetwork, 'name' | 'driver' | 'driver_opts'>>;
+
 export interface ComposeService {
+  readonly build?: Build;
+  readonly restart?: string;
   readonly scale?: number;
   readonly deploy?: { readonly replicas?: number };
   readonly depends_on?: Record<string, { readonly condition: string }>;
@@ -52,18 +69,23 @@ export interface ComposeService {
   readonly cap_add?: readonly string[];
   readonly ports?: readonly { readonly host_ip?: string }[];
   readonly mac_address?: string;
-  readonly networks?: Record<string, { readonly mac_address?: string } | null>;
+  readonly networks?: Record<
+    string,
+    { readonly mac_address?: string; readonly gw_priority?: number } | null
+  >;
 }
 
 interface ComposeConfig {
   readonly name: string;
   readonly networks?: Record<string, ComposeNetwork>;
   readonly services: Record<string, ComposeService>;
-  readonly volumes?: Record<string, Pick<ComposeNetwork, 'driver' | 'driver_opts'>>;
+  readonly volumes?: Record<string, ComposeVolume>;
 }
 
 export type ComposeProject = ReturnType<typeof readProject>;
 
+/** The label with the checksum of a held network's settings. */
+export const SETTINGS_LABEL = 'works.weave.settings';
 /** The files that Compose looks for, in order. Source: compose-go, cli/options.go. */
 const BASE_FILES = ['compose.yaml', 'compose.yml', 'docker-compose.yml', 'docker-compose.yaml'];
 const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
@@ -78,9 +100,10 @@ const NAME = /^[\w.][\w.-]*$/;
  * even a FIFO or /dev/zero, so it gets 30 s and 1 GB. Unless the user's environment says otherwise,
  * it may not fetch a remote `include`, which runs Git or unpacks an archive as root.
  */
-function docker(...args: string[]): string[] {
+function docker(args: string[], input?: Buffer): string[] {
   const script = 'ulimit -d 1000000; exec timeout -s KILL 30 docker "$@"';
   const { status, stdout, stderr } = spawnSync('sh', ['-c', script, 'sh', ...args], {
+    input: input ?? '',
     encoding: 'utf8',
     maxBuffer: Infinity,
     env: {
@@ -106,28 +129,36 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
       '.env is a link to a file outside the project; if you trust that, add --env-file .env',
     );
   const options = [...repeat('--env-file', envFiles), ...(givenName ? ['-p', givenName] : [])];
-  const query = (files: string[], ...args: string[]) =>
-    docker('compose', ...options, ...repeat('-f', files), ...args);
-  const render = (files: string[]) =>
-    query(files, '--profile=*', 'config', '--format=json').join('');
+  const query = (files: string[], args: string[], input?: Buffer) =>
+    docker(['compose', ...options, ...repeat('-f', files), ...args], input);
+  // Compose doubles each dollar sign, so that its output can be read again.
+  const render = (files: string[], input?: Buffer) =>
+    query(files, ['--profile=*', 'config', '--format=json'], input).join('').replaceAll('$$', '$');
 
   // Compose does not say which files it read, so repeat its search, and compare the results.
-  const envFile = envFiles.at(-1) ?? '.env';
-  const explicit = givenFiles.join(':') || process.env['COMPOSE_FILE'];
-  const listed = explicit || (parseEnv(read(envFile)) as NodeJS.ProcessEnv)['COMPOSE_FILE'];
-  const files = listed
-    ? listed.split(':')
-    : [BASE_FILES, OVERRIDE_FILES].flatMap((names) => names.find(existsSync) ?? []);
-  // Our override is left out, because it may have been copied from another host.
-  const override = files.find((file) => existsSync(file) && isGenerated(file));
-  const ownFiles = files.filter((file) => file !== override);
-  const config = render(ownFiles);
+  const envFile = envFiles.at(-1) ?? process.env['COMPOSE_ENV_FILES']?.split(',').at(-1) ?? '.env';
+  const isExplicit = givenFiles.length > 0 || !!process.env['COMPOSE_FILE'];
+  const { list, separator } = readFileList(render);
+  const listed = givenFiles.length > 0 ? givenFiles : list;
+  const files =
+    listed.length > 0
+      ? listed
+      : [BASE_FILES, OVERRIDE_FILES].flatMap((names) => names.find(existsSync) ?? []);
+  // Our part is left out, because it may have been copied from another host.
+  const override = files.find((file) => splitOverride(file).ours !== '');
+  const input = Buffer.from(override === undefined ? '' : splitOverride(override).own, 'latin1');
+  const ownFiles = files.flatMap((file) => {
+    if (file !== override) return file;
+    return /^\s*[^\s#]/m.test(input.toString()) ? '-' : [];
+  });
+  const edited = files.find((file) => hasPlacement(splitOverride(file).own));
+  if (edited !== undefined)
+    throw fail(
+      sh`what 'weave compose' wrote in ${edited} has been edited; keep your changes, and delete the rest of that section`,
+    );
+  const config = render(ownFiles, input);
   if (ownFiles.length === 0 || (override === undefined && render(givenFiles) !== config))
     throw fail("cannot find the project's files; run this in its directory, or pass them with -f");
-  if (config.includes(`"${ELSEWHERE_PROFILE}"`))
-    throw fail(
-      "a file that 'weave compose' wrote has been edited; move your changes to another file, and delete it",
-    );
 
   const { name, services, networks = {}, volumes = {} } = JSON.parse(config) as ComposeConfig;
   const invalid = [
@@ -137,7 +168,14 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
   if (invalid !== undefined)
     throw fail(sh`cannot use the name ${invalid}; use letters, digits and _.-, and no leading -`);
 
-  const invocation = { options, files, envFile, isExplicit: !!explicit, isListed: !!listed };
+  const invocation = {
+    options,
+    files,
+    envFile,
+    separator,
+    isExplicit,
+    isListed: listed.length > 0,
+  };
   const { file } = chooseOverride({ name, invocation });
   const recorded = readOverride(file);
   if ((recorded.project ?? name) !== name)
@@ -148,7 +186,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
   const all = listContainers();
   const containers = all.filter((each) => each.project === name && each.service in services);
   // Recreating a container without one of its files would silently drop settings.
-  const known = [...files, ...envFiles, '.env']
+  const known = [...files, ...envFiles, envFile, '.env']
     .filter(existsSync)
     .map((file) => realpathSync(file));
   const isKnown = (file: string) => known.includes(realpathSync(file));
@@ -161,31 +199,74 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
       `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same -p, -f and --env-file options`,
     );
 
-  const mapNetworks = (field: string) =>
-    new Map(
-      docker('network', 'ls', `--format={{.Name}}\t{{${field}}}`).map(
-        (line) => line.split('\t') as [string, string],
-      ),
-    );
   return {
     name,
+    /** The name by which the router knows the project. */
+    label: toProjectLabel(name),
     services,
     networks,
-    volumes,
+    volumes: resolveVolumes(volumes),
+    toRealPath,
     /** What an earlier run wrote. */
     recorded,
-    containers,
+    containers: inspectContainers(containers),
     /** The containers that `docker compose stop` leaves alone. */
     outsiders: all.filter((each) => !containers.includes(each)),
-    enabledServices: query(ownFiles, 'config', '--services').sort(),
-    /** The drivers of the existing networks, by name. */
-    drivers: mapNetworks('.Driver'),
-    /** The project that created each existing network, or an empty string if Compose did not. */
-    owners: mapNetworks('.Label "com.docker.compose.project"'),
-    /** The existing networks that have IPv6, even if the Compose file does not say so. */
-    ipv6Networks: docker('network', 'ls', '--format={{if eq .IPv6 "true"}}{{.Name}}{{end}}'),
+    enabledServices: query(ownFiles, ['config', '--services'], input).sort(),
+    existingNetworks: listNetworks(),
     invocation,
   };
+}
+
+/** Asks Compose for `COMPOSE_FILE`, which it may take from an environment file. */
+function readFileList(render: (files: string[], input: Buffer) => string) {
+  const labels = { list: `$\{COMPOSE_FILE:-}`, separator: `$\{COMPOSE_PATH_SEPARATOR:-:}` };
+  const probe = { name: 'probe', services: { probe: { image: 'probe', labels } } };
+  const config = JSON.parse(render(['-'], Buffer.from(JSON.stringify(probe)))) as typeof probe;
+  const { list, separator } = config.services.probe.labels;
+  return { list: list.split(separator).filter(Boolean), separator };
+}
+
+/** Resolves the links in a path, whose end may not exist yet. */
+const toRealPath = (path: string): string =>
+  existsSync(path) ? realpathSync(path) : join(toRealPath(dirname(path)), basename(path));
+
+/** Returns the rows of a Docker command, with one value for each template expression. */
+const queryRows = <Row>(args: string[], fields: string[]): Row[] =>
+  // An image can set labels, and an unescaped newline in one would forge a row.
+  docker([...args, `--format=[${fields.map((field) => `{{json (${field})}}`)}]`]).map(
+    (line) => JSON.parse(line) as Row,
+  );
+
+/** An existing volume keeps its options, whatever the project says. */
+function resolveVolumes(volumes: Record<string, ComposeVolume>): Record<string, ComposeVolume> {
+  const resolved = { ...volumes };
+  const wanted = Object.values(volumes).map(({ name }) => name);
+  const existing = docker(['volume', 'ls', '-q']).filter((name) => wanted.includes(name));
+  const rows =
+    existing.length === 0
+      ? []
+      : queryRows<[string, string, Record<string, string> | null]>(
+          ['volume', 'inspect', ...existing],
+          ['.Name', '.Driver', '.Options'],
+        );
+  for (const [name, driver, options] of rows) {
+    for (const key of Object.keys(volumes).filter((each) => volumes[each]?.name === name))
+      resolved[key] = { name, driver, driver_opts: options ?? {} };
+  }
+  return resolved;
+}
+
+/** Returns the existing networks by name. `owner` is empty if Compose did not create one. */
+function listNetworks() {
+  const labels = ['com.docker.compose.project', SETTINGS_LABEL].map((each) => `.Label "${each}"`);
+  const fields = ['.Name', '.ID', '.Driver', '.IPv6', ...labels];
+  return new Map(
+    queryRows<string[]>(['network', 'ls', '--no-trunc'], fields).map(
+      ([name, id, driver, ipv6, owner, settings]) =>
+        [name, { id, driver, hasIpv6: ipv6 === 'true', owner, settings }] as const,
+    ),
+  );
 }
 
 function listContainers() {
@@ -195,14 +276,14 @@ function listContainers() {
     'oneoff',
     'project.config_files',
     'project.environment_file',
-  ]
-    .map((label) => `,{{json (.Label "com.docker.compose.${label}")}}`)
-    .join('');
-  // An image can set these labels, and an unescaped newline in one would forge a container.
-  const format = `[{{json .Names}},{{json .State}},{{json .Networks}},{{json .Mounts}}${labels}]`;
-  return docker('ps', '-a', '--no-trunc', `--format=${format}`).map((line) => {
+  ];
+  const fields = [
+    ...['.Names', '.State', '.Networks', '.Mounts'],
+    ...labels.map((label) => `.Label "com.docker.compose.${label}"`),
+  ];
+  return queryRows<string[]>(['ps', '-a', '--no-trunc'], fields).map((row) => {
     const [name = '', state, networks = '', mounts = '', project, service = '', oneOff, ...files] =
-      JSON.parse(line) as string[];
+      row;
     return {
       name,
       project,
@@ -211,6 +292,28 @@ function listContainers() {
       networks: networks.split(','),
       volumes: mounts.split(',').filter((each) => NAME.test(each)),
       files: files.join().split(',').filter(existsSync),
+    };
+  });
+}
+
+/** Adds what the listing of containers lacks. */
+function inspectContainers(listed: ReturnType<typeof listContainers>) {
+  const rows =
+    listed.length === 0
+      ? []
+      : queryRows<[string, Record<string, { NetworkID: string }> | null]>(
+          ['container', 'inspect', ...listed.map(({ name }) => name)],
+          ['.HostConfig.RestartPolicy.Name', '.NetworkSettings.Networks'],
+        );
+  return listed.map((container, at) => {
+    const [policy = '', networks] = rows[at] ?? [];
+    return {
+      ...container,
+      restarts: !['', 'no'].includes(policy),
+      /** The IDs of its networks, by name. An ID is empty until the container has run. */
+      networkIds: new Map(
+        Object.entries(networks ?? {}).map(([name, { NetworkID }]) => [name, NetworkID]),
+      ),
     };
   });
 }

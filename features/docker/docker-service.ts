@@ -7,6 +7,7 @@
  */
 
 import { basename } from 'node:path/posix';
+import type { PlacementRequest } from '../../lib/api/placement-endpoints.js';
 import type { ReportSection } from '../../lib/api/router-feature.js';
 import type { PluginReport } from '../../lib/api/status-report.js';
 import { errorFields } from '../../lib/core/errors.js';
@@ -31,6 +32,9 @@ import { NetworkDriver } from './network-driver.js';
 import { NetworkCoordinator } from './networks/network-coordinator.js';
 import { PortBinder } from './networks/port-binder.js';
 import type { DockerConfig } from './options.js';
+import { createPlacementRoutes } from './placements/http-routes.js';
+import { PlacementBook } from './placements/placement-book.js';
+import { PlacementGuard } from './placements/placement-guard.js';
 import { createPluginListener, type DriverScope } from './plugin-request-handler.js';
 import { type Linger, ResolverManager } from './resolver/resolver-manager.js';
 
@@ -53,6 +57,8 @@ export class DockerService implements WorkloadListener {
   readonly #legacy: LegacyContainers;
   readonly #reconnector: ContainerReconnector;
   readonly #deferredStarts: DeferredStarts;
+  readonly #placements: PlacementBook;
+  readonly #placementGuard: PlacementGuard;
   readonly #queue = new SerialQueue();
   readonly #pluginSockets: HttpListener[] = [];
   #hasTriedToServe = false;
@@ -70,17 +76,38 @@ export class DockerService implements WorkloadListener {
     this.#checks = context.scope.createChild('Docker checks');
     this.#deferredStarts = new DeferredStarts({ ...context, scope: this.#checks });
     this.#ipamDriver = new IpamDriver(context, this.#coordinator, this.#deferredStarts);
+    this.#placements = new PlacementBook(context);
+    this.#placementGuard = new PlacementGuard(context, this.#placements);
     this.#networkDriver = new NetworkDriver(
       context,
       this.#ipamDriver,
       this.#coordinator,
       this.#binder,
+      this.#placementGuard,
     );
     this.#configurator = new ContainerNetworkConfigurator(context, this.resolvers);
     this.#endpointMonitor = new EndpointMonitor(context);
     this.#reconnector = new ContainerReconnector(context);
     this.#legacy = new LegacyContainers(context);
-    context.register({ report: () => this.report() });
+    context.members?.subscribe(() => void this.#placementGuard.scan());
+    context.register({
+      report: () => this.report(),
+      routes: createPlacementRoutes((request) => this.#changePlacement(request)),
+    });
+  }
+
+  async #changePlacement({ project, sign, apply }: PlacementRequest): Promise<boolean> {
+    const { engines, networks } = this.#context;
+    const isSigned = sign !== undefined && this.#placements.sign(project, sign);
+    if (apply === undefined) return isSigned;
+    return await this.#queue.run('engine', async () => {
+      for (const socket of await engines.runningSockets())
+        await networks.hold(socket, apply?.heldNetworks ?? []);
+      const isApplied = this.#placements.apply(project, apply);
+      this.#placementGuard.clearBlocked(project);
+      await this.#placementGuard.scan();
+      return isSigned || isApplied;
+    });
   }
 
   #handleNetworkChange(): void {
@@ -105,11 +132,18 @@ export class DockerService implements WorkloadListener {
     this.#binder.start();
     if (engines.isDockerInstalled()) await this.#serveAllSockets();
     workloads.subscribe(this);
+    // A script may need the network again as soon as `docker system prune` has returned.
+    networks.onDeleted = (id) =>
+      void networks
+        .waitUntilDeleted(id)
+        .then(() => this.#prepareNetworks())
+        .catch((error: unknown) =>
+          env.log.warn('failed to recreate the Docker networks', errorFields(error)),
+        );
     const outageMonitor = new EngineOutageMonitor(this.#context);
     const every = (intervalMs: number, name: string, run: () => unknown): void =>
       this.#checks.add(name, env.scheduler.every(intervalMs, name, run));
     every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
-      if (networks.consumeRecentDeletion()) await this.#prepareNetworks();
       if (this.#coordinator.isWaiting) this.#coordinator.updateRules();
       await this.#configurator.setUpPending();
     });
@@ -119,6 +153,7 @@ export class DockerService implements WorkloadListener {
       this.#coordinator.updateHostAccess(),
     );
     every(MONITOR_INTERVAL_MS, 'check Docker engines', () => outageMonitor.check());
+    every(MONITOR_INTERVAL_MS, 'check placements', () => this.#placementGuard.recheck());
     every(RETRY_INTERVAL_MS, 'check Docker bridges', () => this.#coordinator.checkBridges());
     every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () => this.#reconnector.retry());
     every(RETRY_INTERVAL_MS, 'start Docker containers', () => this.#deferredStarts.retry());
@@ -193,6 +228,7 @@ export class DockerService implements WorkloadListener {
         networks: this.directory.report(),
         routedAddresses: this.#coordinator.routedAddresses,
       },
+      placements: this.#placements.report(),
       counters,
     };
   }
@@ -204,6 +240,8 @@ export class DockerService implements WorkloadListener {
         errorFields(error),
       );
     if (kind === 'started' || kind === 'destroyed') this.#deferredStarts.clearFailure(id);
+    if (kind === 'started') void this.#placementGuard.scan(id);
+    if (kind === 'died' || kind === 'destroyed') void this.#placementGuard.scan();
     if (kind === 'started') {
       void this.#binder.poll();
       void this.#configurator.setUpPending().catch(logFailure);
@@ -239,7 +277,8 @@ export class DockerService implements WorkloadListener {
       // on the plugin's socket paths.
       if (this.#checks.isStopping) return;
       if (sockets.length > 0) await this.#serveAllSockets();
-      if (this.#isServing) await networks.prepare(sockets);
+      if (this.#isServing) await networks.prepare(sockets, this.#placements.heldNetworks);
+      await this.#placementGuard.scan();
       await this.#legacy.scan();
       await this.#releaseMissedLeases();
     });
@@ -288,7 +327,8 @@ export class DockerService implements WorkloadListener {
   async #prepareNetworks(): Promise<void> {
     const { engines, networks } = this.#context;
     await this.#queue.run('engine', async () => {
-      await networks.prepare(await engines.runningSockets());
+      const sockets = await engines.runningSockets();
+      if (!this.#checks.isStopping) await networks.prepare(sockets, this.#placements.heldNetworks);
     });
   }
 

@@ -6,6 +6,7 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
+import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
@@ -179,6 +180,11 @@ export class DockerEngineClient {
     return traces.some((path) => existsSync(path));
   }
 
+  /** The sockets of all engines that are not known to be Podman. */
+  get dockerSockets(): readonly string[] {
+    return this.#sockets.filter((socket) => !this.#podmanSockets.has(socket));
+  }
+
   /** Returns the sockets of the Docker engines that are responding. */
   async responsiveSockets(): Promise<readonly string[]> {
     return (await this.#detectDocker()).responsive;
@@ -238,20 +244,10 @@ export class DockerEngineClient {
    * Creates a network. It is not an error if the network already exists.
    * @throws {WeaveError} `container-engine-failed`, with the engine's error message.
    */
-  async createNetwork(
-    socket: string,
-    name: string,
-    driver: string,
-    subnet: string,
-    options: Record<string, string>,
-  ): Promise<void> {
-    const json = {
-      Name: name,
-      CheckDuplicate: true,
-      Driver: driver,
-      IPAM: { Driver: driver, Config: [{ Subnet: subnet }] },
-      Options: options,
-    };
+  async createNetwork(socket: string, driver: string, network: HeldNetwork): Promise<void> {
+    const { Subnets, ...settings } = network;
+    const IPAM = { Driver: driver, Config: Subnets };
+    const json = { ...settings, CheckDuplicate: true, Driver: driver, IPAM };
     await change(socket, 'POST', '/networks/create', json, HTTP_CONFLICT);
   }
 
@@ -312,6 +308,12 @@ export class DockerEngineClient {
   /** Starts a container. It is not an error if the container is already running. */
   async start(socket: string, id: string): Promise<void> {
     await change(socket, 'POST', `/containers/${id}/start`, undefined, HTTP_NOT_MODIFIED);
+  }
+
+  /** Kills a container, and keeps its engine from starting it again. */
+  async halt({ engine, id }: ListedContainer): Promise<void> {
+    await change(engine, 'POST', `/containers/${id}/stop?t=0`, undefined, HTTP_NOT_MODIFIED);
+    await change(engine, 'POST', `/containers/${id}/update`, { RestartPolicy: { Name: 'no' } });
   }
 
   /**

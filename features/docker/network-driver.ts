@@ -23,6 +23,7 @@ import {
 import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { PortBinder } from './networks/port-binder.js';
+import type { PlacementGuard } from './placements/placement-guard.js';
 import type { DockerEndpoint } from './state.js';
 import { getContainerVethName } from './veth-manager.js';
 
@@ -58,17 +59,20 @@ export class NetworkDriver {
   readonly #ipamDriver: IpamDriver;
   readonly #coordinator: NetworkCoordinator;
   readonly #binder: PortBinder;
+  readonly #placementGuard: Pick<PlacementGuard, 'assertMayJoin'>;
 
   constructor(
     context: DockerContext,
     ipamDriver: IpamDriver,
     coordinator: NetworkCoordinator,
     binder: PortBinder,
+    placementGuard: Pick<PlacementGuard, 'assertMayJoin'>,
   ) {
     this.#context = context;
     this.#ipamDriver = ipamDriver;
     this.#coordinator = coordinator;
     this.#binder = binder;
+    this.#placementGuard = placementGuard;
   }
 
   /**
@@ -179,8 +183,10 @@ export class NetworkDriver {
     else leases.update(lease.cidr.address, { endpoint: null });
   }
 
-  join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
+  /** @throws {RequestError} `service-misplaced` or `subnets-overlap`. */
+  async join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
     const { leases, networks } = this.#context;
+    await this.#placementGuard.assertMayJoin(NetworkID, EndpointID);
     this.#assertNoOverlap(EndpointID, sandbox);
     const others = leases.listEndpoints().filter(({ id }) => id !== EndpointID);
     // A container can join several of the plugin's networks, but the multicast route may be added

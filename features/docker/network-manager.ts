@@ -1,10 +1,12 @@
 /**
  * Tracks the Docker networks that use this plugin. It also creates the default network, `weave`,
- * when an engine appears, and recreates it after `docker system prune`.
+ * and those of placed Compose projects, and recreates them after `docker system prune`.
  */
 import { basename } from 'node:path/posix';
+import { setTimeout as delay } from 'node:timers/promises';
 import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
+import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
 import { formatCidr } from '../../lib/core/ip.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
@@ -25,21 +27,19 @@ const FALSE = /^(0|f|false)$/i;
 const DEFAULT_NETWORK = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
 const REMOVAL_MS = 1000;
+const REMOVAL_POLL_MS = 10;
 
 export class DockerNetworkManager {
   /** The names under which Docker knows the plugin's drivers. */
   readonly drivers: readonly [mesh: string, global: string];
+  /** Called when an engine has begun to delete a network. */
+  onDeleted: (id: string) => void = () => {};
   readonly #context: FeatureContext<DockerConfig>;
   readonly #engines: DockerEngineClient;
   /** Called whenever the result of `list()` changes. */
   readonly #onChange: () => void;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
   readonly #networks: Map<string, DockerNetworkSettings>;
-  /**
-   * The time at which Docker last deleted one of the plugin's networks. Null if there has been no
-   * deletion, or if `consumeRecentDeletion` has already reported it.
-   */
-  #removedAtMs: number | null = null;
   /** The errors of the last `prepare`, by engine socket. */
   #failures: ReadonlyMap<string, string> = new Map();
 
@@ -57,7 +57,7 @@ export class DockerNetworkManager {
       [...this.#failures].map(([socket, reason]) =>
         OPERATION_FAILED.create(
           `Docker/network/${socket}`,
-          `the Docker network "weave" is not available: ${reason}`,
+          `a Docker network is not available: ${reason}`,
         ),
       ),
     );
@@ -88,38 +88,48 @@ export class DockerNetworkManager {
   }
 
   delete(id: string): void {
-    this.#removedAtMs = this.#context.env.clock.nowMs();
     if (this.#networks.delete(id)) this.#onChange();
+    this.onDeleted(id);
   }
 
-  /**
-   * Checks whether Docker has finished deleting a network, so that the caller can recreate the
-   * default network. A deletion counts as finished after REMOVAL_MS. Each deletion is reported only
-   * once.
-   */
-  consumeRecentDeletion(): boolean {
-    const { clock } = this.#context.env;
-    if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
-    this.#removedAtMs = null;
-    return true;
+  /** Waits until the engines have finished deleting a network, after which its name is free. */
+  async waitUntilDeleted(id: string): Promise<void> {
+    for (const socket of await this.#engines.responsiveSockets()) {
+      for (let waitedMs = 0; waitedMs < REMOVAL_MS; waitedMs += REMOVAL_POLL_MS) {
+        if ((await this.#engines.network(socket, id)) === null) break;
+        await delay(REMOVAL_POLL_MS);
+      }
+    }
   }
 
   /**
    * Prepares the plugin's networks on each Docker engine. It loads the settings of any existing
-   * network that the router doesn't know yet, and creates the default `weave` network if that is
-   * missing.
+   * network that the router doesn't know yet, and creates the default `weave` network and the
+   * held ones if they are missing.
    */
-  async prepare(sockets: readonly string[]): Promise<void> {
+  async prepare(sockets: readonly string[], held: readonly HeldNetwork[]): Promise<void> {
     const failures = new Map<string, string>();
     for (const socket of sockets) {
       try {
         await this.#load(socket);
-        await this.#createDefault(socket);
+        await Promise.all([this.hold(socket, held), this.#createDefault(socket)]);
       } catch (error) {
         failures.set(socket, errorText(error));
       }
     }
     this.#failures = failures;
+  }
+
+  /**
+   * Creates those of the networks whose names are free.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async hold(socket: string, held: readonly HeldNetwork[]): Promise<void> {
+    const present = held.length === 0 ? [] : await this.#engines.networks(socket);
+    for (const network of held) {
+      if (!present.some(({ Name }) => Name === network.Name))
+        await this.#engines.createNetwork(socket, this.drivers[0], network);
+    }
   }
 
   /**
@@ -164,8 +174,13 @@ export class DockerNetworkManager {
       // The default subnet has changed, and no container depends on the old network.
       await this.#engines.deleteNetwork(socket, present.Id);
     }
-    const options = { [MULTICAST_OPTION]: 'true' };
-    await this.#engines.createNetwork(socket, DEFAULT_NETWORK, meshDriver, subnet, options);
+    await this.#engines.createNetwork(socket, meshDriver, {
+      Name: DEFAULT_NETWORK,
+      Internal: false,
+      Labels: {},
+      Options: { [MULTICAST_OPTION]: 'true' },
+      Subnets: [{ Subnet: subnet }],
+    });
     env.log.info('created a Docker network', { network: DEFAULT_NETWORK, subnet });
   }
 

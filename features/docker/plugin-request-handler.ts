@@ -105,9 +105,9 @@ function networkRoutes(
     '/NetworkDriver.CreateEndpoint': handler(createEndpoint, (request) =>
       network.createEndpoint(request, request.Interface),
     ),
-    '/NetworkDriver.Join': handler(join, (request) => ({
+    '/NetworkDriver.Join': handler(join, async (request) => ({
       Err: '',
-      ...network.join(request, request.SandboxKey),
+      ...(await network.join(request, request.SandboxKey)),
     })),
     '/NetworkDriver.EndpointOperInfo': () => ({ Err: '', Value: {} }),
     '/NetworkDriver.Leave': handler(endpoint, (request) => network.leave(request.EndpointID)),

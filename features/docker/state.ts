@@ -97,12 +97,48 @@ const reconnection = z.object({
 /** A container that the router failed to start, and that has not run since. */
 const failedStart = container.extend({ error: z.string() });
 
+/** The limit on a name's length lets it fit into a signed entry. */
+const services = z
+  .array(z.string().regex(/^[\w.-]{1,100}$/, 'a service has an unusable name'))
+  .max(1000)
+  .readonly();
+const texts = z.record(z.string(), z.string());
+
+export const placesSchema = z
+  .array(z.object({ host: z.string().regex(/^\w[\w.:-]{0,252}$/), services }))
+  .max(1000)
+  .readonly();
+
+const subnet = z.object({
+  Subnet: z.string().optional(),
+  IPRange: z.string().optional(),
+  Gateway: z.string().optional(),
+  AuxiliaryAddresses: texts.optional(),
+});
+
+const heldNetwork = z.object({
+  Name: z.string(),
+  Internal: z.boolean(),
+  Labels: texts,
+  Options: texts,
+  Subnets: z.array(subnet).readonly(),
+});
+
+export const appliedPlacementSchema = z.object({
+  places: placesSchema,
+  services,
+  heldNetworks: z.array(heldNetwork).readonly(),
+  otherNetworks: z.array(z.string()).readonly(),
+});
+
 const schema = z.object({
   leases: z.array(lease),
   /** The settings of each Docker network, keyed by network ID. */
   networks: z.array(z.tuple([z.string(), network])),
   reconnections: z.array(reconnection),
   failedStarts: z.array(failedStart).default([]),
+  /** The placements that this host has applied, keyed by project. */
+  placements: z.array(z.tuple([z.string(), appliedPlacementSchema])).default([]),
 });
 
 export type EndpointDnsSettings = Readonly<z.infer<typeof dns>>;
@@ -116,6 +152,6 @@ export type DockerState = z.infer<typeof schema>;
 
 export const dockerStateSection: WorkloadStoreSectionSpec<DockerState> = {
   schema,
-  empty: { leases: [], networks: [], reconnections: [], failedStarts: [] },
+  empty: { leases: [], networks: [], reconnections: [], failedStarts: [], placements: [] },
   leasedAddresses: ({ leases }) => leases,
 };

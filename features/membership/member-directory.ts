@@ -22,6 +22,7 @@ const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 /** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
 const PUBLICATION_TEXT =
   /^((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ ([\d-]+\/\w+) ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ (\d+)$/;
+const PLACEMENT_TEXT = /^([\w-]+) [\da-f-]+ ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+(?: ([\w.-]+))?$/;
 const GRANT_TEXT =
   /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
 
@@ -168,6 +169,9 @@ export function formatPolicyText(
     (type === 'publication' && PUBLICATION_TEXT.exec(text)) || [];
   if (server !== undefined)
     return `${labelOf(parsePeerName(server))}:${published} to ${labelOf(parsePeerName(target))}:${port}`;
+  const [, project, place = '', placed = 'no service'] =
+    (type === 'placement' && PLACEMENT_TEXT.exec(text)) || [];
+  if (project !== undefined) return `${placed} of ${project} on ${labelOf(parsePeerName(place))}`;
   const [, from, to, ports, protocol] = (type === 'rule' && RULE_TEXT.exec(text)) || [];
   if (to === undefined) return toSafeWord(text, 255);
   const service = protocol === undefined ? '' : ` ${protocol.toLowerCase()}/${ports}`;

@@ -57,6 +57,7 @@ const POLICY_VERBS = {
   route: { active: 'approved', inactive: 'withdrew the approval of' },
   grant: { active: 'added', inactive: 'withdrew' },
   publication: { active: 'added', inactive: 'removed' },
+  placement: { active: 'added', inactive: 'withdrew' },
 } as const;
 
 interface TrustState {
@@ -147,6 +148,7 @@ export class MembershipMonitor {
       ['route changes', findPolicyChanges('route', comparison)],
       ['grant changes', findPolicyChanges('grant', comparison)],
       ['publication changes', findPolicyChanges('publication', comparison)],
+      ['placement changes', findPolicyChanges('placement', comparison)],
     ] as const;
     for (const [kind, changes] of kinds) {
       if (changes.length <= MAX_EVENTS_PER_KIND) {

@@ -76,7 +76,7 @@ export interface ListedHost {
 
 /** A rule or a route approval. Its strings contain no control characters. */
 interface ListedPolicy {
-  readonly type: 'rule' | 'route' | 'grant' | 'publication';
+  readonly type: 'rule' | 'route' | 'grant' | 'publication' | 'placement';
   readonly text: string;
   /** The label of the admin that added the entry. */
   readonly author: string;

@@ -9,6 +9,7 @@ import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem, Severity } from '../core/problem.js';
 import type { PeerTraffic } from '../core/protocol-status.js';
 import type { AllowRulesReport } from './allow-and-route-endpoints.js';
+import type { PlacementReport } from './placement-endpoints.js';
 import type { FlowReport, MemberRole, PublicationReport } from './status-report.js';
 
 export const HOST_STATES = [
@@ -80,6 +81,7 @@ export interface NetworkOverview {
   readonly denied: AllowRulesReport['denied'];
   readonly routes: readonly LanRouteSummary[];
   readonly publications: readonly PublicationReport[];
+  readonly placements: readonly PlacementReport[];
   /** Multicast groups in use. */
   readonly groups: readonly MulticastGroupSummary[];
   readonly drops: readonly FrameDropSummary[];

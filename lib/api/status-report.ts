@@ -16,6 +16,7 @@ import type {
   RoundTripStats,
 } from '../core/protocol-status.js';
 import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.js';
+import type { PlacementReport } from './placement-endpoints.js';
 
 /** An owner's status, with its peer name as text. */
 type Reported<Status> = Omit<Status, 'peer'> & { readonly peer: string };
@@ -446,6 +447,8 @@ export interface RouterStatusReport {
   readonly exitNodes?: ExitNodeReport;
   /** The network's published ports. Absent if there are none. */
   readonly publications?: readonly PublicationReport[];
+  /** Where the services of each placed Compose project run. */
+  readonly placements?: readonly PlacementReport[];
   readonly multicast?: MulticastStatusReport | undefined;
   /** Counts of rejected API requests, keyed by reason. */
   readonly apiRejections?: Readonly<Record<string, number>>;

@@ -21,7 +21,11 @@ export interface ComposeReplica {
 /** Returns the project of a container as a DNS label, or null if it has none. */
 export function parseComposeProject(labels: Labels): string | null {
   const name = labels['com.docker.compose.project'] ?? '';
-  if (name === '') return null;
+  return name === '' ? null : toProjectLabel(name);
+}
+
+/** Returns a project's name as a DNS label. */
+export function toProjectLabel(name: string): string {
   if (name.length <= MAX_LABEL_CHARS && /^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$/.test(name))
     return name;
   // Compose accepts names that DNS does not, such as `shop-`. The checksum keeps them distinct.

@@ -97,6 +97,7 @@ export function buildDashboardOverview(
     denied: report.rules?.denied ?? [],
     routes: summarizeRoutes(report),
     publications: report.publications ?? [],
+    placements: report.placements ?? [],
     groups: buildMulticastStatusRows(report.multicast),
     drops: dropsOf(report),
     flows:

@@ -25,10 +25,11 @@ export const listHolders = (key: HostCertificate): string[] =>
 
 export const holderOfGrant = ({ text }: PolicyEntry): string => text.slice(text.indexOf(' ') + 1);
 
-/** Lists the holders that an entry names: that of a grant, or both ends of a publication. */
+/** Lists the holders that a grant, a publication or a placement names. */
 export function listNamedHolders(entry: PolicyEntry): string[] {
   if (entry.type === 'grant') return [holderOfGrant(entry)];
-  return entry.type === 'publication' ? (entry.text.match(/\S{17} \w{32}/g) ?? []) : [];
+  const namesHosts = entry.type === 'publication' || entry.type === 'placement';
+  return namesHosts ? (entry.text.match(/[\da-f:]{17} \w{32}/g) ?? []) : [];
 }
 
 /** Returns an active grant, in a version that any withdrawal supersedes. */

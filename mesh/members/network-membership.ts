@@ -80,7 +80,7 @@ import {
   TrustStore,
 } from './trust-store.js';
 
-interface PolicyChange extends Pick<PolicyEntry, 'type' | 'text' | 'isActive'> {
+export interface PolicyChange extends Pick<PolicyEntry, 'type' | 'text' | 'isActive'> {
   /**
    * The entry's version in the caller's own saved state. The change must supersede it, because
    * other hosts still have that version even if this host has lost its trust records.
@@ -785,7 +785,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     );
     const after = new Map([...counted, ...entries].map((entry) => [formatPolicyKey(entry), entry]));
     if ([...after.values()].filter(({ isActive }) => isActive).length <= MAX_POLICIES) return;
-    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes, grants and publications; remove some first`;
+    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes, grants, publications and placed services; remove some first`;
     throw new RequestError('membership-full', text, 409);
   }
 

@@ -71,6 +71,7 @@ const ENTRY_TYPE = {
   void: 7,
   grant: 8,
   publication: 9,
+  placement: 128,
 } as const;
 
 /** An unknown entry type below this one is critical, which means that it may restrict access. */
@@ -174,9 +175,9 @@ interface VoidRange extends SerialRange {
   readonly type: 'void';
 }
 
-export const POLICY_TYPES = ['rule', 'route', 'grant', 'publication'] as const;
+export const POLICY_TYPES = ['rule', 'route', 'grant', 'publication', 'placement'] as const;
 
-/** Adds or removes a rule, route approval, grant or publication, whose text is opaque here. */
+/** Adds or removes an entry of one of the `POLICY_TYPES`, whose text is opaque here. */
 export interface PolicyEntry {
   readonly type: (typeof POLICY_TYPES)[number];
   /** The access rule or route approval in text form, as at most 255 bytes of UTF-8. */
@@ -433,7 +434,8 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
     case ENTRY_TYPE.rule:
     case ENTRY_TYPE.route:
     case ENTRY_TYPE.grant:
-    case ENTRY_TYPE.publication: {
+    case ENTRY_TYPE.publication:
+    case ENTRY_TYPE.placement: {
       const version = reader.u48be();
       const flags = reader.u8();
       const author = readName(reader);

@@ -17,6 +17,7 @@ import {
   formatOpenSubnet,
   formatVerdict,
 } from '../../lib/api/overview-format.js';
+import { formatPlaces } from '../../lib/api/placement-endpoints.js';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -80,7 +81,10 @@ export function renderStatus(report: RouterStatusReport): string {
       `${name} ${subnet} (containers: ${containers.length}; hosts: ${joined(hosts)})`,
     ),
   );
-  if (networks.length > 0) blocks.push(networks);
+  const projects = (report.placements ?? []).map(({ project, places }) =>
+    row('Project', `${project}: ${formatPlaces(places).join(' ')}`),
+  );
+  if (networks.length + projects.length > 0) blocks.push([...networks, ...projects]);
   if (members) {
     blocks.push([row('Role', formatLocalRole(members)), row('Fingerprint', members.fingerprint)]);
   }

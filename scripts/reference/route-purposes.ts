@@ -96,6 +96,7 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
     'POST /rules': 'Adds or removes an access rule.',
     'POST /publications': "Publishes a host's port on a server and tests it, or removes that.",
     'POST /publications/check': 'Tests published ports with a real connection.',
+    'POST /placements': "Signs a Compose project's placement, or applies it on this host.",
     'POST /grants': 'Grants names and Docker networks to a worker, or withdraws them.',
     'GET /rules/file': 'Returns the access rules as a rule file.',
     'POST /rules/file': 'Makes the access rules equal to a rule file, or compares them with it.',

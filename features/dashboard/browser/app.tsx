@@ -19,6 +19,7 @@ import {
   EventTable,
   FlowTable,
   MulticastTable,
+  PlacementTable,
   PublicationTable,
   RouteTable,
   RuleTable,
@@ -94,7 +95,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
 
 function Columns(props: { network: NetworkStatus; search: Search; selectedId: string | null }) {
   const { network, search, selectedId } = props;
-  const { hosts, dockerNetworks, rules, routes, publications, flows, groups } = network;
+  const { hosts, dockerNetworks, rules, routes, publications, placements, flows, groups } = network;
   const isAlone = hosts.length === 1;
   const isLarge = hosts.length > MAX_HOSTS_ON_NETWORK_MAP;
   const selected = hosts.find((host) => hostId(host) === selectedId);
@@ -116,6 +117,7 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
         <AddHost isOpen={isAlone} />
         {!isAlone && <HostTable network={network} search={search} />}
         {dockerNetworks.length > 0 && <DockerNetworkTable network={network} search={search} />}
+        {placements.length > 0 && <PlacementTable network={network} search={search} />}
         <WorkloadTable network={network} search={search} />
         {rules.length > 0 && <RuleTable network={network} search={search} />}
         {routes.length > 0 && <RouteTable network={network} search={search} />}

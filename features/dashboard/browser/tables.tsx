@@ -227,6 +227,28 @@ export const PublicationTable = ({ network: { publications }, search }: TableCar
   </Card>
 );
 
+export const PlacementTable = ({ network: { placements }, search }: TableCardProps) => (
+  <Card title="Compose projects">
+    <Table
+      id="placements"
+      headings={headingRow(['Project', 'Host', 'Services'])}
+      emptyText="No matching projects"
+    >
+      {placements.flatMap(({ project, places }) =>
+        places
+          .filter(({ host, services }) => search.matches(project, host, ...services))
+          .map(({ host, services }) => (
+            <tr key={`${project} ${host}`}>
+              <td>{project}</td>
+              <td data-label="on">{host}</td>
+              <td>{services.join(', ') || 'none'}</td>
+            </tr>
+          )),
+      )}
+    </Table>
+  </Card>
+);
+
 export const FlowTable = ({ network, search }: TableCardProps) => (
   <Card title="Traffic">
     <Table

@@ -24,7 +24,7 @@ e2e('Compose projects run again after the advice of a purge', ['unshare'], async
   try {
     await installCompose(host, compose, []);
     await host.importBusyboxImages();
-    // The second project has an override of its own, so ours is named in `.env`. It is stopped.
+    // The second project has an override of its own, to which ours is added. It is stopped.
     await host.ok(`set -e; weave launch; mkdir -p /srv/blog /srv/shop
       echo 'services: { db: { hostname: own } }' > /srv/shop/compose.override.yaml
       for name in blog shop; do
@@ -41,14 +41,12 @@ e2e('Compose projects run again after the advice of a purge', ['unshare'], async
     assert.match(output, /^Removed the router/m);
     assert.doesNotMatch(output, /Kept \/etc/);
     const removals = output.match(/(?<=')rm [^']+/g) ?? [];
-    assert.deepEqual(removals.toSorted(), [
-      'rm /srv/blog/compose.override.yaml',
-      'rm /srv/shop/compose.weave.yaml',
-    ]);
+    assert.deepEqual(removals, ['rm /srv/blog/compose.override.yaml']);
+    assert.match(output, /delete the section at the end of \/srv\/shop\/compose.override.yaml/);
     assert.match(output, /delete any COMPOSE_FILE line .* All of its services then run on this/);
     const [up] = /docker compose up[^']*/.exec(output) ?? [];
     const names = await host.ok(`set -e; ${removals.join('; ')}
-      sed -i /COMPOSE_FILE.*compose.weave.yaml/d /srv/shop/.env
+      sed -i '/^---$/,$d' /srv/shop/compose.override.yaml
       for name in blog shop; do cd /srv/$name; ${up}; done
       docker ps --format '{{.Names}} {{.Networks}}' | sort`);
     assert.equal(names.trim(), 'blog-db-1 blog_default\nshop-db-1 shop_default');

@@ -116,6 +116,8 @@ function listSteps({ late, pod, stopped, tokenId }: Names): Step[] {
     post('/grants', { host: 'host2', subjects: ['*'], action: 'add' }),
     post('/publications', { from: 'host1:25', to: 'host2:25', action: 'add' }),
     post('/publications', { from: 'host1:25', action: 'remove' }),
+    post('/placements', { project: 'shop', sign: [{ host: 'host2', services: ['db'] }] }),
+    post('/placements', { project: 'shop', sign: [] }),
     post('/attach', { target: late, addresses: [], options: { names: ['vault'], gateway: true } }),
     post('/routes', { network: LAN, action: 'approve', gateway: 'host2' }),
     post('/exit-node', { host: 'host2' }),

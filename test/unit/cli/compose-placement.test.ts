@@ -2,19 +2,27 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
+  choosePlacement,
   findSplitContainers,
   findSplitStorage,
   parsePlacement,
 } from '../../../cli/compose-placement.js';
 import type { ComposeService } from '../../../cli/io/compose-project.js';
+import { fake } from '../../support/context.js';
 
-const VOLUMES = { nas: { driver_opts: { type: 'nfs4' } } };
+const VOLUMES = {
+  nas: { driver_opts: { type: 'nfs4' } },
+  one: { name: 'uploads' },
+  two: { name: 'uploads' },
+  bound: { driver_opts: { type: 'none', o: 'rw,bind', device: '/srv/files' } },
+};
+const toRealPath = (path: string): string => path.replace(/^\/link/, '/srv');
 const mount = (source: string, mode = 'rw'): ComposeService => ({
   volumes: [{ type: source.startsWith('/') ? 'bind' : 'volume', source, read_only: mode === 'ro' }],
 });
 
 function check(words: string, a: ComposeService, b: ComposeService): string {
-  const project = { services: { a, b }, volumes: VOLUMES };
+  const project = { services: { a, b }, volumes: VOLUMES, toRealPath };
   const placement = parsePlacement(words.split(' '), project, 'home');
   return [
     ...findSplitContainers(placement, project),
@@ -29,6 +37,10 @@ test('services that share data or a namespace must share a host', () => {
     [mount('/srv/files'), mount('/srv/files/', 'ro')],
     [mount('/srv/files/new'), mount('/srv/files', 'ro')],
     [mount('/srv/files'), mount('/srv/files/new', 'ro')],
+    [mount('one'), mount('two')],
+    [mount('one'), mount('/var/lib/docker/volumes/uploads/_data/new', 'ro')],
+    [mount('bound'), mount('/srv/files', 'ro')],
+    [mount('/link/files'), mount('/srv/files', 'ro')],
     [{ volumes_from: ['b:ro'] }, {}],
     [{ network_mode: 'service:b' }, {}],
     [{ ipc: 'service:b' }, {}],
@@ -66,4 +78,35 @@ test('a placement must name this host, every service, and nothing else', () => {
   assert.throws(() => check('hmoe=a cloud=b', {}, {}), /leaves out this host; add home=/);
   for (const word of ['home=a,c', '../x=a', '$X=a'])
     assert.throws(() => check(`${word} cloud=b`, {}, {}), /cannot use the placement/);
+});
+
+test("a host applies the network's placement, and only an admin changes it", () => {
+  const places = [
+    { host: 'home', services: ['a'] },
+    { host: 'cloud', services: ['b'] },
+  ];
+  const choose = (role: 'admin' | 'worker', given: string[], services: string[] = ['a', 'b']) =>
+    choosePlacement(
+      given,
+      fake({
+        label: 'shop',
+        services: Object.fromEntries(services.map((name) => [name, {}])),
+        recorded: fake({ placement: ['home=a,b'] }),
+      }),
+      fake({
+        nickname: 'home',
+        members: fake({ role }),
+        placements: [{ project: 'shop', places, isSigned: true }],
+      }),
+    );
+  for (const role of ['admin', 'worker'] as const) {
+    const { placement, needsSigning, notes } = choose(role, []);
+    assert.deepEqual([placement?.get('home'), needsSigning, notes], [['a'], false, []]);
+    assert.throws(() => choose(role, [], ['a', 'b', 'c']), /no host runs c.*home=a cloud=b/);
+    assert.match(`${choose(role, [], ['a']).notes}`, /has b, but this copy .* does not/);
+  }
+  assert.equal(choose('admin', ['home=a,b']).needsSigning, true);
+  assert.deepEqual(choose('worker', ['cloud=b', 'home=a']).notes, []);
+  assert.throws(() => choose('worker', ['home=a,b']), /does not place b on this host/);
+  assert.match(`${choose('worker', ['home=', 'cloud=a,b']).notes}`, /To record it/);
 });

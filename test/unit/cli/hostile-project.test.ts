@@ -1,6 +1,6 @@
 /**
  * Runs `weave compose` in the projects of a hostile author. Docker Compose is real, and the Docker
- * engine is a script that has no containers, and lists networks from the files `drivers` and `owners`.
+ * engine is a script that has no containers, and lists networks from the file `networks`.
  *
  * @suite ci
  */
@@ -9,6 +9,7 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { splitOverride } from '../../../cli/io/compose-override.js';
 import { sh } from '../../../lib/core/shell.js';
 import { installFromCondaForge } from '../../support/conda-forge.js';
 import { requireRoot } from '../../support/requirements.js';
@@ -16,7 +17,9 @@ import { run, runOk } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 
 const PLAIN = 'services: { app: { image: box } }';
-const OWN_OVERRIDE = "echo 'services: { app: { init: true } }' >compose.override.yaml";
+/** An override that has a second name cannot be extended. */
+const OWN_OVERRIDE =
+  'echo "services: { app: {} }" >compose.override.yaml; ln compose.override.yaml ..';
 const withNetwork = (key: string, settings: object): string =>
   JSON.stringify({
     services: { app: { image: 'box', networks: [key] } },
@@ -41,9 +44,9 @@ async function attack(t: TestContext, yaml: string, setUp = ':') {
   const root = mkdtempSync(join(tmpdir(), 'weave-compose-'));
   t.after(() => rmSync(root, { recursive: true }));
   const script = sh`cd ${root}; mkdir bin outside project; cat >project/compose.yaml
-    echo 'case $* in *.Driver*) cat ../drivers;; network*.Label*) cat ../owners;; esac' >bin/docker
+    echo 'case $* in network*) cat ../networks;; esac' >bin/docker
     echo '[ "$1" = compose ] || exit 0; shift; exec docker-compose "$@"' >>bin/docker
-    touch drivers owners
+    touch networks
     echo 'touch ../outside/git-ran' >bin/git; sed -i '1i#!/bin/sh' bin/*; chmod +x bin/*
     echo A=1 >outside/victim; cp project/compose.yaml outside; cd project; `;
   await runOk(['sh', '-ec', script + setUp], { input: yaml });
@@ -69,6 +72,51 @@ test('nothing outside the project is written', async (t) => {
   ];
   for (const [setUp, expected] of cases)
     await t.test(setUp, async () => assert.match((await attack(t, PLAIN, setUp)).output, expected));
+});
+
+test("a section follows the user's own override, however that was saved", async (t) => {
+  const own = 'services: { app: { init: true } }';
+  for (const saved of [
+    own,
+    `${own}\\r\\n`,
+    `\\357\\273\\277# \\303\\251\\n${own}\\n`,
+    '# empty\\n',
+  ]) {
+    const { output, pathOf } = await attack(
+      t,
+      PLAIN,
+      `printf '${saved}' | tee before >compose.override.yaml`,
+    );
+    assert.match(output, /Added a section to compose.override.yaml/);
+    const [before, after] = ['before', 'compose.override.yaml'].map((name) =>
+      readFileSync(pathOf(name), 'latin1'),
+    );
+    assert.equal(after?.slice(0, before?.length), before);
+    assert.match(
+      splitOverride(pathOf('compose.override.yaml')).ours,
+      /"default": . driver: weavemesh/,
+    );
+  }
+});
+
+test('an override is still ours after rc.3 wrote it, or after an editor saved it', async (t) => {
+  const old = `# Written by 'weave compose'.\nnetworks:\n  "default": { driver: weavemesh, ipam: { driver: weavemesh } }\n`;
+  const first = await attack(t, PLAIN, sh`printf %s ${old} >compose.override.yaml`);
+  const written = readFileSync(first.pathOf('compose.override.yaml'), 'utf8');
+  assert.match(written, /^# Written.*\n# Checksum: \w+\n$/s);
+  assert.doesNotMatch(written, /---/);
+  const saved = `\ufeff${written.replaceAll('\n', '\r\n')}`;
+  const second = await attack(t, PLAIN, sh`printf %s ${saved} >compose.override.yaml`);
+  for (const { output } of [first, second]) assert.match(output, /Wrote compose.override.yaml/);
+});
+
+test('COMPOSE_FILE is read as Compose reads it', async (t) => {
+  const env = `A=compose\n  # a note\nexport COMPOSE_FILE=$\{A}.yaml # another\n`;
+  const { pathOf } = await attack(t, PLAIN, `cat >.env <<'E'\n${env}E`);
+  assert.match(
+    readFileSync(pathOf('.env'), 'utf8'),
+    /\nCOMPOSE_FILE="compose.yaml:compose.weave.yaml"\n$/,
+  );
 });
 
 test('a name that means something to YAML, a shell or docker is refused', async (t) => {
@@ -130,7 +178,7 @@ test('an error that the project wrote is shown as a quotation', async (t) => {
 
 test("the advice deletes only the project's own network", async (t) => {
   const advise = async (owner: string, external = false) => {
-    const setUp = `printf 'idle\\tbridge\\n' >../drivers; printf 'idle\\t${owner}\\n' >../owners`;
+    const setUp = `echo '["idle","1","bridge","false","${owner}",""]' >../networks`;
     return (await attack(t, withNetwork('a', { name: 'idle', external }), setUp)).output;
   };
   assert.match(await advise('project'), /docker network rm idle/);

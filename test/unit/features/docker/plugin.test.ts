@@ -176,6 +176,7 @@ class PluginRig {
       this.ipam,
       coordinator,
       fake({ waitUntilBound: async () => {} }),
+      { assertMayJoin: async () => {} },
     );
     this.#app = createPluginListener(context, scope, network, this.ipam);
   }

@@ -1,5 +1,9 @@
 /** Produces trust records of each kind on two admins, and computes what a third host derives. */
 
+import {
+  planPlacement,
+  readSignedPlacements,
+} from '../../../../features/docker/placements/signed-placements.js';
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../../features/gateway/state.js';
 import {
@@ -93,6 +97,10 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
     const text = formatPublication(ends, admin);
     if (text) admin.setPolicies([{ type: 'publication', text, isActive: variant === 0 }]);
   },
+  placement(admin, pick, variant) {
+    const host = admin.store.acceptedKeyOf(workerOf(pick)) ? workerOf(pick) : admin.name;
+    admin.setPolicies(planPlacement(admin, 'shop', new Map(variant ? [] : [[host, ['db']]])));
+  },
   // Only one admin rotates, because concurrent rotations deliberately split the network.
   link: (admin) => void (admin.name === 1 && admin.prepareRotation().apply()),
   revokedToken: (admin, _pick, variant) => admin.revokeToken(tokenOf(admin, variant)),
@@ -156,6 +164,7 @@ export class TrustObserver {
       tokens: [members.usedTokens(), members.store.revokedTokens],
       rules: rules.describeOrigins(),
       publications: listPublications(members),
+      placements: readSignedPlacements(members),
       routes: approvals.networks().map((network) => [network, approvals.describe(network, [])]),
     };
   }

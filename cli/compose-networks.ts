@@ -1,0 +1,176 @@
+/** Decides which networks of a Compose project move to Weave Net, and what replaces them. */
+import { createHash } from 'node:crypto';
+import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
+import { sh } from '../lib/core/shell.js';
+import { toSafeWord } from '../lib/core/untrusted-text.js';
+import { hostsOf, type Placement } from './compose-placement.js';
+import type { Uplink } from './io/compose-override.js';
+import { type ComposeNetwork, type ComposeProject, SETTINGS_LABEL } from './io/compose-project.js';
+
+export const BRIDGE_NAME = 'com.docker.network.bridge.name';
+/** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
+const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
+
+/**
+ * Decides which networks move, and explains it. `splitNetworks` explains those that have services
+ * on several hosts, but cannot move.
+ */
+export function chooseNetworks(
+  project: ComposeProject,
+  named: string[],
+  placement: Placement | null,
+) {
+  const networks: string[] = [];
+  const lines: string[] = [];
+  const splitNetworks: string[] = [];
+  for (const [key, network] of Object.entries(project.networks)) {
+    const users = Object.entries(project.services).flatMap(([name, service]) =>
+      key in (service.networks ?? {}) ? name : [],
+    );
+    const spansHosts = placement !== null && hostsOf(placement, users).length > 1;
+    // Another project, on any host, may use a network that has a name of its own.
+    const isDoubtful =
+      placement === null ? named.length === 0 : network.name !== `${project.name}_${key}`;
+    const hasMoved = network.driver === 'weavemesh' || project.recorded.networks.includes(key);
+    const reason = placement === null ? 'you did not name it' : 'its services are on one host';
+    const isWanted = spansHosts || isDoubtful || hasMoved || named.includes(key);
+    const obstacle = isWanted ? findObstacle(key, network, project) : reason;
+    if (obstacle !== null) {
+      lines.push(`Network ${key} stays as it is: ${obstacle}.`);
+      if (spansHosts)
+        splitNetworks.push(
+          `${users.join(', ')} would not reach each other on the network ${key}: ${obstacle}.`,
+        );
+      continue;
+    }
+    networks.push(key);
+    lines.push(`Network ${key} will span the hosts on which it is named ${network.name}.`);
+    if (network.ipam?.config)
+      lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
+    const bridge = network.driver_opts?.[BRIDGE_NAME];
+    if (bridge)
+      lines.push(`  Firewall rules for the interface ${toSafeWord(bridge)} will no longer apply.`);
+  }
+  return { networks, lines, splitNetworks };
+}
+
+/** Returns the reason why a network cannot move, or null if it can. */
+function findObstacle(
+  key: string,
+  network: ComposeNetwork,
+  project: ComposeProject,
+): string | null {
+  const { name, ipam, driver_opts = {} } = network;
+  const existing = project.existingNetworks.get(name);
+  if (existing?.driver === 'weavemesh') return null;
+  const driver = network.driver ?? existing?.driver ?? 'bridge';
+  const other = [driver, ipam?.driver ?? 'default'].find(
+    (each) => !['bridge', 'default', 'weavemesh'].includes(each),
+  );
+  if (other) return `Weave Net cannot replace its driver, ${toSafeWord(other)}`;
+  // Other projects may publish ports on an external network.
+  const mayHaveIpv6Clients =
+    network.external ||
+    Object.values(project.services).some(({ ports }) =>
+      ports?.some(({ host_ip = '::' }) => host_ip.includes(':')),
+    );
+  if (network.enable_ipv6 || (existing?.hasIpv6 && mayHaveIpv6Clients))
+    return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
+  // The move deletes the network, and a project can name any network as its own.
+  const owner = existing?.owner;
+  if (owner && owner !== project.name)
+    return `it belongs to the project ${toSafeWord(owner)}; move that first`;
+  if (network.external) return explainExternal(name, project);
+  if (owner === '') return `this project did not create ${name}; declare it as external`;
+  const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
+  if (option && driver === 'bridge')
+    return `Weave Net would ignore its option ${toSafeWord(option[0])}`;
+  const hasFixedMac = Object.values(project.services).some(
+    ({ mac_address, networks = {} }) =>
+      key in networks && (networks[key]?.mac_address ?? mac_address),
+  );
+  if (hasFixedMac && !ipam?.config) return 'a mac_address needs a subnet in its ipam.config';
+  // Even a stopped container counts, because it could not start on the new network.
+  const outsider = project.outsiders.find(({ networks }) => networks.includes(name));
+  return outsider
+    ? `${outsider.name} also uses it; stop that container and disconnect it from ${name}, and recreate it after the move`
+    : null;
+}
+
+/** The containers are disconnected, not stopped, so that the next run knows which to start. */
+function explainExternal(
+  name: string,
+  { containers, outsiders, existingNetworks }: ComposeProject,
+): string {
+  const command = [
+    ...[...containers, ...outsiders]
+      .filter(({ networks }) => networks.includes(name))
+      .map((each) => sh`docker network disconnect ${name} ${each.name}`),
+    ...(existingNetworks.has(name) ? [sh`docker network rm ${name}`] : []),
+    sh`docker network create --driver=weavemesh --ipam-driver=weavemesh ${name}`,
+  ].join(' && ');
+  return `it is external; move the project that defines it. If none does, run '${command}', adding its --subnet and --internal, if any. That cuts off its containers until you recreate them: use 'weave compose' again in each project`;
+}
+
+/**
+ * Returns the networks that the router creates for a placed project, by key. Their labels keep a
+ * Compose that skips the override from removing or replacing them: they have no configuration hash,
+ * and the wrong key. Older versions then fail and quote that key, so it is a piece of advice.
+ * Source: Compose, pkg/compose/create.go and reconcile.go.
+ */
+export function listHeldNetworks(project: ComposeProject, moved: readonly string[]) {
+  const held = moved.flatMap((key): [string, HeldNetwork][] => {
+    const { name, external, internal, labels, driver_opts, ipam } = project.networks[
+      key
+    ] as ComposeNetwork;
+    const owner = project.existingNetworks.get(name)?.owner ?? project.name;
+    if (external || owner !== project.name) return [];
+    const settings = {
+      Name: name,
+      Internal: internal === true,
+      Labels: labels ?? {},
+      Options: driver_opts ?? {},
+      Subnets: (ipam?.config ?? []).map((each) => ({
+        Subnet: each.subnet,
+        IPRange: each.ip_range,
+        Gateway: each.gateway,
+        AuxiliaryAddresses: each.aux_addresses,
+      })),
+    };
+    const Labels = {
+      ...labels,
+      'com.docker.compose.project': project.name,
+      'com.docker.compose.network': `The project ${project.name} is spread across hosts, but this command did not read its placement. Run 'weave compose' in its directory, with the same -f and -p options, and use the command that it prints. Other projects must declare this network as external`,
+      [SETTINGS_LABEL]: createHash('sha256').update(JSON.stringify(settings)).digest('hex'),
+    };
+    return [[key, { ...settings, Labels }]];
+  });
+  return new Map(held);
+}
+
+/**
+ * Docker publishes a container's ports through its default route, which it gives to the first
+ * network that has a gateway. A network of Weave Net has none, so a macvlan would take over. These
+ * services get a bridge of their own that ranks where the moved network did.
+ * Source: libnetwork, sandbox.go, `Endpoint.Less`.
+ */
+export function listUplinks(project: ComposeProject, moved: readonly string[]): Uplink[] {
+  return Object.entries(project.services).flatMap(([service, { networks = {} }]) => {
+    const outward = Object.keys(networks)
+      .map((key) => ({
+        ...(project.networks[key] as ComposeNetwork),
+        key,
+        priority: networks[key]?.gw_priority ?? 0,
+      }))
+      .filter(({ internal }) => !internal)
+      .sort((a, b) => b.priority - a.priority || (a.name < b.name ? -1 : 1));
+    const replaced = outward.find(({ key }) => moved.includes(key));
+    const hasRival = outward.some(
+      ({ key, external, driver = 'bridge', driver_opts }) =>
+        !moved.includes(key) && (external || driver !== 'bridge' || driver_opts !== undefined),
+    );
+    if (replaced === undefined || !hasRival) return [];
+    const name = `${replaced.name}-uplink-${project.name}-${service}`;
+    return { service, name, priority: replaced.priority };
+  });
+}

@@ -1,0 +1,113 @@
+/**
+ * Knows where each Compose project's services belong. The placement that an admin has signed
+ * decides. Without one, as in a network without a password, the one that this host applied does.
+ */
+import type {
+  AppliedPlacement,
+  HeldNetwork,
+  Place,
+  PlacementReport,
+} from '../../../lib/api/placement-endpoints.js';
+import type { ComposeReplica } from '../../../lib/core/compose-labels.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
+import type { DockerContext } from '../context.js';
+import { planPlacement, readSignedPlacements, type ServicesByHost } from './signed-placements.js';
+
+export class PlacementBook {
+  readonly #context: DockerContext;
+  readonly #applied: Map<string, AppliedPlacement>;
+  #cachedSigned: ReadonlyMap<string, ServicesByHost> | null = null;
+
+  constructor(context: DockerContext) {
+    this.#context = context;
+    this.#applied = new Map(context.saved.loaded.placements);
+    context.saved.registerProvider('placements', () => [...this.#applied]);
+    context.members?.subscribe(() => {
+      this.#cachedSigned = null;
+    });
+  }
+
+  get applied(): ReadonlyMap<string, AppliedPlacement> {
+    return this.#applied;
+  }
+
+  get signed(): ReadonlyMap<string, ServicesByHost> {
+    const { members } = this.#context;
+    this.#cachedSigned ??= members === null ? new Map() : readSignedPlacements(members);
+    return this.#cachedSigned;
+  }
+
+  get isEmpty(): boolean {
+    return this.signed.size + this.#applied.size === 0;
+  }
+
+  get heldNetworks(): HeldNetwork[] {
+    return [...this.#applied.values()].flatMap(({ heldNetworks }) => heldNetworks);
+  }
+
+  /** Returns whether a project's placement names this host, or has been applied here. */
+  concernsThisHost(project: string): boolean {
+    return this.#applied.has(project) || !!this.signed.get(project)?.has(this.#context.localPeer);
+  }
+
+  /** Returns whether a service may run on a host. A project without a placement may run anywhere. */
+  allows({ project, service }: ComposeReplica, host = this.#context.localPeer): boolean {
+    const signed = this.signed.get(project);
+    if (signed !== undefined) return signed.get(host)?.includes(service) === true;
+    const applied = host === this.#context.localPeer ? this.#applied.get(project) : undefined;
+    return applied?.services.includes(service) ?? true;
+  }
+
+  nameOf(host: PeerName): string {
+    return this.#context.authority?.nicknameOf(host) ?? formatPeerName(host);
+  }
+
+  placesOf(project: string): readonly Place[] {
+    const signed = this.signed.get(project);
+    if (signed === undefined) return this.#applied.get(project)?.places ?? [];
+    return [...signed]
+      .map(([host, services]) => ({ host: this.nameOf(host), services }))
+      .sort((a, b) => (a.host < b.host ? -1 : 1));
+  }
+
+  report(): PlacementReport[] {
+    return [...new Set([...this.signed.keys(), ...this.#applied.keys()])].sort().map((project) => ({
+      project,
+      places: this.placesOf(project),
+      isSigned: this.signed.has(project),
+    }));
+  }
+
+  /**
+   * Signs a placement, and returns whether it is new.
+   * @throws {RequestError} `not-admin`, `membership-full` or `placement-refused`.
+   */
+  sign(project: string, places: readonly Place[]): boolean {
+    const { authority } = this.#context;
+    if (authority === null) throw refusal('a network without a password cannot sign a placement');
+    authority.assertAdmin();
+    const { members } = authority;
+    const placement = places.map(({ host, services }) => {
+      const peer = members.hostNames.resolve(host);
+      if (peer === null || members.store.acceptedKeyOf(peer) === null)
+        throw refusal(`no member is called ${truncateForErrorMessage(host)}`);
+      return [peer, [...new Set(services)]] as const;
+    });
+    const changes = planPlacement(members, project, new Map(placement));
+    members.setPolicies(changes);
+    return changes.length > 0;
+  }
+
+  /** Remembers or forgets what this host has applied, and returns whether that is a change. */
+  apply(project: string, applied: AppliedPlacement | null): boolean {
+    const before = JSON.stringify(this.#applied.get(project) ?? null);
+    if (applied === null) this.#applied.delete(project);
+    else this.#applied.set(project, applied);
+    this.#context.saved.markDirty();
+    return JSON.stringify(applied) !== before;
+  }
+}
+
+const refusal = (text: string): RequestError => new RequestError('placement-refused', text, 409);

@@ -1,0 +1,195 @@
+/**
+ * Keeps Compose services from starting on a host where they are not placed, and reports what
+ * differs from a placement. See "Placements" in ../README.md.
+ */
+import { formatPlaces } from '../../../lib/api/placement-endpoints.js';
+import { type ComposeReplica, parseComposeProject } from '../../../lib/core/compose-labels.js';
+import { errorFields, RequestError } from '../../../lib/core/errors.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
+import { toSafeWord } from '../../../lib/core/untrusted-text.js';
+import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
+import { type DockerContext, isWatched } from '../context.js';
+import type { ListedContainer } from '../engine-client.js';
+import type { PlacementBook } from './placement-book.js';
+
+const IN_DIRECTORY = "in the project's directory";
+
+export class PlacementGuard {
+  readonly #context: DockerContext;
+  readonly #book: PlacementBook;
+  readonly #queue = new SerialQueue();
+  /** The IDs of the existing containers that this router has refused or stopped. */
+  readonly #blockedIds = new Set<string>();
+  /** The engines' containers and Compose's networks, as of the last scan. */
+  #containers: readonly ListedContainer[] = [];
+  #networks: readonly { readonly name: string; readonly project: string }[] = [];
+
+  constructor(context: DockerContext, book: PlacementBook) {
+    this.#context = context;
+    this.#book = book;
+    context.env.health.watch(() => [
+      ...this.#findMisplacedHere(),
+      ...this.#findMisplacedElsewhere(),
+      ...this.#findUnapplied(),
+      ...this.#findNewNetworks(),
+    ]);
+  }
+
+  /**
+   * Call this when a container joins one of the plugin's networks. The engine has then locked the
+   * container, but already lists its name with the endpoint.
+   * @throws {RequestError} `service-misplaced`
+   */
+  async assertMayJoin(networkId: string, endpointId: string): Promise<void> {
+    if (this.#book.isEmpty) return;
+    const { engines, leases } = this.#context;
+    // An engine that is restoring its containers answers nothing, but they have reservations.
+    const owner = leases.findByEndpoint(endpointId)?.container ?? null;
+    let container = owner !== null && !isWatched(this.#context, owner.engine) ? owner : null;
+    for (const socket of container === null ? this.#listWatchedEngines() : []) {
+      const endpoints = Object.values((await engines.network(socket, networkId))?.Containers ?? {});
+      const name = endpoints.find((each) => each.EndpointID === endpointId)?.Name;
+      if (name === undefined) continue;
+      container = (await engines.listContainers(socket)).find((each) => each.name === name) ?? null;
+    }
+    if (container?.replica === undefined || this.#book.allows(container.replica)) return;
+    this.#blockedIds.add(container.id);
+    void this.scan();
+    const { reason, advice } = this.#explain(container.replica);
+    throw new RequestError('service-misplaced', `${reason}; ${advice}`, 409);
+  }
+
+  /**
+   * Reads the engines' state. Call this when a container or a placement has changed.
+   * @param startedId A container that has just started. It is stopped if it is misplaced, which it
+   *   can be only on Docker's own networks.
+   */
+  scan(startedId?: string): Promise<void> {
+    return this.#queue
+      .run('', () => this.#scan(startedId))
+      .catch((error: unknown) =>
+        this.#context.env.log.warn('failed to check the Compose placements', errorFields(error)),
+      );
+  }
+
+  /**
+   * Call this periodically. The plugin is not told when a bridge is removed, and the engine may list
+   * a container as running just after it has reported its death.
+   */
+  async recheck(): Promise<void> {
+    const isRunning = this.#listMisplaced().some(({ state }) => state === 'running');
+    if (isRunning || this.#findNewNetworks().length > 0) await this.scan();
+  }
+
+  /** Withdraws the reports of a project's blocked containers, once its placement is applied again. */
+  clearBlocked(project: string): void {
+    for (const { id, replica } of this.#containers) {
+      if (replica?.project === project) this.#blockedIds.delete(id);
+    }
+  }
+
+  async #scan(startedId?: string): Promise<void> {
+    const { engines, env, scope } = this.#context;
+    const sockets = this.#book.isEmpty || scope.isStopping ? [] : this.#listWatchedEngines();
+    const containers = await Promise.all(sockets.map((socket) => engines.listContainers(socket)));
+    this.#containers = containers.flat();
+    const started = this.#listMisplaced().find(({ id }) => id === startedId);
+    if (started !== undefined) {
+      this.#blockedIds.add(started.id);
+      await engines.halt(started);
+      env.log.warn('stopped a container that is not placed on this host', { name: started.name });
+    }
+    for (const id of this.#blockedIds) {
+      if (!this.#containers.some((each) => each.id === id)) this.#blockedIds.delete(id);
+    }
+    const networks = await Promise.all(sockets.map((socket) => engines.networks(socket)));
+    this.#networks = networks.flat().flatMap(({ Name, Labels, Driver }) => {
+      const project = parseComposeProject(Labels ?? {});
+      return project === null || Driver !== 'bridge' ? [] : { name: Name, project };
+    });
+  }
+
+  #listWatchedEngines(): string[] {
+    return this.#context.engines.dockerSockets.filter((each) => isWatched(this.#context, each));
+  }
+
+  /** A host that a placement does not name may have an unrelated project of the same name. */
+  #listMisplaced(): (ListedContainer & { readonly replica: ComposeReplica })[] {
+    return this.#containers.flatMap(({ replica, ...container }) => {
+      if (replica === undefined || this.#book.allows(replica)) return [];
+      const counts =
+        this.#book.concernsThisHost(replica.project) || this.#blockedIds.has(container.id);
+      return counts ? { ...container, replica } : [];
+    });
+  }
+
+  #explain({ project, service }: ComposeReplica): { reason: string; advice: string } {
+    const places = this.#book.placesOf(project);
+    const hosts = places.flatMap(({ host, services }) => (services.includes(service) ? host : []));
+    const subject = `the service ${toSafeWord(service)} of the project ${project}`;
+    if (hosts.length > 0)
+      return {
+        reason: `${subject} is placed on ${hosts.join(', ')}`,
+        advice: `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`,
+      };
+    const where = this.#book.signed.has(project) ? 'an admin' : 'each host';
+    return {
+      reason: `${subject} is not placed on any host`,
+      advice: `add it to 'weave compose ${formatPlaces(places).join(' ')}', and run that on ${where}, ${IN_DIRECTORY}`,
+    };
+  }
+
+  #findMisplacedHere(): Problem[] {
+    return this.#listMisplaced().flatMap(({ id, name, state, replica }) => {
+      const isBlocked = this.#blockedIds.has(id);
+      if (!isBlocked && state !== 'running') return [];
+      const { reason, advice } = this.#explain(replica);
+      return COMPOSE_SERVICE_SPLIT.create(
+        `Docker/placement/${name}`,
+        `${reason}, ${isBlocked ? `so ${name} was kept from running here` : `but ${name} runs here`}`,
+        advice,
+      );
+    });
+  }
+
+  #findMisplacedElsewhere(): Problem[] {
+    const { containers, localPeer } = this.#context;
+    return (this.#book.signed.size === 0 ? [] : containers.list()).flatMap((container) => {
+      const { origin, replica, name, health, isDown } = container;
+      if (origin === localPeer || isDown || health === 'stopped' || replica === null) return [];
+      if (this.#book.allows(replica, origin)) return [];
+      const { reason, advice } = this.#explain(replica);
+      const host = this.#book.nameOf(origin);
+      return COMPOSE_SERVICE_SPLIT.create(
+        `Docker/placement/${host}/${name}`,
+        `${reason}, but ${name} runs on ${host}`,
+        reason.endsWith('any host') ? advice : `on ${host}, ${advice}`,
+      );
+    });
+  }
+
+  #findUnapplied(): Problem[] {
+    return [...this.#book.signed].flatMap(([project, placement]) => {
+      const placed = placement.get(this.#context.localPeer) ?? [];
+      const applied = this.#book.applied.get(project)?.services ?? [];
+      if (`${[...placed].sort()}` === `${[...applied].sort()}`) return [];
+      return COMPOSE_SERVICE_SPLIT.create(
+        `Docker/placement/${project}`,
+        `the project ${project} has ${placed.join(', ') || 'no service'} placed on this host, but its copy here is set up for ${applied.join(', ') || 'none'}`,
+        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`,
+      );
+    });
+  }
+
+  #findNewNetworks(): Problem[] {
+    return this.#networks.flatMap(({ name, project }) => {
+      if (this.#book.applied.get(project)?.otherNetworks.includes(name) !== false) return [];
+      return COMPOSE_SERVICE_SPLIT.create(
+        `Docker/placement/network/${name}`,
+        `the network ${name} of the placed project ${project} is a local bridge, so it does not reach other hosts`,
+        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints; if the project no longer has it, run 'docker network rm ${name}'`,
+      );
+    });
+  }
+}

@@ -1,0 +1,57 @@
+/** The endpoint of `weave compose`, and the placements in the router's report. */
+import { definePostEndpoint } from '../core/http/json-endpoint.js';
+
+/** One host of a placement, and the Compose services that run on it. */
+export interface Place {
+  readonly host: string;
+  readonly services: readonly string[];
+}
+
+export interface PlacementReport {
+  /** The project's name, as a DNS label. */
+  readonly project: string;
+  readonly places: readonly Place[];
+  /** Whether an admin has signed it. Otherwise, only this host knows it. */
+  readonly isSigned: boolean;
+}
+
+/** A Docker network that the router creates, in the terms of Docker's API. */
+export interface HeldNetwork {
+  readonly Name: string;
+  readonly Internal: boolean;
+  readonly Labels: Readonly<Record<string, string>>;
+  readonly Options: Readonly<Record<string, string>>;
+  readonly Subnets: readonly {
+    readonly Subnet?: string | undefined;
+    readonly IPRange?: string | undefined;
+    readonly Gateway?: string | undefined;
+    readonly AuxiliaryAddresses?: Readonly<Record<string, string>> | undefined;
+  }[];
+}
+
+/** What a host's override file was written for. */
+export interface AppliedPlacement {
+  readonly places: readonly Place[];
+  /** This host's services. They are not looked up in `places`, because a host can be renamed. */
+  readonly services: readonly string[];
+  readonly heldNetworks: readonly HeldNetwork[];
+  /** The names of the networks that Compose may create itself. */
+  readonly otherNetworks: readonly string[];
+}
+
+export interface PlacementRequest {
+  readonly project: string;
+  /** The placement to sign for the network, which needs an admin. An empty one withdraws it. */
+  readonly sign?: readonly Place[] | undefined;
+  /** The placement that this host has applied, or null to forget it. */
+  readonly apply?: AppliedPlacement | null | undefined;
+}
+
+export const PLACEMENT_ENDPOINT = definePostEndpoint<
+  PlacementRequest,
+  { readonly changed: boolean }
+>('/placements');
+
+/** Returns the arguments of `weave compose` for a placement. */
+export const formatPlaces = (places: readonly Place[]): string[] =>
+  places.map(({ host, services }) => `${host}=${services}`);
