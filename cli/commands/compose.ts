@@ -1,6 +1,6 @@
 /**
  * `weave compose` records where a Compose project's services run, writes an override file that puts
- * its networks on Weave Net, and prints the command that applies it. It changes no container itself.
+ * its networks on Weave Net, and prints the command that applies it. It changes no container.
  */
 
 import { formatPlaces, PLACEMENT_ENDPOINT } from '../../lib/api/placement-endpoints.js';

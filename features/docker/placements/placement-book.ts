@@ -52,7 +52,7 @@ export class PlacementBook {
     return this.#applied.has(project) || !!this.signed.get(project)?.has(this.#context.localPeer);
   }
 
-  /** Returns whether a service may run on a host. A project without a placement may run anywhere. */
+  /** Returns whether a service may run on a host. An unplaced project may run anywhere. */
   allows({ project, service }: ComposeReplica, host = this.#context.localPeer): boolean {
     const signed = this.signed.get(project);
     if (signed !== undefined) return signed.get(host)?.includes(service) === true;

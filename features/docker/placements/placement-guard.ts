@@ -7,6 +7,7 @@ import { type ComposeReplica, parseComposeProject } from '../../../lib/core/comp
 import { errorFields, RequestError } from '../../../lib/core/errors.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
+import { sh } from '../../../lib/core/shell.js';
 import { toSafeWord } from '../../../lib/core/untrusted-text.js';
 import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
 import { type DockerContext, isWatched } from '../context.js';
@@ -82,7 +83,7 @@ export class PlacementGuard {
     if (isRunning || this.#findNewNetworks().length > 0) await this.scan();
   }
 
-  /** Withdraws the reports of a project's blocked containers, once its placement is applied again. */
+  /** Withdraws the reports of a project's blocked containers. */
   clearBlocked(project: string): void {
     for (const { id, replica } of this.#containers) {
       if (replica?.project === project) this.#blockedIds.delete(id);
@@ -136,7 +137,7 @@ export class PlacementGuard {
     const where = this.#book.signed.has(project) ? 'an admin' : 'each host';
     return {
       reason: `${subject} is not placed on any host`,
-      advice: `add it to 'weave compose ${formatPlaces(places).join(' ')}', and run that on ${where}, ${IN_DIRECTORY}`,
+      advice: `add it to '${sh`weave compose ${formatPlaces(places)}`}', and run that on ${where}, ${IN_DIRECTORY}`,
     };
   }
 
@@ -188,7 +189,7 @@ export class PlacementGuard {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/placement/network/${name}`,
         `the network ${name} of the placed project ${project} is a local bridge, so it does not reach other hosts`,
-        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints; if the project no longer has it, run 'docker network rm ${name}'`,
+        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints; if the project no longer has it, run '${sh`docker network rm ${name}`}'`,
       );
     });
   }

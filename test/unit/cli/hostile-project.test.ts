@@ -101,12 +101,12 @@ test("a section follows the user's own override, however that was saved", async 
 
 test('an override is still ours after rc.3 wrote it, or after an editor saved it', async (t) => {
   const old = `# Written by 'weave compose'.\nnetworks:\n  "default": { driver: weavemesh, ipam: { driver: weavemesh } }\n`;
-  const first = await attack(t, PLAIN, sh`printf %s ${old} >compose.override.yaml`);
+  const first = await attack(t, PLAIN, `cat >compose.override.yaml <<'E'\n${old}E`);
   const written = readFileSync(first.pathOf('compose.override.yaml'), 'utf8');
   assert.match(written, /^# Written.*\n# Checksum: \w+\n$/s);
   assert.doesNotMatch(written, /---/);
   const saved = `\ufeff${written.replaceAll('\n', '\r\n')}`;
-  const second = await attack(t, PLAIN, sh`printf %s ${saved} >compose.override.yaml`);
+  const second = await attack(t, PLAIN, `cat >compose.override.yaml <<'E'\n${saved}E`);
   for (const { output } of [first, second]) assert.match(output, /Wrote compose.override.yaml/);
 });
 
