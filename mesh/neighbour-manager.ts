@@ -75,7 +75,7 @@ export class NeighbourManager {
           ),
           connectionCount: sessions.table.admittedCount,
           linkSelection: linkSelector.selectLinks(peers, nowMs()),
-          isMember: (peer) => options.members?.keyOf(peer) != null,
+          keyIdOf: (peer) => options.members?.store.acceptedKeyOf(peer)?.keyId ?? null,
           peerState: (peer) => peerStates.presenceOf(peer),
         }),
       },

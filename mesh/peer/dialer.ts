@@ -36,7 +36,12 @@ import { isValidRemote, toDiallableAddress } from '../topology/link-address.js';
 import type { LinkSelection } from '../topology/link-selector.js';
 import type { PeerLink } from '../topology/peer-entry.js';
 import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
-import { ConfiguredPeers, LAN_TARGET_PREFIX, type ResolvedTarget } from './configured-peers.js';
+import {
+  type ConfiguredPeer,
+  ConfiguredPeers,
+  LAN_TARGET_PREFIX,
+  type ResolvedTarget,
+} from './configured-peers.js';
 import {
   BACKOFF_RESET_AFTER_MS,
   DIAL_BACKOFF_PER_TARGET_MS,
@@ -51,6 +56,7 @@ import {
   SELF_DIAL_BACKOFF_MS,
 } from './dial-target.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
+import { TargetOwners } from './target-owners.js';
 
 type Endpoints = readonly (Endpoint & { readonly isObserved: boolean })[];
 
@@ -157,8 +163,8 @@ export interface DialerMeshState {
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
   readonly linkSelection: LinkSelection;
-  /** Returns whether a peer has a certificate. */
-  readonly isMember: (peer: PeerName) => boolean;
+  /** Returns the ID of a peer's key, or null if the peer has no certificate. */
+  readonly keyIdOf: (peer: PeerName) => string | null;
   /** Returns whether a peer is in the topology and, if not, why it is absent. */
   readonly peerState: (peer: PeerName) => PeerPresence;
 }
@@ -228,6 +234,12 @@ export class Dialer {
    * whose silence a failure is, but stops no dialling, because another host may take the address.
    */
   readonly #movedPeers = new Map<string, PeerName>();
+  readonly #targetOwners = new TargetOwners();
+  /**
+   * The configured peers whose replacement is reached only through other hosts, by target key. It
+   * may have the same address without knowing it, so such a peer is dropped only if a dial fails.
+   */
+  readonly #replacedPeers = new Map<string, ConfiguredPeer>();
   /**
    * Dial targets, keyed by address. The map holds the configured peers, at most twice
    * MAX_DISCOVERED_TARGETS discovered targets, and any former targets that are still connected.
@@ -291,6 +303,7 @@ export class Dialer {
       this.#knownNeighbours.clear();
       this.#departedPeers.clear();
       this.#movedPeers.clear();
+      this.#targetOwners.clear();
     }
     const given = new Set(items.map(({ text }) => text));
     const before = this.#configuredPeers.targets();
@@ -306,6 +319,7 @@ export class Dialer {
       if (target === undefined) continue;
       if (before.has(key) && this.#departedPeers.delete(key)) target.peer = null;
       if (before.has(key)) this.#movedPeers.delete(key);
+      if (before.has(key)) this.#targetOwners.renew(key);
       target.claimedPeer = null;
       if (target.isBusy) continue;
       target.tryNow(nowMs);
@@ -369,7 +383,8 @@ export class Dialer {
   /** Restores the list of neighbours that was saved before the router restarted. */
   restoreNeighbours(peers: readonly KnownPeer[]): void {
     this.#knownNeighbours.restore(peers.filter(({ hasLeft, hasMoved }) => !hasLeft && !hasMoved));
-    for (const { name, address, hasLeft, hasMoved } of peers) {
+    for (const { name, address, hasLeft, hasMoved, keyId = null } of peers) {
+      this.#targetOwners.set(address, name, keyId);
       if (hasMoved) this.#movedPeers.set(address, name);
       if (hasLeft) this.#departedPeers.set(address, name);
     }
@@ -404,7 +419,10 @@ export class Dialer {
       address,
       hasMoved: true,
     }));
-    return [...departed, ...moved, ...this.#knownNeighbours.list()];
+    return [...departed, ...moved, ...this.#knownNeighbours.list()].map((peer) => {
+      const keyId = this.#targetOwners.keyIdAt(peer.address, peer.name);
+      return keyId === null ? peer : { ...peer, keyId };
+    });
   }
 
   /**
@@ -452,6 +470,12 @@ export class Dialer {
         spreadMs,
       );
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
+    }
+    const replaced = this.#replacedPeers.get(key);
+    if (replaced !== undefined) {
+      this.#dropDeadAddress(replaced);
+      this.#scanTopology(nowMs);
+      return;
     }
     // A failed dial changes neither the topology nor the connections, so the full topology scan in
     // `refreshTargets` can usually be skipped. However, that scan also removes neighbours that have
@@ -635,6 +659,7 @@ export class Dialer {
     }
     this.#forgetDepartedPeers(present, view, nowMs);
     this.#dropRemoved(present, view);
+    this.#dropReplaced(view);
     this.#noteDepartures(view);
     this.#earliestScanMs = nowMs + Math.floor(links / LINKS_PER_PAUSE_MS);
     this.#scanAtMs = Number.POSITIVE_INFINITY;
@@ -736,7 +761,7 @@ export class Dialer {
   #noteNeighbours(
     localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
-    { peers, endpoints }: DialerMeshState,
+    { peers, endpoints, keyIdOf }: DialerMeshState,
   ): void {
     for (const link of localLinks.values()) {
       const { remotePeer } = link;
@@ -752,6 +777,8 @@ export class Dialer {
       if (this.#configuredPeers.targets().has(previousKey))
         this.#movedPeers.set(previousKey, remotePeer);
       this.#movedPeers.delete(key);
+      if (this.#configuredPeers.targets().has(key))
+        this.#targetOwners.set(key, remotePeer, keyIdOf(remotePeer));
       const others = endpoints?.of(remotePeer).length
         ? endpoints.usable(remotePeer).map(formatEndpoint)
         : saved;
@@ -766,7 +793,8 @@ export class Dialer {
 
   #forgetDepartedPeers(present: ReadonlySet<PeerName>, view: DialerMeshState, nowMs: number): void {
     // An isolated host cannot tell which peers are really gone, so it does not expire any.
-    const mayExpire = (peer: PeerName): boolean => view.connectionCount > 0 && !view.isMember(peer);
+    const mayExpire = (peer: PeerName): boolean =>
+      view.connectionCount > 0 && view.keyIdOf(peer) === null;
     for (const { name, address } of this.#knownNeighbours.updatePresence(
       present,
       mayExpire,
@@ -793,6 +821,28 @@ export class Dialer {
     }
   }
 
+  /** Drops the configured addresses of hosts whose replacements have connected at other ones. */
+  #dropReplaced({ peers, localPeer, connectedPeers, endpoints, keyIdOf }: DialerMeshState): void {
+    const ipsOf = (peer: PeerName): Ip[] | null => {
+      if (!peers.has(peer)) return null;
+      const link = peers.get(localPeer)?.connections.get(peer);
+      const linked = link && parseEndpointIp(toDiallableAddress(link, this.#options.ownPort) ?? '');
+      return [...(linked ? [linked] : []), ...(endpoints?.of(peer) ?? []).map(({ ip }) => ip)];
+    };
+    this.#replacedPeers.clear();
+    for (const configured of this.#configuredPeers.all()) {
+      const peer = this.#targetOwners.findReplacedOwner(configured, { keyIdOf, ipsOf });
+      if (peer === null) continue;
+      if (connectedPeers.has(peer)) this.#dropDeadAddress(configured);
+      else this.#replacedPeers.set(configured.target, configured);
+    }
+  }
+
+  #dropDeadAddress({ text, target }: ConfiguredPeer): void {
+    this.#knownNeighbours.forgetByAddress((address) => address === target);
+    this.#deleteConfiguredPeer(text);
+  }
+
   #deleteConfiguredPeer(text: string): void {
     const before = this.#configuredPeers.targets();
     this.#configuredPeers.delete(text);
@@ -805,6 +855,7 @@ export class Dialer {
       if (this.#configuredPeers.targets().has(key)) continue;
       this.#departedPeers.delete(key);
       this.#movedPeers.delete(key);
+      this.#targetOwners.delete(key);
     }
   }
 

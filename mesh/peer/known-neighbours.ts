@@ -38,6 +38,8 @@ export interface KnownPeer {
    * saved, and kept from the firewall, for the same reasons.
    */
   readonly hasMoved?: boolean;
+  /** The ID of the key with which the peer was last at `address`, if that is a configured peer. */
+  readonly keyId?: string | undefined;
 }
 
 interface KnownNeighbour {

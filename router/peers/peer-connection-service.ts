@@ -303,6 +303,7 @@ export class PeerConnectionService {
                 hasLeft = false,
                 hasMoved = false,
                 isPunched = false,
+                keyId,
               }) => ({
                 name: parsePeerName(name),
                 address,
@@ -310,6 +311,7 @@ export class PeerConnectionService {
                 hasLeft,
                 hasMoved,
                 isPunched,
+                keyId,
               }),
             )
           : [],
@@ -413,13 +415,14 @@ export class PeerConnectionService {
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),
           neighbours: neighbours
             .filter(({ isForgotten }) => !isForgotten)
-            .map(({ name, address, endpoints, hasLeft, hasMoved, isPunched }) => ({
+            .map(({ name, address, endpoints, hasLeft, hasMoved, isPunched, keyId }) => ({
               name: formatPeerName(name),
               address,
               ...(endpoints && { endpoints: [...endpoints] }),
               ...(hasLeft && { hasLeft }),
               ...(hasMoved && { hasMoved }),
               ...(isPunched && { isPunched }),
+              ...(keyId && { keyId }),
             })),
         });
       },

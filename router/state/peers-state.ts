@@ -26,6 +26,7 @@ export const peersStateSchema = z.object({
         hasLeft: z.literal(true).optional(),
         hasMoved: z.literal(true).optional(),
         isPunched: z.literal(true).optional(),
+        keyId: z.string().optional(),
       }),
     )
     .default([]),

@@ -72,7 +72,7 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
           isFullMesh: true,
         },
         peerState: () => 'missing',
-        isMember: () => false,
+        keyIdOf: () => null,
       }),
     },
   );

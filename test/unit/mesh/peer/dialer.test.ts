@@ -45,7 +45,7 @@ interface World {
   linkSelection: LinkSelection;
   endpoints?: NonNullable<DialerMeshState['endpoints']>;
   readonly standings: Map<PeerName, PeerPresence>;
-  readonly members: Set<PeerName>;
+  readonly keyIds: Map<PeerName, string>;
 }
 
 function setup(options: Partial<DialerOptions> = {}, seed = 1) {
@@ -55,7 +55,7 @@ function setup(options: Partial<DialerOptions> = {}, seed = 1) {
     connectedPeers: new Set(),
     linkSelection: ALL_PEERS,
     standings: new Map(),
-    members: new Set(),
+    keyIds: new Map(),
   };
   const self = 1 as PeerName;
   const meshState = () => ({
@@ -63,7 +63,7 @@ function setup(options: Partial<DialerOptions> = {}, seed = 1) {
     peers: new Map(world.peers.map((peer) => [peer.name, peer])),
     localPeer: self,
     connectionCount: world.connections.length,
-    isMember: (peer: PeerName) => world.members.has(peer),
+    keyIdOf: (peer: PeerName) => world.keyIds.get(peer) ?? null,
     peerState: (peer: PeerName) => world.standings.get(peer) ?? 'missing',
   });
   const dialer = new Dialer(
@@ -216,7 +216,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   assert.ok(dialer.isKnownNeighbour(other), 'an isolated host forgets no peers');
 
   world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
-  world.members.add(third);
+  world.keyIds.set(third, 'key');
   dialer.refreshTargets(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
   dialer.refreshTargets(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
   assert.deepEqual(
@@ -577,7 +577,7 @@ test('refreshing the dial targets repeatedly does not rescan a large topology ea
     connectionCount: 0,
     linkSelection: ALL_PEERS,
     peerState: () => 'missing' as const,
-    isMember: () => false,
+    keyIdOf: () => null,
   });
   const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));
   const { values } = Map.prototype;
