@@ -39,7 +39,8 @@ export async function requestJoinInvitation(
   address?: string,
 ): Promise<JoinInvitation> {
   const { port: _, ...issued } = await context.router.call(JOIN_TOKEN_ENDPOINT, limits);
-  const peer = address ?? formatJoinAddresses(await context.router.report(), context);
+  const peer =
+    address ?? formatJoinAddresses(await context.router.report(), context, limits.replaces);
   return {
     peer,
     command: sh`echo ${issued.token} | ` + formatJoinCommand(peer, context),
@@ -113,8 +114,15 @@ export function formatPublicAddress(port: number, context: CommandContext): stri
 /**
  * Lists this host's addresses. Behind NAT, it adds a public address at which a member has dialled
  * this host, and the public members that this host has dialled.
+ * @param replaced The peer name of a member that is being replaced, and so cannot forward the join.
  */
-export function formatJoinAddresses(report: RouterStatusReport, context: CommandContext): string {
+export function formatJoinAddresses(
+  report: RouterStatusReport,
+  context: CommandContext,
+  replaced?: string,
+): string {
+  const formatTarget = (target: string): string =>
+    withPort(parseTargetHost(target), parseTargetPort(target) ?? report.port);
   const own = context.host.underlayAddresses().map((address) => withPort(address, report.port));
   const observed = report.peers
     .flatMap(({ connections }) => connections)
@@ -126,12 +134,16 @@ export function formatJoinAddresses(report: RouterStatusReport, context: Command
   const dialled = report.connections
     .filter(({ outbound, state }) => outbound && state === 'established')
     .map(({ address }) => address);
+  const dead = report.connections
+    .filter(({ peer }) => replaced !== undefined && peer === replaced)
+    .map(({ address }) => formatTarget(address));
   // The targets from LAN discovery contain a space, and are not addresses.
   const forwarders = (
     report.encryption && isBehindNat(context) ? [...observed, ...dialled, ...report.targets] : []
   )
     .filter((target) => !isPrivateTarget(target) && !target.includes(' '))
-    .map((target) => withPort(parseTargetHost(target), parseTargetPort(target) ?? report.port));
+    .map(formatTarget)
+    .filter((target) => !dead.includes(target));
   return (
     [...new Set([...own, ...forwarders])].slice(0, own.length + MAX_FORWARDERS).join(',') ||
     withPort(PLACEHOLDER, report.port)

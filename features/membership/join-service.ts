@@ -50,6 +50,7 @@ import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
 import { hasMembers, type MemberContext, type MembershipContext } from './context.js';
 import { findHandOverObstacle } from './hand-over-conditions.js';
 import { isNameWithheld } from './host-naming.js';
+import { planInheritance, previewInheritance } from './inheritance.js';
 import { JoinForwarder } from './join-forwarder.js';
 import {
   getListedState,
@@ -205,7 +206,11 @@ export class JoinService {
     }
     const facts = this.#readTokenContext();
     const tokens = this.#loadTokens();
-    const token = tokens.issue(limits, facts);
+    const inheritance =
+      members === null || replaces === undefined
+        ? null
+        : previewInheritance(members, replaces, (peer) => this.#nameOf(peer));
+    const token = tokens.issue({ ...limits, inherits: inheritance?.ids }, facts);
     try {
       // The token is valid only in the current epoch, so the epoch must survive a restart too.
       membershipStore.saveSync();
@@ -228,6 +233,7 @@ export class JoinService {
       port: this.#context.config.port,
       role: members && (limits.isAdmin ? 'admin' : 'worker'),
       isPasswordGuessable: password !== null && !isGeneratedPassword(password),
+      inherits: inheritance?.descriptions ?? [],
     };
   }
 
@@ -626,6 +632,7 @@ export class JoinService {
         removeAfterSeconds,
         firstKeyId,
         grants: token.grants,
+        inherited: planInheritance(members, host, token.inherits ?? []),
         unknown: returning?.unknown,
       });
       membershipStore.saveSync();

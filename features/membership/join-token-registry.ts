@@ -45,6 +45,8 @@ export const issuedTokenSchema = z.object({
   isSuperseded: z.boolean().optional(),
   /** The peer name of the member that the token replaces, if any. */
   replaces: z.number().optional(),
+  /** The IDs of the entries that the replacement may inherit (inheritance.ts). */
+  inherits: z.array(z.string()).readonly().optional(),
   /** How long the token's hosts may be absent, if they are ephemeral. */
   removeAfterSeconds: z.number().optional(),
   /** The subjects (lib/core/grant.ts) that the token's hosts may run. */
@@ -130,9 +132,12 @@ export class JoinTokenRegistry {
    * possible not one with which ephemeral hosts can still return.
    * @throws {RequestError} With code `join-token-limit` if all stored tokens are valid.
    */
-  issue(limits: JoinTokenLimits, context: JoinTokenContext): Pick<JoinToken, 'id' | 'secret'> {
+  issue(
+    limits: JoinTokenLimits & Pick<IssuedJoinToken, 'inherits'>,
+    context: JoinTokenContext,
+  ): Pick<JoinToken, 'id' | 'secret'> {
     const { validMs, uses, isAdmin = false, replaces, removeAfterSeconds, grants } = limits;
-    const { handsOver, isForFirstHost } = limits;
+    const { handsOver, isForFirstHost, inherits } = limits;
     const { wallMs, epoch, caKey } = context;
     if (this.#tokens.size >= MAX_JOIN_TOKENS) {
       const spent = this.list().filter((token) => getTokenState(token, context) !== 'valid');
@@ -160,6 +165,7 @@ export class JoinTokenRegistry {
       handsOver,
       isForFirstHost,
       replaces,
+      inherits,
       removeAfterSeconds,
       grants,
       epoch,

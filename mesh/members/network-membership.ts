@@ -589,6 +589,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    *   a member keeps that member's host name instead. `removeAfterSeconds` makes a new key
    *   ephemeral. Without it, the key is permanent from now on. `grants` has the token's subjects.
    *   They share the certificate's record, so no host knows the member without its grants.
+   *   `inherited` gets a record of its own, because the certificate's must fit in a `hello` message.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
   admit(
@@ -598,6 +599,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       readonly removeAfterSeconds?: number | undefined;
       readonly firstKeyId?: string | undefined;
       readonly grants?: readonly string[] | undefined;
+      readonly inherited?: readonly PolicyChange[];
     },
   ): JoinGrant {
     const isAtLimit =
@@ -616,7 +618,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const isOtherToken = known !== null && known.tokenId !== options.tokenId;
     const holder = isOtherToken ? hostHolder({ ...host, ephemeral }) : tokenHolder(options.tokenId);
     const grants = (options.grants ?? []).map((each) => createGrant(each, holder, this.name));
-    this.#assertPoliciesFit(grants);
+    const { inherited = [] } = options;
+    this.#assertPoliciesFit([...grants, ...inherited]);
+    this.setPolicies(inherited);
     const record = this.#certify(
       host,
       { ...options, hostName, ephemeral },
@@ -778,7 +782,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   /** The grants of former members do not count, because a rotation drops them. */
-  #assertPoliciesFit(entries: readonly PolicyEntry[]): void {
+  #assertPoliciesFit(entries: readonly PolicyChange[]): void {
     if (!entries.some(({ isActive }) => isActive)) return;
     const counted = [...this.#store.policies.values()].filter(
       (entry) => entry.type !== 'grant' || this.grants.byHolder.has(holderOfGrant(entry)),

@@ -182,7 +182,7 @@ export function foundNetwork(model: Model): Step {
   };
 }
 
-/** A permanent host stays a member after `weave reset`, so its routes stay approved. */
+/** A permanent host's routes stay approved after `weave reset`, and pass to its replacement. */
 function revokeApprovals(model: Model, host: Host): string[] {
   const admin = members(model).find((other) => other !== host && isAdmin(other));
   if (admin === undefined || host.kind !== 'permanent') return [];
@@ -261,15 +261,16 @@ const MEMBERSHIP: Record<string, Operation> = {
           title: `${host.id} through ${admin.id}`,
           commands: [
             on(host, 'weave stop'),
+            ...revokeApprovals(model, host),
             ...deleteWorkloads(model, host),
             `power_off ${host.id}; erase_disk ${host.id}; power_on ${host.id}`,
             joinCommand(model, host, admin, tokenOptions, launchOptions(model)),
           ],
           apply() {
-            const { role, mayOwnLargeRange } = host;
+            const { role, mayOwnLargeRange, isDemoted } = host;
             erase(model, host);
             boot(host);
-            Object.assign(host, { role, mayOwnLargeRange });
+            Object.assign(host, { role, mayOwnLargeRange, isDemoted });
           },
         },
       ];

@@ -40,6 +40,8 @@ export interface JoinTokenReply {
   readonly role: 'admin' | 'worker' | null;
   /** Whether a user chose the current password, so that a worker may be able to guess it. */
   readonly isPasswordGuessable: boolean;
+  /** Describes each entry that a replacement inherits. An older router omits the field. */
+  readonly inherits?: readonly string[];
 }
 
 /** Lists the tokens that this router has issued, oldest first. */

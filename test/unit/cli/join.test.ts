@@ -6,11 +6,15 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import {
   CliCommandError,
+  type CommandContext,
   EXIT_CODES,
   IssuerUnreachableError,
 } from '../../../cli/command-interface.js';
 import { savePassword } from '../../../cli/io/password-file.js';
+import { formatJoinAddresses } from '../../../cli/request-join-invitation.js';
 import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/token.js';
+import type { RouterStatusReport } from '../../../lib/api/status-report.js';
+import { fake } from '../../support/context.js';
 import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
 import { listedToken } from '../features/membership/member-rig.js';
 import { fixture, setRouterPid } from './fixture.js';
@@ -323,4 +327,18 @@ test('weave join dials a private address once, and then waits to be dialled', as
     (await weave(['join', '10.0.0.2', token, '--wait=0s'])).stderr,
     /weave connect/,
   );
+});
+
+test('the command for a replacement omits the address of the host that it replaces', () => {
+  const dead = '82:00:00:00:00:02';
+  const context = fake<CommandContext>({ host: { underlayAddresses: () => ['192.168.1.2'] } });
+  const report = fake<RouterStatusReport>({
+    port: 6783,
+    encryption: true,
+    peers: [],
+    targets: ['198.51.100.1', '198.51.100.2'],
+    connections: [{ address: '198.51.100.1:6783', outbound: true, state: 'failed', peer: dead }],
+  });
+  assert.equal(formatJoinAddresses(report, context), '192.168.1.2,198.51.100.1,198.51.100.2');
+  assert.equal(formatJoinAddresses(report, context, dead), '192.168.1.2,198.51.100.2');
 });

@@ -8,6 +8,10 @@ import { type TestContext, test } from 'node:test';
 import { JoinService } from '../../../../features/membership/join-service.js';
 import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.js';
 import {
+  formatPublication,
+  listPublications,
+} from '../../../../features/publications/publication.js';
+import {
   JoinExchange,
   type JoiningIdentity,
   runJoinInitiator,
@@ -24,6 +28,7 @@ import { silentLogger } from '../../../../lib/core/log.js';
 import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.js';
 import { systemRandom } from '../../../../lib/sys/random.js';
 import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.js';
+import { hostHolder } from '../../../../mesh/members/grants.js';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
 import {
   ACCEPT_INTERVAL_MS,
@@ -390,6 +395,110 @@ test('a token replaces only the member that it names, and only while that is unr
   reachable.clear();
   joinAs(t, start(), token, other);
   assert.deepEqual(members.keyOf(HOST), other.hostKey.publicKey);
+});
+
+const LAN = '192.168.7.0/24';
+const newServer = () => ({ name: HOST, hostKey: newKey(), nickname: 'server' });
+
+/** Admits a worker that has a grant from its token, one of its own, a route and a publication. */
+function serveWithServer(t: TestContext) {
+  const rig = serve(t);
+  const { service, members } = rig;
+  joinAs(t, service, tokenOf(service, { ...ONE, grants: ['web'] }), newServer());
+  const holder = (): string => hostHolder(members.store.acceptedKeyOf(HOST) ?? assert.fail());
+  const grant = (subject: string, isActive = true): void =>
+    members.setPolicies([{ type: 'grant', text: `${subject} ${holder()}`, isActive }]);
+  const publish = (host: PeerName, port: number): void => {
+    const ports = { protocol: 'tcp', first: port, last: port } as const;
+    const ends = { server: { host: HOST, ports }, target: { host, ports } };
+    const text = formatPublication(ends, members) ?? assert.fail();
+    members.setPolicies([{ type: 'publication', text, isActive: true }]);
+  };
+  grant('db');
+  publish(ISSUER, 25);
+  members.setPolicies([{ type: 'route', text: `${LAN} ${holder()}`, isActive: true }]);
+  /** Returns what is in force for the server's current key. */
+  const held = () => ({
+    grants: members.grants.subjectsOf(HOST),
+    ports: listPublications(members).map(({ server }) => server.ports.first),
+    hasRoute: members.store.policies.get(`route ${LAN} ${holder()}`)?.isActive === true,
+  });
+  return { ...rig, grant, publish, held };
+}
+
+test('a replacement inherits what its token showed, also after a restart and a rotation', (t) => {
+  const { service, start, members, held } = serveWithServer(t);
+  const { token, inherits } = service.issueToken({ ...ONE, replaces: HOST, grants: ['mail'] });
+  assert.deepEqual(inherits, [
+    'grant db for server',
+    'grant web for server',
+    'publication server:25/tcp to 00:00:00:00:00:01:25',
+    `route ${LAN} via server`,
+  ]);
+  joinAs(t, start(), parseJoinToken(token) ?? assert.fail(), newServer());
+  const expected = { grants: ['db', 'mail', 'web'], ports: [25], hasRoute: true };
+  assert.deepEqual(held(), expected);
+  assert.equal(members.activePolicies().filter(({ type }) => type === 'route').length, 1);
+  members.prepareRotation().apply();
+  assert.deepEqual(held(), expected);
+});
+
+test('a replacement inherits nothing that was added or withdrawn since its token', (t) => {
+  const { service, grant, publish, held } = serveWithServer(t);
+  const token = tokenOf(service, { ...ONE, replaces: HOST });
+  grant('db', false);
+  grant('mail');
+  publish(ISSUER, 80);
+  const heir = newServer();
+  joinAs(t, service, token, heir);
+  assert.deepEqual(held(), { grants: ['web'], ports: [25], hasRoute: true });
+  grant('web', false);
+  joinAs(t, service, token, heir);
+  assert.deepEqual(held().grants, [], 'a repeated join does not undo a withdrawal');
+});
+
+test('a host inherits nothing by taking a name, or from a member that has been removed', (t) => {
+  const nothing = { grants: [], ports: [], hasRoute: false };
+  const left = serveWithServer(t);
+  left.departed.add(HOST);
+  joinAs(t, left.service, tokenOf(left.service), newServer());
+  assert.deepEqual(left.held(), nothing);
+
+  const removed = serveWithServer(t);
+  const token = tokenOf(removed.service, { ...ONE, replaces: HOST });
+  removed.members.removeWorkers([HOST]);
+  joinAs(t, removed.service, token, newServer());
+  assert.deepEqual(removed.held(), nothing);
+});
+
+test('a publication survives the replacement of both of its hosts', (t) => {
+  const { service, publish, held } = serveWithServer(t);
+  const name = peerNameFromNumber(3);
+  joinAs(t, service, tokenOf(service), { name, hostKey: newKey() });
+  publish(name, 80);
+  const forServer = tokenOf(service, { ...ONE, replaces: HOST });
+  joinAs(t, service, tokenOf(service, { ...ONE, replaces: name }), { name, hostKey: newKey() });
+  joinAs(t, service, forServer, newServer());
+  assert.deepEqual(held().ports, [25, 80]);
+});
+
+test("a worker inherits the grant '*' from a demoted admin, but not from an admin", (t) => {
+  for (const isDemoted of [false, true]) {
+    const { service, members } = serve(t);
+    joinAs(t, service, tokenOf(service, ADMIN), newServer());
+    if (isDemoted) members.prepareRotation().apply();
+    joinAs(t, service, tokenOf(service, { ...ONE, replaces: HOST }), newServer());
+    assert.deepEqual(members.grants.subjectsOf(HOST), isDemoted ? ['*'] : []);
+  }
+});
+
+test('a replacement inherits more entries than fit in the record that it presents to peers', (t) => {
+  const { service, grant, held } = serveWithServer(t);
+  for (let index = 0; index < 100; index++) grant(`service-${index}`);
+  const token = tokenOf(service, { ...ONE, replaces: HOST });
+  const { certificate } = joinAs(t, service, token, newServer());
+  assert.equal(held().grants?.length, 102);
+  assert.ok(certificate.length / 2 < 1_000);
 });
 
 test('a worker takes the name of a stopped Weave Net 2 host only with a token that names it', (t) => {
