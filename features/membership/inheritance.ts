@@ -23,6 +23,7 @@ type Entry = Pick<PolicyEntry, 'type' | 'text'>;
  */
 const HOLDER_BY_TYPE: Partial<Record<PolicyEntry['type'], (key: CertifiedHostKey) => string>> = {
   grant: hostHolder,
+  placement: hostHolder,
   publication: hostHolder,
   route: ({ name, keyId }) => `${formatPeerName(name)} ${keyId}`,
 };

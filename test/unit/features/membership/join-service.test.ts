@@ -5,6 +5,10 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import {
+  planPlacement,
+  readSignedPlacements,
+} from '../../../../features/docker/placements/signed-placements.js';
 import { JoinService } from '../../../../features/membership/join-service.js';
 import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.js';
 import {
@@ -441,6 +445,19 @@ test('a replacement inherits what its token showed, also after a restart and a r
   assert.equal(members.activePolicies().filter(({ type }) => type === 'route').length, 1);
   members.prepareRotation().apply();
   assert.deepEqual(held(), expected);
+});
+
+test("a replacement inherits its predecessor's place in a Compose project", (t) => {
+  const { service, members } = serveWithServer(t);
+  const placement = new Map([
+    [ISSUER, ['db']],
+    [HOST, ['app', 'web']],
+  ]);
+  members.setPolicies(planPlacement(members, 'shop', placement));
+  const { token, inherits } = service.issueToken({ ...ONE, replaces: HOST });
+  assert.match(`${inherits}`, /placement app of shop on server,placement web of shop on server/);
+  joinAs(t, service, parseJoinToken(token) ?? assert.fail(), newServer());
+  assert.deepEqual(readSignedPlacements(members).get('shop'), placement);
 });
 
 test('a replacement inherits nothing that was added or withdrawn since its token', (t) => {
