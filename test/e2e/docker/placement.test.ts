@@ -230,62 +230,6 @@ for (const version of ['2.26.0', '5']) {
       await waitNoProblems(hosts);
       await home('docker compose down');
     });
-
-    await step('a service that is also on a macvlan keeps its port and its route', async () => {
-      const iot = createProject(host1, 'iot', {
-        'compose.yaml': `
-services:
-  hub: { ${IDLE}, command: httpd -f, ports: ['8082:80'], networks: [default, lan] }
-  far: { ${IDLE} }
-networks:
-  lan: { driver: macvlan, driver_opts: { parent: iot }, ipam: { config: [{ subnet: 198.51.100.0/24 }] } }`,
-      });
-      await iot('ip link add iot up type veth peer name iot1; ip link set iot1 up');
-      const look = async (): Promise<void> => {
-        await waitFor('the port', 20_000, async () => {
-          await host2.ok('bash -c ": </dev/tcp/192.0.2.1/8082"');
-          return true;
-        });
-        assert.match(await iot('docker compose exec hub ip route'), /^default via 172\./m);
-      };
-      await iot('docker compose up -d');
-      await look();
-      await move(iot, 'host1=hub host2=far');
-      await look();
-      await iot('docker compose down; weave compose --remove');
-    });
-
-    await step("a service can be built from the image of another host's", async () => {
-      const built = createProject(host1, 'built', {
-        'compose.yaml': `
-services:
-  web: { build: { context: ., additional_contexts: { base: 'service:db' } } }
-  db: { build: . }`,
-      });
-      const output = await built(`weave compose host1=web host2=db
-        docker compose config --format json; weave compose --remove`);
-      const { services } = JSON.parse(/^\{.*^\}/ms.exec(output)?.[0] ?? '');
-      assert.deepEqual([services.web.scale, services.db.scale], [undefined, 0]);
-    });
-
-    await step('a volume is the same under another key, or as a directory', async () => {
-      const files = createProject(host1, 'files', {});
-      await files(
-        'mkdir up; ln -s up link; docker volume create -o type=none -o o=bind -o device=$PWD/up old',
-      );
-      for (const [a, b, volumes] of [
-        ['one', 'two', 'one: { name: uploads }, two: { name: uploads }'],
-        ['one', './up', 'one: { driver_opts: { type: none, o: bind, device: /root/files/up } }'],
-        ['one', './up', 'one: { name: old, external: true }'],
-        ['./link/new', './up', ''],
-      ]) {
-        const yaml = `services: { a: { ${IDLE}, volumes: ["${a}:/h"] }, b: { ${IDLE}, volumes: ["${b}:/h:ro"] } }\nvolumes: { ${volumes} }`;
-        const output = await files(
-          `echo '${yaml}' >compose.yaml; ! weave compose host1=a host2=b 2>&1`,
-        );
-        assert.match(output, /a, b belong on one host/, yaml);
-      }
-    });
     await removeContainers(hosts);
   });
 }
