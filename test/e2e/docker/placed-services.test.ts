@@ -5,6 +5,7 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
+import { installFromCondaForge } from '../../support/conda-forge.js';
 import { e2e } from '../../support/e2e.js';
 import {
   bootDockerHosts,
@@ -15,6 +16,7 @@ import {
   removeContainers,
   requireCompose,
 } from '../../support/lab/compose-hosts.js';
+import { defaultEngineName } from '../../support/lab/docker-engines.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -58,13 +60,20 @@ networks:
       const built = createProject(host1, 'built', {
         'compose.yaml': `
 services:
-  web: { build: { context: ., additional_contexts: { base: 'service:db' } } }
-  db: { build: . }`,
+  web:
+    build: { context: ., dockerfile_inline: 'FROM base', additional_contexts: { base: 'service:db' } }
+    command: [sleep, '600']
+    stop_signal: SIGKILL
+  db: { build: { context: ., dockerfile_inline: 'FROM busybox' } }`,
       });
-      const output = await built(`weave compose host1=web host2=db
-        docker compose config --format json; weave compose --remove`);
-      const { services } = JSON.parse(/^\{.*^\}/ms.exec(output)?.[0] ?? '');
-      assert.deepEqual([services.web.scale, services.db.scale], [undefined, 0]);
+      assert.match(await built('weave compose host1=web host2=db; docker compose config'), /web:/);
+      // Older versions cannot build such a service on one host either.
+      if (version !== '5' || defaultEngineName() === 'system') return;
+      const [buildx] = installFromCondaForge('buildx', ['docker-buildx']);
+      await built(`ln -s $(find ${buildx}/.. -name docker-buildx -type f) /root/.docker/cli-plugins
+        docker compose up -d`);
+      const names = await built("docker ps -a --format '{{.Names}}'; docker compose down");
+      assert.deepEqual(names.match(/built-\w+/g), ['built-web']);
     });
 
     await t.test('a volume is the same under another key, or as a directory', async () => {
