@@ -100,8 +100,9 @@ e2e('weave compose', [], async (lab, t) => {
   await t.test('leaves a .env alone that is shared, or is a directory', async () => {
     const git = createProject(host1, 'git', {
       'compose.yaml': SMALL,
-      'compose.override.yaml': SMALL,
+      'own.yaml': SMALL,
     });
+    await git('ln -s own.yaml compose.override.yaml');
     for (const script of [
       'echo A=1 >../shared; ln -s ../shared .env; weave compose --env-file .env',
       'rm .env; mkdir .env; weave compose',

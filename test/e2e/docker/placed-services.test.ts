@@ -70,8 +70,13 @@ services:
       // Older versions cannot build such a service on one host either.
       if (version !== '5' || defaultEngineName() === 'system') return;
       const [buildx] = installFromCondaForge('buildx', ['docker-buildx']);
-      await built(`ln -s $(find ${buildx}/.. -name docker-buildx -type f) /root/.docker/cli-plugins
-        docker compose up -d`);
+      // This build of buildx does not know its version, which Compose checks.
+      await built(`cat >/root/.docker/cli-plugins/docker-buildx <<'END'
+#!/bin/sh
+[ "$1" = docker-cli-plugin-metadata ] || exec ${buildx}/docker-buildx "$@"
+echo '{"SchemaVersion":"0.1.0","Vendor":"Docker Inc.","Version":"v0.33.0"}'
+END
+        chmod +x /root/.docker/cli-plugins/docker-buildx; docker compose up -d`);
       const names = await built("docker ps -a --format '{{.Names}}'; docker compose down");
       assert.deepEqual(names.match(/built-\w+/g), ['built-web']);
     });

@@ -121,7 +121,7 @@ for (const version of ['2.26.0', '5']) {
 
       await t.test('a database that leaves and returns finds its anonymous volume', async () => {
         const moved = 'host1= host2=db,backup,app,tool';
-        assert.match(await server(`! weave compose ${moved} 2>&1`), /db is still on host1/);
+        assert.match(await server(`! weave compose ${moved} 2>&1`), /does not place db,backup/);
         const output = await move(home, moved);
         assert.match(output, /db stops here, and its data stays here, in [\da-f]{64}/);
         await home('docker compose up -d --remove-orphans || true; docker volume prune -f');
@@ -137,7 +137,7 @@ for (const version of ['2.26.0', '5']) {
       await t.test('a placement that splits a volume is refused, unless forced', async () => {
         const files = createProject(host1, 'files', { 'compose.yaml': FILES });
         const refusal = await files('! weave compose host1=app host2=web 2>&1; ls');
-        assert.match(refusal, /app, web belong on one host, because they share html/);
+        assert.match(refusal, /app, web belong on one host, because they share files_html/);
         assert.doesNotMatch(refusal, /override/);
         assert.match(
           await files('! weave compose host1= hots2=app,web 2>&1'),
