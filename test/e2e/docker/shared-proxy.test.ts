@@ -158,8 +158,11 @@ e2e(
 
       await t.test("a replica next to the other project's database uses its own", async () => {
         await host1.ok('curl -sSf http://wiki.localhost');
-        await host1.ok('weave grant host3 network:wiki_private');
-        await move((script) => type(host3, script), '-f site.yaml -p wiki host2=db,app host3=app');
+        await type(host1, 'weave compose -f site.yaml -p wiki host1= host2=db,app host3=app');
+        for (const host of [host2, host3]) {
+          await waitFor('the placement', SOON_MS, () => host.ok('weave status | grep Project:'));
+          await move((script) => type(host, script), '-f site.yaml -p wiki');
+        }
         const get = 'docker exec wiki-app-1 wget -q -O - http://127.0.0.1:8000/health';
         assert.match(await waitFor('the replica', SOON_MS, () => host3.ok(get)), /^visit 4,/);
       });

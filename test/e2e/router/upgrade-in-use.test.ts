@@ -91,6 +91,18 @@ class Client {
   }
 }
 
+/** Runs each command that the changelog says needs a change, first without and then with it. */
+async function tryScriptSteps(home: WholeHost, server: WholeHost): Promise<void> {
+  const vault = 'echo :1 | socat -t1 - TCP:vault:8200,connect-timeout=1';
+  await home.ok('weave allow --remove web vault:8200');
+  await server.ok(`! (${vault})`);
+  await home.ok('weave allow --remove nobody vault');
+  await server.ok(vault);
+  await home.ok('! weave allow web host1:8096 </dev/null && weave allow --yes web host1:8096');
+  await home.ok('! weave allow web vaulr && weave allow web vaulr.weave.local');
+  assert.match(await home.ok('! weave reset </dev/null 2>&1'), /only admin/);
+}
+
 const ORDERS = {
   'first, with the rule that the upgrade names': [0, 1, 2],
   "last, with the changelog's step": [2, 1, 0],
@@ -199,6 +211,16 @@ for (const [title, order] of Object.entries(ORDERS)) {
     const listing = await home.ok('weave allow');
     assert.equal(/closed to workers, with their workloads: host1/.test(listing), isNamed);
     await later.ok(join);
+    if (!isNamed) {
+      await tryScriptSteps(home, server);
+      // The changelog's step that protects a placed project.
+      await move(homeBlog);
+      await waitFor('the placement', SOON_MS, () => server.ok('weave status | grep Project:'));
+      await move(serverBlog);
+      await serverBlog('! docker compose -f compose.yaml up -d');
+      const next = await waitFor('the blog', SOON_MS, () => server.ok(`${post} | grep ^:`));
+      assert.ok(Number(next.slice(1)) > (posts.at(-1) as number), next);
+    }
     await removeContainers([home, server]);
   });
 }
