@@ -164,13 +164,13 @@ export function listUplinks(project: ComposeProject, moved: readonly string[]): 
       }))
       .filter(({ internal }) => !internal)
       .sort((a, b) => b.priority - a.priority || (a.name < b.name ? -1 : 1));
-    const replaced = outward.find(({ key }) => moved.includes(key));
+    const [first] = outward;
     const hasRival = outward.some(
       ({ key, external, driver = 'bridge', driver_opts }) =>
         !moved.includes(key) && (external || driver !== 'bridge' || driver_opts !== undefined),
     );
-    if (replaced === undefined || !hasRival) return [];
-    const name = `${replaced.name}-uplink-${project.name}-${service}`;
-    return { service, name, priority: replaced.priority };
+    if (first === undefined || !moved.includes(first.key) || !hasRival) return [];
+    const name = `${first.name}-uplink-${project.name}-${service}`;
+    return { service, name, priority: first.priority };
   });
 }
