@@ -1,27 +1,64 @@
 /** Explains what a move or a placement means for a Compose project's services and their data. */
-import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { setTimeout as delay } from 'node:timers/promises';
+import type { Place } from '../lib/api/placement-endpoints.js';
 import { toSafeWord } from '../lib/core/untrusted-text.js';
+import type { CommandContext } from './command-interface.js';
 import { hostsOf, listMounts, type Placement } from './compose-placement.js';
 import type { Split } from './io/compose-override.js';
 import type { ComposeProject } from './io/compose-project.js';
+
+/** How long the other hosts get to say what they run of a project that has just been placed. */
+const REPORT_TIMEOUT_MS = 3000;
+const REPORT_POLL_MS = 50;
+
+/**
+ * Lists what runs of a project on the other hosts. A host reports the services on Docker's own
+ * networks only once it knows the placement, and one with an earlier version never does.
+ */
+export async function listRunningElsewhere(
+  placement: Placement,
+  { label }: ComposeProject,
+  { router }: CommandContext,
+): Promise<Place[]> {
+  for (const deadlineMs = performance.now() + REPORT_TIMEOUT_MS; ; await delay(REPORT_POLL_MS)) {
+    const {
+      nickname,
+      localPeer,
+      containers = [],
+      peers,
+      placements,
+      members,
+    } = await router.report();
+    const { running = [], isSigned } = placements?.find(({ project }) => project === label) ?? {};
+    const isAwaited = ({ nickname: host }: (typeof peers)[number]): boolean =>
+      host !== nickname && placement.has(host) && !running.some((each) => each.host === host);
+    if (isSigned && peers.some(isAwaited) && performance.now() < deadlineMs) continue;
+    const hosts = members?.hosts ?? peers.map(({ name, nickname }) => ({ peer: name, nickname }));
+    const attached = containers.flatMap(({ peer, replica, health }) => {
+      if (peer === localPeer || replica?.project !== label || health === 'stopped') return [];
+      const host = hosts.find((each) => each.peer === peer)?.nickname ?? peer;
+      return { host, services: [replica.service] };
+    });
+    return [...running, ...attached];
+  }
+}
 
 /** Finds the services with data that would start here before their former host has stopped them. */
 export function findDataElsewhere(
   placement: Placement,
   project: ComposeProject,
-  { nickname, containers = [], members, peers }: RouterStatusReport,
+  localHost: string,
+  running: readonly Place[],
 ): string[] {
   const withData = listMounts(project).flatMap(({ service, hasData }) => (hasData ? service : []));
-  const hosts = members?.hosts ?? peers.map(({ name, nickname }) => ({ peer: name, nickname }));
-  const sentences = containers.flatMap(({ peer, replica, health }) => {
-    if (replica?.project !== project.label || health === 'stopped') return [];
-    if (!withData.includes(replica.service)) return [];
-    const former = hosts.find((each) => each.peer === peer)?.nickname ?? peer;
-    const wanted = hostsOf(placement, [replica.service]);
-    return wanted.includes(nickname) && !wanted.includes(former)
-      ? `${replica.service} is still on ${former}, with its data. Run 'weave compose' there first, and the command that it prints.`
-      : [];
-  });
+  const sentences = running.flatMap(({ host, services }) =>
+    services.flatMap((service) => {
+      const wanted = hostsOf(placement, [service]);
+      return withData.includes(service) && wanted.includes(localHost) && !wanted.includes(host)
+        ? `${service} is still on ${host}, with its data. Run 'weave compose' there first, and the command that it prints.`
+        : [];
+    }),
+  );
   return [...new Set(sentences)];
 }
 
@@ -30,6 +67,7 @@ export function describeData(
   project: ComposeProject,
   placement: Placement,
   host: string,
+  running: readonly Place[],
 ): string[] {
   const mounts = listMounts(project);
   const before = project.recorded.placement.find((word) => word.startsWith(`${host}=`));
@@ -38,9 +76,14 @@ export function describeData(
     const container = project.containers.find(({ service }) => service === name);
     const hasData = mounts.some((mount) => mount.service === name && mount.hasData);
     if (!hosts.includes(host)) {
+      const successor = running.find(
+        (each) => hosts.includes(each.host) && each.services.includes(name),
+      );
       if (!container?.isRunning && before?.split(/[=,]/).slice(1).includes(name) === false)
         return [];
       const volumes = container?.volumes.join(', ');
+      if (container && successor && (hasData || volumes))
+        return `Service ${name} already runs on ${successor.host}, with its own data. What it stored here stays here${volumes && `, in ${volumes}`}.`;
       if (container && (hasData || volumes))
         return `Service ${name} stops here, and its data stays here${volumes && `, in ${volumes}`}. If it needs that data, copy it to ${hosts.join(', ')} before you start it there.`;
       return container?.isRunning ? `Service ${name} stops here.` : [];

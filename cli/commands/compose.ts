@@ -19,7 +19,12 @@ import {
 import { arrangeGrants } from '../compose-grants.js';
 import { planMove } from '../compose-move.js';
 import { chooseNetworks, listHeldNetworks, listUplinks } from '../compose-networks.js';
-import { describeData, describeServices, findDataElsewhere } from '../compose-notes.js';
+import {
+  describeData,
+  describeServices,
+  findDataElsewhere,
+  listRunningElsewhere,
+} from '../compose-notes.js';
 import {
   choosePlacement,
   findBuildLosses,
@@ -85,8 +90,10 @@ export const compose = defineChangeCommand({
     const isSigned = needsSigning && (await call({ sign }));
     const everywhere = placement ?? new Map([[host, Object.keys(project.services)]]);
     const grantLines = await arrangeGrants(project, moved, everywhere, report, context);
+    const running =
+      placement === null ? [] : await listRunningElsewhere(placement, project, context);
     const waiting =
-      placement === null || force ? [] : findDataElsewhere(placement, project, report);
+      placement === null || force ? [] : findDataElsewhere(placement, project, host, running);
     if (waiting.length > 0)
       throw new CliCommandError(
         `${isSigned ? 'the network has the new placement, but ' : ''}this host must wait.\n${joinLines([...grantLines, ...waiting])}Then run 'weave compose' here again. If that host is gone for good, add --force.`,
@@ -120,7 +127,7 @@ export const compose = defineChangeCommand({
       ],
     };
     const next = planMove(project, override, run);
-    if (placement !== null) lines.push(...describeData(project, placement, host));
+    if (placement !== null) lines.push(...describeData(project, placement, host, running));
     lines.push(...describeServices(project, moved, split), note, ...notes, ...grantLines);
     if (next !== '')
       lines.push(

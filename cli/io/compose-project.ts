@@ -196,7 +196,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
       : all.find((each) => each.project !== name && each.files.some(isKnown));
   if (mismatch)
     throw fail(
-      `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same -p, -f and --env-file options`,
+      `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same options, as in '${sh`weave compose -p ${mismatch.project ?? ''} ${mismatch.listOptions()}`}'`,
     );
 
   return {
@@ -284,6 +284,9 @@ function listContainers() {
   return queryRows<string[]>(['ps', '-a', '--no-trunc'], fields).map((row) => {
     const [name = '', state, networks = '', mounts = '', project, service = '', oneOff, ...files] =
       row;
+    const [composeFiles = [], envFiles = []] = files.map((list) =>
+      list.split(',').filter(existsSync),
+    );
     return {
       name,
       project,
@@ -291,7 +294,15 @@ function listContainers() {
       isRunning: state !== 'exited' && state !== 'created',
       networks: networks.split(','),
       volumes: mounts.split(',').filter((each) => NAME.test(each)),
-      files: files.join().split(',').filter(existsSync),
+      files: [...composeFiles, ...envFiles],
+      /** Returns the options that name those files, without any that `weave compose` wrote. */
+      listOptions: () => [
+        ...repeat(
+          '-f',
+          composeFiles.filter((file) => !isGenerated(file)),
+        ),
+        ...repeat('--env-file', envFiles),
+      ],
     };
   });
 }

@@ -102,7 +102,7 @@ export class DockerService implements WorkloadListener {
     if (apply === undefined) return isSigned;
     return await this.#queue.run('engine', async () => {
       for (const socket of await engines.runningSockets())
-        await networks.hold(socket, apply?.heldNetworks ?? []);
+        await networks.createMissing(socket, apply?.heldNetworks ?? []);
       const isApplied = this.#placements.apply(project, apply);
       this.#placementGuard.clearBlocked(project);
       await this.#placementGuard.scan();

@@ -112,7 +112,7 @@ export class DockerNetworkManager {
     for (const socket of sockets) {
       try {
         await this.#load(socket);
-        await Promise.all([this.hold(socket, held), this.#createDefault(socket)]);
+        await Promise.all([this.createMissing(socket, held), this.#createDefault(socket)]);
       } catch (error) {
         failures.set(socket, errorText(error));
       }
@@ -124,7 +124,7 @@ export class DockerNetworkManager {
    * Creates those of the networks whose names are free.
    * @throws {WeaveError} `container-engine-failed`
    */
-  async hold(socket: string, held: readonly HeldNetwork[]): Promise<void> {
+  async createMissing(socket: string, held: readonly HeldNetwork[]): Promise<void> {
     const present = held.length === 0 ? [] : await this.#engines.networks(socket);
     for (const network of held) {
       if (!present.some(({ Name }) => Name === network.Name))

@@ -98,8 +98,9 @@ const reconnection = z.object({
 const failedStart = container.extend({ error: z.string() });
 
 /** The limit on a name's length lets it fit into a signed entry. */
+export const SERVICE_NAME = /^[\w.-]{1,100}$/;
 const services = z
-  .array(z.string().regex(/^[\w.-]{1,100}$/, 'a service has an unusable name'))
+  .array(z.string().regex(SERVICE_NAME, 'a service has an unusable name'))
   .max(1000)
   .readonly();
 const texts = z.record(z.string(), z.string());

@@ -13,6 +13,8 @@ export interface PlacementReport {
   readonly places: readonly Place[];
   /** Whether an admin has signed it. Otherwise, only this host knows it. */
   readonly isSigned: boolean;
+  /** The services that run on each other host that has reported on the project. */
+  readonly running: readonly Place[];
 }
 
 /** A Docker network that the router creates, in the terms of Docker's API. */

@@ -40,6 +40,7 @@ export const HOST_RECORD_TYPE = {
   containers: 130,
   rollCall: 131,
   dockerNetworks: 132,
+  projects: 133,
   versionLimit: 140,
 } as const;
 
@@ -70,6 +71,7 @@ export const RECORD_AUTHORITY: Readonly<Record<keyof typeof HOST_RECORD_TYPE, Re
   containers: 'member',
   rollCall: 'admin',
   dockerNetworks: 'member',
+  projects: 'member',
   versionLimit: 'member',
 };
 export type RecordAuthority = 'member' | 'admin';

@@ -9,6 +9,7 @@ import { test } from 'node:test';
 import { decodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
+import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
 import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { HandOverService } from '../../features/membership/hand-over-service.js';
@@ -94,6 +95,7 @@ const RECORDS: Record<
   containers: decodeContainerSummaries,
   rollCall: decodeAsSubscriber,
   dockerNetworks: decodeNetworkRecord,
+  projects: decodeProjectCopies,
   versionLimit: decodeAsSubscriber,
 };
 

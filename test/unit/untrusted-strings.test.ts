@@ -11,6 +11,7 @@ import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js'
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
+import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
 import { decodeRouteRecord } from '../../features/gateway/route-record.js';
 import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
@@ -143,6 +144,10 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
         ]),
       );
     },
+  ],
+  projects: [
+    'features/docker/placements/project-directory.ts',
+    (s) => decodeProjectCopies(json(s, [{ project: 'shop', applied: ['app'], running: ['db'] }])),
   ],
   dockerNetworks: [
     'features/docker/network-entry.ts',

@@ -13,15 +13,20 @@ import { RequestError } from '../../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
 import type { DockerContext } from '../context.js';
+import { ProjectDirectory } from './project-directory.js';
 import { planPlacement, readSignedPlacements, type ServicesByHost } from './signed-placements.js';
 
+export type ServiceId = Pick<ComposeReplica, 'project' | 'service'>;
+
 export class PlacementBook {
+  readonly directory: ProjectDirectory;
   readonly #context: DockerContext;
   readonly #applied: Map<string, AppliedPlacement>;
   #cachedSigned: ReadonlyMap<string, ServicesByHost> | null = null;
 
   constructor(context: DockerContext) {
     this.#context = context;
+    this.directory = new ProjectDirectory(context.localPeer, context.mesh.records);
     this.#applied = new Map(context.saved.loaded.placements);
     context.saved.registerProvider('placements', () => [...this.#applied]);
     context.members?.subscribe(() => {
@@ -39,6 +44,10 @@ export class PlacementBook {
     return this.#cachedSigned;
   }
 
+  get projects(): string[] {
+    return [...new Set([...this.signed.keys(), ...this.#applied.keys()])].sort();
+  }
+
   get isEmpty(): boolean {
     return this.signed.size + this.#applied.size === 0;
   }
@@ -53,7 +62,7 @@ export class PlacementBook {
   }
 
   /** Returns whether a service may run on a host. An unplaced project may run anywhere. */
-  allows({ project, service }: ComposeReplica, host = this.#context.localPeer): boolean {
+  allows({ project, service }: ServiceId, host = this.#context.localPeer): boolean {
     const signed = this.signed.get(project);
     if (signed !== undefined) return signed.get(host)?.includes(service) === true;
     const applied = host === this.#context.localPeer ? this.#applied.get(project) : undefined;
@@ -61,7 +70,8 @@ export class PlacementBook {
   }
 
   nameOf(host: PeerName): string {
-    return this.#context.authority?.nicknameOf(host) ?? formatPeerName(host);
+    const { authority, mesh } = this.#context;
+    return authority?.nicknameOf(host) ?? mesh.findPeer(host)?.nickname ?? formatPeerName(host);
   }
 
   placesOf(project: string): readonly Place[] {
@@ -73,10 +83,13 @@ export class PlacementBook {
   }
 
   report(): PlacementReport[] {
-    return [...new Set([...this.signed.keys(), ...this.#applied.keys()])].sort().map((project) => ({
+    return this.projects.map((project) => ({
       project,
       places: this.placesOf(project),
       isSigned: this.signed.has(project),
+      running: this.directory
+        .find(project)
+        .map(({ host, running }) => ({ host: this.nameOf(host), services: running })),
     }));
   }
 

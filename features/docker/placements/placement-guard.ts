@@ -12,9 +12,13 @@ import { toSafeWord } from '../../../lib/core/untrusted-text.js';
 import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
 import { type DockerContext, isWatched } from '../context.js';
 import type { ListedContainer } from '../engine-client.js';
-import type { PlacementBook } from './placement-book.js';
+import { SERVICE_NAME } from '../state.js';
+import type { PlacementBook, ServiceId } from './placement-book.js';
 
 const IN_DIRECTORY = "in the project's directory";
+const APPLY = `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`;
+
+const isAlive = (state: string): boolean => ['running', 'paused', 'restarting'].includes(state);
 
 export class PlacementGuard {
   readonly #context: DockerContext;
@@ -79,7 +83,7 @@ export class PlacementGuard {
    * a container as running just after it has reported its death.
    */
   async recheck(): Promise<void> {
-    const isRunning = this.#listMisplaced().some(({ state }) => state === 'running');
+    const isRunning = this.#listMisplaced().some(({ state }) => isAlive(state));
     if (isRunning || this.#findNewNetworks().length > 0) await this.scan();
   }
 
@@ -104,11 +108,28 @@ export class PlacementGuard {
     for (const id of this.#blockedIds) {
       if (!this.#containers.some((each) => each.id === id)) this.#blockedIds.delete(id);
     }
+    if (sockets.length > 0 || (this.#book.isEmpty && !scope.isStopping)) this.#publishCopies();
     const networks = await Promise.all(sockets.map((socket) => engines.networks(socket)));
     this.#networks = networks.flat().flatMap(({ Name, Labels, Driver }) => {
       const project = parseComposeProject(Labels ?? {});
       return project === null || Driver !== 'bridge' ? [] : { name: Name, project };
     });
+  }
+
+  #publishCopies(): void {
+    const book = this.#book;
+    const copies = book.projects.flatMap((project) => {
+      const running = this.#containers.flatMap(({ replica, state }) =>
+        replica?.project === project && isAlive(state) && SERVICE_NAME.test(replica.service)
+          ? replica.service
+          : [],
+      );
+      const applied = [...(book.applied.get(project)?.services ?? [])];
+      return book.concernsThisHost(project)
+        ? { project, applied, running: [...new Set(running)].sort() }
+        : [];
+    });
+    book.directory.publish(copies);
   }
 
   #listWatchedEngines(): string[] {
@@ -125,14 +146,14 @@ export class PlacementGuard {
     });
   }
 
-  #explain({ project, service }: ComposeReplica): { reason: string; advice: string } {
+  #explain({ project, service }: ServiceId): { reason: string; advice: string } {
     const places = this.#book.placesOf(project);
     const hosts = places.flatMap(({ host, services }) => (services.includes(service) ? host : []));
     const subject = `the service ${toSafeWord(service)} of the project ${project}`;
     if (hosts.length > 0)
       return {
         reason: `${subject} is placed on ${hosts.join(', ')}`,
-        advice: `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`,
+        advice: APPLY,
       };
     const where = this.#book.signed.has(project) ? 'an admin' : 'each host';
     return {
@@ -144,7 +165,7 @@ export class PlacementGuard {
   #findMisplacedHere(): Problem[] {
     return this.#listMisplaced().flatMap(({ id, name, state, replica }) => {
       const isBlocked = this.#blockedIds.has(id);
-      if (!isBlocked && state !== 'running') return [];
+      if (!isBlocked && !isAlive(state)) return [];
       const { reason, advice } = this.#explain(replica);
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/placement/${name}`,
@@ -154,32 +175,48 @@ export class PlacementGuard {
     });
   }
 
+  /** Another host may know its containers on Weave Net but not the placement, or the reverse. */
   #findMisplacedElsewhere(): Problem[] {
-    const { containers, localPeer } = this.#context;
-    return (this.#book.signed.size === 0 ? [] : containers.list()).flatMap((container) => {
-      const { origin, replica, name, health, isDown } = container;
-      if (origin === localPeer || isDown || health === 'stopped' || replica === null) return [];
-      if (this.#book.allows(replica, origin)) return [];
-      const { reason, advice } = this.#explain(replica);
-      const host = this.#book.nameOf(origin);
+    const { containers, localPeer, mesh } = this.#context;
+    const { signed, directory } = this.#book;
+    const running = [
+      ...[...signed.keys()]
+        .flatMap((project) => directory.find(project))
+        .flatMap(({ host, project, running }) =>
+          running.map((service) => ({ host, project, service })),
+        ),
+      ...(signed.size === 0 ? [] : containers.list()).flatMap(({ origin, replica, health }) =>
+        replica === null || health === 'stopped' ? [] : { host: origin, ...replica },
+      ),
+    ];
+    const problems = running.flatMap(({ host, ...service }) => {
+      if (host === localPeer || !mesh.findPeer(host) || this.#book.allows(service, host)) return [];
+      const { reason, advice } = this.#explain(service);
+      const name = this.#book.nameOf(host);
       return COMPOSE_SERVICE_SPLIT.create(
-        `Docker/placement/${host}/${name}`,
-        `${reason}, but ${name} runs on ${host}`,
-        reason.endsWith('any host') ? advice : `on ${host}, ${advice}`,
+        `Docker/placement/${name}/${service.service}.${service.project}`,
+        `${reason}, but runs on ${name}`,
+        advice === APPLY ? `on ${name}, ${advice}` : advice,
       );
     });
+    return [...new Map(problems.map((problem) => [problem.message, problem])).values()];
   }
 
   #findUnapplied(): Problem[] {
+    const { localPeer, mesh } = this.#context;
     return [...this.#book.signed].flatMap(([project, placement]) => {
-      const placed = placement.get(this.#context.localPeer) ?? [];
-      const applied = this.#book.applied.get(project)?.services ?? [];
-      if (`${[...placed].sort()}` === `${[...applied].sort()}`) return [];
-      return COMPOSE_SERVICE_SPLIT.create(
-        `Docker/placement/${project}`,
-        `the project ${project} has ${placed.join(', ') || 'no service'} placed on this host, but its copy here is set up for ${applied.join(', ') || 'none'}`,
-        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`,
-      );
+      const own = { host: localPeer, applied: this.#book.applied.get(project)?.services ?? [] };
+      const others = this.#book.directory.find(project).filter(({ host }) => mesh.findPeer(host));
+      return [own, ...others].flatMap(({ host, applied }) => {
+        const placed = placement.get(host) ?? [];
+        if (`${[...placed].sort()}` === `${[...applied].sort()}`) return [];
+        const name = host === localPeer ? 'this host' : this.#book.nameOf(host);
+        return COMPOSE_SERVICE_SPLIT.create(
+          `Docker/placement/${name}/${project}`,
+          `the project ${project} has ${placed.join(', ') || 'no service'} placed on ${name}, but its copy there is set up for ${applied.join(', ') || 'none'}`,
+          `on ${name}, ${APPLY}`,
+        );
+      });
     });
   }
 
@@ -189,7 +226,7 @@ export class PlacementGuard {
       return COMPOSE_SERVICE_SPLIT.create(
         `Docker/placement/network/${name}`,
         `the network ${name} of the placed project ${project} is a local bridge, so it does not reach other hosts`,
-        `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints; if the project no longer has it, run '${sh`docker network rm ${name}`}'`,
+        `${APPLY}; if the project no longer has it, run '${sh`docker network rm ${name}`}'`,
       );
     });
   }

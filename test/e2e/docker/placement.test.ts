@@ -121,8 +121,9 @@ for (const version of ['2.26.0', '5']) {
       await move(home, 'host1=db host2=app');
       await waitForProblem(
         host2,
-        /has app placed on this host, but its copy here is set up for none/,
+        /has app placed on this host, but its copy there is set up for none/,
       );
+      await waitForProblem(host1, /has app placed on host2, but its copy there is set up for none/);
       assert.match(await server('! weave compose host1= host2=app,db 2>&1'), /does not place db/);
       await move(server);
       assert.match(await host2.ok('weave status'), /Project: +shop: host1=db host2=app$/m);
@@ -202,10 +203,7 @@ for (const version of ['2.26.0', '5']) {
 
     await step('a database arrives only after it has left', async () => {
       const left = await home('weave compose host1=cache host2=app,db');
-      await waitForProblem(
-        host2,
-        /db of the project shop is placed on host2, but shop-db-1 runs on host1/,
-      );
+      await waitForProblem(host2, /db of the project shop is placed on host2, but runs on host1/);
       assert.match(await server('! weave compose 2>&1'), /must wait.*db is still on host1/s);
       await home(/^ {2}(docker .*)/m.exec(left)?.[1] ?? assert.fail(left));
       assert.match(await home('! docker start shop-db-1 2>&1'), /is placed on host2/);
@@ -230,6 +228,23 @@ for (const version of ['2.26.0', '5']) {
       await waitNoProblems(hosts);
       await home('docker compose down');
     });
+
+    await step(
+      "a database on Docker's own network also arrives only after it has left",
+      async () => {
+        const files = { 'compose.yaml': `services: { db: { ${REDIS} } }` };
+        const [here, there] = [
+          createProject(host1, 'solo', files),
+          createProject(host2, 'solo', files),
+        ];
+        await there('docker compose up -d');
+        assert.match(await here('! weave compose host1=db host2= 2>&1'), /db is still on host2/);
+        await waitForProblem(host1, /db of the project solo is placed on host1, but runs on host2/);
+        await move(there);
+        await waitFor('the departure', 20_000, () => move(here));
+        await waitNoProblems(hosts);
+      },
+    );
     await removeContainers(hosts);
   });
 }

@@ -159,10 +159,8 @@ e2e(
       await t.test("a replica next to the other project's database uses its own", async () => {
         await host1.ok('curl -sSf http://wiki.localhost');
         await type(host1, 'weave compose -f site.yaml -p wiki host1= host2=db,app host3=app');
-        for (const host of [host2, host3]) {
-          await waitFor('the placement', SOON_MS, () => host.ok('weave status | grep Project:'));
-          await move((script) => type(host, script), '-f site.yaml -p wiki');
-        }
+        await waitFor('the placement', SOON_MS, () => host3.ok('weave status | grep Project:'));
+        await move((script) => type(host3, script), '-f site.yaml -p wiki');
         const get = 'docker exec wiki-app-1 wget -q -O - http://127.0.0.1:8000/health';
         assert.match(await waitFor('the replica', SOON_MS, () => host3.ok(get)), /^visit 4,/);
       });
@@ -209,6 +207,15 @@ e2e(
         });
       });
       await waitServed();
+
+      await t.test(
+        "the database's host applies the placement too, and keeps its data",
+        async () => {
+          await move((script) => type(host2, script), '-f site.yaml -p wiki');
+          const get = 'docker exec wiki-app-1 wget -q -O - http://127.0.0.1:8000/health';
+          assert.match(await waitFor('the replica', SOON_MS, () => host3.ok(get)), /^visit 4,/);
+        },
+      );
     } catch (error) {
       printLogs(t, hosts);
       throw error;

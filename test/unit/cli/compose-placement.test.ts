@@ -96,7 +96,7 @@ test("a host applies the network's placement, and only an admin changes it", () 
       fake({
         nickname: 'home',
         members: fake({ role }),
-        placements: [{ project: 'shop', places, isSigned: true }],
+        placements: [{ project: 'shop', places, isSigned: true, running: [] }],
       }),
     );
   for (const role of ['admin', 'worker'] as const) {

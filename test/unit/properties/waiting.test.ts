@@ -446,6 +446,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'cli/after-launch.ts waitForOverlayAddress',
     'cli/after-launch.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
+    'features/docker/network-manager.ts waitUntilDeleted',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
     'features/kubernetes/node/membership-controller.ts waitForNodes',
     'features/kubernetes/node/rollout-coordinator.ts while',

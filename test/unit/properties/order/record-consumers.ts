@@ -9,6 +9,10 @@ import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
 import { findConflicts } from '../../../../features/docker/network-conflicts.js';
 import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
 import { encodeNetworkEntries } from '../../../../features/docker/network-entry.js';
+import {
+  encodeProjectCopies,
+  ProjectDirectory,
+} from '../../../../features/docker/placements/project-directory.js';
 import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
 import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
 import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';
@@ -570,6 +574,19 @@ const dockerNetworks: Consumer = {
   },
 };
 
+const projects: Consumer = {
+  name: "the other hosts' copies of a Compose project",
+  records: recordsOf('projects', () =>
+    fc
+      .subarray(['app', 'db'])
+      .map((running) => encodeProjectCopies([{ project: 'shop', applied: ['app'], running }])),
+  ),
+  start({ records }) {
+    const directory = new ProjectDirectory(SELF, records);
+    return { observe: () => directory.find('shop') };
+  },
+};
+
 /** A new type of record does not compile until its consumers are listed here. */
 export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consumer[]]> = {
   names: [dns, rules],
@@ -588,5 +605,6 @@ export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consume
   containers: [dns, rules],
   rollCall: [presence],
   dockerNetworks: [dockerNetworks],
+  projects: [projects],
   versionLimit: [versionLimits],
 };
