@@ -240,8 +240,9 @@ export class DockerService implements WorkloadListener {
         errorFields(error),
       );
     if (kind === 'started' || kind === 'destroyed') this.#deferredStarts.clearFailure(id);
-    if (kind === 'started') void this.#placementGuard.scan(id);
-    if (kind === 'died' || kind === 'destroyed') void this.#placementGuard.scan();
+    if (kind === 'started') void this.#placementGuard.handleStarted(id);
+    if (kind === 'died') void this.#placementGuard.scan();
+    if (kind === 'destroyed') void this.#placementGuard.handleDestroyed(id);
     if (kind === 'started') {
       void this.#binder.poll();
       void this.#configurator.setUpPending().catch(logFailure);

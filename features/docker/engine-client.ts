@@ -116,6 +116,8 @@ const inspection = z.object({
   }),
 });
 
+type Filters = Readonly<Record<string, readonly string[]>>;
+
 export type DockerNetwork = z.infer<typeof network>;
 
 /** A container's settings on one network. */
@@ -301,8 +303,7 @@ export class DockerEngineClient {
 
   /** Returns whether any container, running or stopped, is connected to a network. */
   async hasContainers(socket: string, network: string): Promise<boolean> {
-    const filters = encodeURIComponent(JSON.stringify({ network: [network] }));
-    return (await listAll(socket, `&filters=${filters}`)).length > 0;
+    return (await listAll(socket, { network: [network] })).length > 0;
   }
 
   /** Starts a container. It is not an error if the container is already running. */
@@ -367,8 +368,8 @@ export class DockerEngineClient {
   }
 
   /** Lists all containers, newest first. The engine answers even if some of them are locked. */
-  async listContainers(socket: string): Promise<ListedContainer[]> {
-    const listed = (await listAll(socket)).map(async (container) => ({
+  async listContainers(socket: string, filters?: Filters): Promise<ListedContainer[]> {
+    const listed = (await listAll(socket, filters)).map(async (container) => ({
       id: container.Id,
       name: findListedName(container) ?? '',
       engine: socket,
@@ -414,8 +415,10 @@ async function readReplica(socket: string, imageId: string, labels: Record<strin
 }
 
 /** Lists the running and the stopped containers. */
-const listAll = async (socket: string, parameters = '') =>
-  containerList.parse(await get(socket, `/containers/json?all=true${parameters}`));
+async function listAll(socket: string, filters?: Filters) {
+  const query = filters ? `&filters=${encodeURIComponent(JSON.stringify(filters))}` : '';
+  return containerList.parse(await get(socket, `/containers/json?all=true${query}`));
+}
 
 async function get(socket: string, path: string): Promise<unknown> {
   const { status, body } = await sendContainerEngineRequest(socket, { path });

@@ -5,8 +5,8 @@
 import { formatPlaces } from '../../../lib/api/placement-endpoints.js';
 import { type ComposeReplica, parseComposeProject } from '../../../lib/core/compose-labels.js';
 import { errorFields, RequestError } from '../../../lib/core/errors.js';
+import { singleFlight } from '../../../lib/core/io/waiting.js';
 import type { Problem } from '../../../lib/core/problem.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
 import { sh } from '../../../lib/core/shell.js';
 import { toSafeWord } from '../../../lib/core/untrusted-text.js';
 import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
@@ -21,9 +21,12 @@ const APPLY = `run 'weave compose' ${IN_DIRECTORY}, and then the command that it
 const isAlive = (state: string): boolean => ['running', 'paused', 'restarting'].includes(state);
 
 export class PlacementGuard {
+  /** Reads the engines' state. Call this when a container or a placement has changed. */
+  readonly scan = singleFlight(() =>
+    this.#scan().catch((error: unknown) => this.#logFailure(error)),
+  );
   readonly #context: DockerContext;
   readonly #book: PlacementBook;
-  readonly #queue = new SerialQueue();
   /** The IDs of the existing containers that this router has refused or stopped. */
   readonly #blockedIds = new Set<string>();
   /** The engines' containers and Compose's networks, as of the last scan. */
@@ -56,7 +59,8 @@ export class PlacementGuard {
       const endpoints = Object.values((await engines.network(socket, networkId))?.Containers ?? {});
       const name = endpoints.find((each) => each.EndpointID === endpointId)?.Name;
       if (name === undefined) continue;
-      container = (await engines.listContainers(socket)).find((each) => each.name === name) ?? null;
+      const similar = await engines.listContainers(socket, { name: [name] });
+      container = similar.find((each) => each.name === name) ?? null;
     }
     if (container?.replica === undefined || this.#book.allows(container.replica)) return;
     this.#blockedIds.add(container.id);
@@ -65,17 +69,30 @@ export class PlacementGuard {
     throw new RequestError('service-misplaced', `${reason}; ${advice}`, 409);
   }
 
-  /**
-   * Reads the engines' state. Call this when a container or a placement has changed.
-   * @param startedId A container that has just started. It is stopped if it is misplaced, which it
-   *   can be only on Docker's own networks.
-   */
-  scan(startedId?: string): Promise<void> {
-    return this.#queue
-      .run('', () => this.#scan(startedId))
-      .catch((error: unknown) =>
-        this.#context.env.log.warn('failed to check the Compose placements', errorFields(error)),
-      );
+  /** Stops a misplaced container, which can start only on Docker's own networks. */
+  async handleStarted(id: string): Promise<void> {
+    const { engines, env } = this.#context;
+    try {
+      for (const socket of this.#book.isEmpty ? [] : this.#listWatchedEngines()) {
+        for (const container of this.#listMisplaced(
+          await engines.listContainers(socket, { id: [id] }),
+        )) {
+          this.#blockedIds.add(id);
+          await engines.halt(container);
+          env.log.warn('stopped a container that is not placed on this host', {
+            name: container.name,
+          });
+        }
+      }
+    } catch (error) {
+      this.#logFailure(error);
+    }
+    await this.scan();
+  }
+
+  async handleDestroyed(id: string): Promise<void> {
+    this.#blockedIds.delete(id);
+    await this.scan();
   }
 
   /**
@@ -94,20 +111,15 @@ export class PlacementGuard {
     }
   }
 
-  async #scan(startedId?: string): Promise<void> {
-    const { engines, env, scope } = this.#context;
+  #logFailure(error: unknown): void {
+    this.#context.env.log.warn('failed to check the Compose placements', errorFields(error));
+  }
+
+  async #scan(): Promise<void> {
+    const { engines, scope } = this.#context;
     const sockets = this.#book.isEmpty || scope.isStopping ? [] : this.#listWatchedEngines();
     const containers = await Promise.all(sockets.map((socket) => engines.listContainers(socket)));
     this.#containers = containers.flat();
-    const started = this.#listMisplaced().find(({ id }) => id === startedId);
-    if (started !== undefined) {
-      this.#blockedIds.add(started.id);
-      await engines.halt(started);
-      env.log.warn('stopped a container that is not placed on this host', { name: started.name });
-    }
-    for (const id of this.#blockedIds) {
-      if (!this.#containers.some((each) => each.id === id)) this.#blockedIds.delete(id);
-    }
     if (sockets.length > 0 || (this.#book.isEmpty && !scope.isStopping)) this.#publishCopies();
     const networks = await Promise.all(sockets.map((socket) => engines.networks(socket)));
     this.#networks = networks.flat().flatMap(({ Name, Labels, Driver }) => {
@@ -137,8 +149,10 @@ export class PlacementGuard {
   }
 
   /** A host that a placement does not name may have an unrelated project of the same name. */
-  #listMisplaced(): (ListedContainer & { readonly replica: ComposeReplica })[] {
-    return this.#containers.flatMap(({ replica, ...container }) => {
+  #listMisplaced(
+    containers = this.#containers,
+  ): (ListedContainer & { readonly replica: ComposeReplica })[] {
+    return containers.flatMap(({ replica, ...container }) => {
       if (replica === undefined || this.#book.allows(replica)) return [];
       const counts =
         this.#book.concernsThisHost(replica.project) || this.#blockedIds.has(container.id);
