@@ -60,7 +60,7 @@ const WITHOUT_OVERRIDE = [
   'docker compose -f outer.yaml up -d',
   'docker compose -f derived.yaml up -d',
   'docker compose -f compose.yaml create && docker compose -f compose.yaml start',
-  'docker compose -f compose.yaml run --rm db true',
+  'docker compose -f compose.yaml run --rm db sh -c :',
   'docker compose -f compose.yaml --compatibility up -d',
   'docker compose --env-file bare.env up -d',
   'COMPOSE_ENV_FILES=bare.env docker compose up -d',
@@ -74,7 +74,7 @@ const WITHOUT_OVERRIDE = [
 /** These undo the override's settings, so the router refuses the container. */
 const AGAINST_OVERRIDE = [
   'docker compose up -d --scale db=1 db',
-  'docker compose run --rm db true',
+  'docker compose run --rm db sh -c :',
 ];
 
 for (const version of ['2.26.0', '5']) {
