@@ -190,7 +190,12 @@ Both answer by name ${seconds} s after they have booted.
 A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are updated.`);
 
   // The join has handed the network over to p2, which must not lose it without a question.
-  assert.match((await p2.sh('apt purge -y weave-net')).stderr, /weave reset --yes/);
+  assert.match(await p2.ok('! apt purge -y weave-net 2>&1'), /weave reset --yes/);
+  // apt discards input that is typed before it starts dpkg, so the answer is repeated.
+  const declined = await p2.ok(
+    "while sleep 1; do echo n; done | script -qc 'apt purge -y weave-net' /dev/null",
+  );
+  assert.match(declined, /anyway\? \[y\/N\].*Weave Net was not removed/s);
   assert.equal(await p2.ok('systemctl is-active weave'), 'active\n');
 
   // Purging the package must remove the bridge, the state and the /etc/hosts entries.
