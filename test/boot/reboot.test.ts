@@ -150,6 +150,8 @@ test('an nspawn container, an access rule and a LAN route work after a reboot wi
   await p1.ok(`set -e
     systemctl daemon-reload
     systemctl enable --now machines.target systemd-nspawn@web1 hypervisor printer`);
+  // The admin is opened to workers, so that only the rule for the guest can close its port 81.
+  await p1.ok('weave allow any-worker any-admin');
   await expectOutput(p2, fetchFromGuest(81), /hello/);
   await p1.ok('set -e; weave allow p2 web1:80; weave route add 192.168.7.0/24');
 
