@@ -75,9 +75,14 @@ export class DockerService implements WorkloadListener {
     );
     this.#checks = context.scope.createChild('Docker checks');
     this.#deferredStarts = new DeferredStarts({ ...context, scope: this.#checks });
-    this.#ipamDriver = new IpamDriver(context, this.#coordinator, this.#deferredStarts);
     this.#placements = new PlacementBook(context);
     this.#placementGuard = new PlacementGuard(context, this.#placements);
+    this.#ipamDriver = new IpamDriver(
+      context,
+      this.#coordinator,
+      this.#deferredStarts,
+      this.#placementGuard,
+    );
     this.#networkDriver = new NetworkDriver(
       context,
       this.#ipamDriver,

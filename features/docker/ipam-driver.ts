@@ -40,6 +40,7 @@ import {
 } from './network-advice.js';
 import { addStandIns, toAllocatedAddress } from './networks/automatic-subnets.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
+import type { PlacementGuard } from './placements/placement-guard.js';
 
 /**
  * The allocator needs an owner ID for each address, but Docker's requests don't identify the
@@ -84,6 +85,7 @@ export class IpamDriver {
   readonly #context: DockerContext;
   readonly #coordinator: NetworkCoordinator;
   readonly #deferredStarts: DeferredStarts;
+  readonly #placementGuard: Pick<PlacementGuard, 'assertMayStart'>;
   /**
    * Serialises requests for the same address. The queue length is limited by the number of
    * connections to the plugin.
@@ -101,10 +103,12 @@ export class IpamDriver {
     context: DockerContext,
     coordinator: NetworkCoordinator,
     deferredStarts: DeferredStarts,
+    placementGuard: Pick<PlacementGuard, 'assertMayStart'>,
   ) {
     this.#context = context;
     this.#coordinator = coordinator;
     this.#deferredStarts = deferredStarts;
+    this.#placementGuard = placementGuard;
   }
 
   requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
@@ -147,12 +151,13 @@ export class IpamDriver {
     const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
     if (Address !== '' && findTokenInPoolId(PoolID) !== null)
       throw createNeedsSubnetError('a fixed IP address', this.#requireAllocator.universe);
+    const option = Options[ENDPOINT_NAME];
+    const name = typeof option === 'string' ? option : null;
+    if (name !== null) await this.#placementGuard.assertMayStart(name);
     const isGateway = Options['RequestAddressType'] === GATEWAY;
     const isForNetwork = isGateway || (await this.#isNetworkBeingCreated(PoolID));
     const pool = await this.#findPool(PoolID, signal);
     if (Address === '') {
-      const option = Options[ENDPOINT_NAME];
-      const name = typeof option === 'string' ? option : null;
       try {
         return formatCidr(await this.#leaseAnyAddress(pool, name, signal));
       } catch (error) {

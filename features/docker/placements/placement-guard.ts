@@ -12,7 +12,7 @@ import { toSafeWord } from '../../../lib/core/untrusted-text.js';
 import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
 import { type DockerContext, isWatched } from '../context.js';
 import type { ListedContainer } from '../engine-client.js';
-import { SERVICE_NAME } from '../state.js';
+import { type LeaseOwnerContainer, SERVICE_NAME } from '../state.js';
 import type { PlacementBook, ServiceId } from './placement-book.js';
 
 const IN_DIRECTORY = "in the project's directory";
@@ -45,6 +45,23 @@ export class PlacementGuard {
   }
 
   /**
+   * Call this when a named container asks for an address. Docker 29, which sends that name, would
+   * start the container without the network after a refusal by `assertMayJoin`.
+   * @throws {RequestError} `service-misplaced`
+   */
+  async assertMayStart(name: string): Promise<void> {
+    if (this.#book.isEmpty) return;
+    const { engines, leases } = this.#context;
+    for (const lease of leases.list()) {
+      if (lease.container?.name === name) this.#assertRestoredAllowed(lease.container);
+    }
+    for (const socket of this.#listWatchedEngines()) {
+      const similar = await engines.listContainers(socket, { name: [name] });
+      this.#assertAllowed(similar.find((each) => each.name === name));
+    }
+  }
+
+  /**
    * Call this when a container joins one of the plugin's networks. The engine has then locked the
    * container, but already lists its name with the endpoint.
    * @throws {RequestError} `service-misplaced`
@@ -52,16 +69,20 @@ export class PlacementGuard {
   async assertMayJoin(networkId: string, endpointId: string): Promise<void> {
     if (this.#book.isEmpty) return;
     const { engines, leases } = this.#context;
-    // An engine that is restoring its containers answers nothing, but they have reservations.
-    const owner = leases.findByEndpoint(endpointId)?.container ?? null;
-    let container = owner !== null && !isWatched(this.#context, owner.engine) ? owner : null;
-    for (const socket of container === null ? this.#listWatchedEngines() : []) {
+    this.#assertRestoredAllowed(leases.findByEndpoint(endpointId)?.container ?? null);
+    for (const socket of this.#listWatchedEngines()) {
       const endpoints = Object.values((await engines.network(socket, networkId))?.Containers ?? {});
       const name = endpoints.find((each) => each.EndpointID === endpointId)?.Name;
-      if (name === undefined) continue;
-      const similar = await engines.listContainers(socket, { name: [name] });
-      container = similar.find((each) => each.name === name) ?? null;
+      if (name !== undefined) await this.assertMayStart(name);
     }
+  }
+
+  /** An engine that is restoring its containers answers nothing, but they have reservations. */
+  #assertRestoredAllowed(owner: LeaseOwnerContainer | null): void {
+    if (owner !== null && !isWatched(this.#context, owner.engine)) this.#assertAllowed(owner);
+  }
+
+  #assertAllowed(container: LeaseOwnerContainer | undefined): void {
     if (container?.replica === undefined || this.#book.allows(container.replica)) return;
     this.#blockedIds.add(container.id);
     void this.scan();

@@ -170,7 +170,9 @@ class PluginRig {
         if (this.isNftBroken) throw new RequestError('nft-failed', 'no bridge family');
       },
     });
-    this.ipam = new IpamDriver(context, coordinator, fake(this));
+    this.ipam = new IpamDriver(context, coordinator, fake(this), {
+      assertMayStart: async () => {},
+    });
     const network = new NetworkDriver(
       context,
       this.ipam,
