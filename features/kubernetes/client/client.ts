@@ -4,11 +4,14 @@
  * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
  */
 
+import { X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import { isIP, type Socket } from 'node:net';
 import { basename } from 'node:path';
+import { setTimeout as delay } from 'node:timers/promises';
+import { checkServerIdentity, type PeerCertificate } from 'node:tls';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
 import { joinHostPort } from '../../../lib/core/ip.js';
@@ -36,18 +39,30 @@ const CONNECT_TIMEOUT_MS = 3_000;
 /** How long the server may leave data or keepalive probes unacknowledged. Source: tcp(7). */
 const SILENCE_TIMEOUT_MS = 10_000;
 const KEEPALIVE_IDLE_MS = 5_000;
+/** Maximum number of times that a request is repeated after `Retry-After`, as in client-go. */
+const MAX_RETRIES = 10;
+/** Upper limit for `Retry-After`, so that one response cannot stop a watch for long. */
+const MAX_RETRY_AFTER_MS = 60_000;
 
 const listSchema = z.object({ items: z.array(z.unknown()).nullable() });
-const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
+const statusSchema = z.object({
+  code: z.number().optional(),
+  message: z.string().optional(),
+  details: z.object({ retryAfterSeconds: z.number().optional() }).nullish(),
+});
 
 /** An error response from the API server, or an ERROR event in a watch. */
 export class KubernetesApiError extends WeaveError {
   /** The HTTP status code, or 0 if there was none. */
   readonly status: number;
+  /** How long the server has asked its client to wait, or null if it has not. */
+  readonly retryAfterMs: number | null;
 
-  constructor(status: number, message: string) {
+  constructor(status: number, message: string, retryAfterSeconds = Number.NaN) {
     super('api-refused', message);
     this.status = status;
+    this.retryAfterMs =
+      retryAfterSeconds >= 0 ? Math.min(retryAfterSeconds * 1000, MAX_RETRY_AFTER_MS) : null;
   }
 
   /** Converts the `Status` object of a watch ERROR event into an error. */
@@ -56,6 +71,7 @@ export class KubernetesApiError extends WeaveError {
     return new KubernetesApiError(
       status?.code ?? 0,
       status?.message ?? 'the API server reported an error during a watch request',
+      status?.details?.retryAfterSeconds,
     );
   }
 }
@@ -104,7 +120,8 @@ export async function listItems<T>(
 /** A failure to connect. The request has put no load on the API server. */
 export class ApiUnreachableError extends Error {}
 
-class StaleConnection extends Error {}
+/** A connection that was closed before the response, to a request that is safe to repeat. */
+class ConnectionReset extends Error {}
 
 export interface KubernetesApiRequest {
   readonly method: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
@@ -116,8 +133,10 @@ export interface KubernetesApiRequest {
   readonly permission: string;
   readonly query?: URLSearchParams;
   readonly body?: { readonly type: string; readonly value: unknown };
-  /** Timeout for the whole request, including reading the response body. */
+  /** Timeout for the whole request, including its retries and reading the response body. */
   readonly timeoutMs?: number;
+  /** How often to repeat the request after `Retry-After`. Pass 0 to schedule retries yourself. */
+  readonly maxRetries?: number;
   readonly signal?: AbortSignal;
 }
 
@@ -128,6 +147,9 @@ export class KubernetesClient {
   /** The arguments with which `kubectl delete pod` selects this pod. */
   readonly #ownPod: readonly string[];
   #isTokenRejected = false;
+  #lastToken: string | null = null;
+  /** Aborted by `close`, which ends the waits between retries. */
+  #closing = new AbortController();
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
   /**
@@ -165,17 +187,31 @@ export class KubernetesClient {
   }
 
   /**
-   * Sends a request and returns the response, whose body the caller must read.
+   * Sends a request and returns the response, whose body the caller must read. The request is
+   * repeated if the server asks for that with `Retry-After`, and the timeout leaves room.
    * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
    */
   async openStream(call: KubernetesApiRequest): Promise<IncomingMessage> {
+    const { method, signal, timeoutMs = CALL_TIMEOUT_MS, maxRetries = MAX_RETRIES } = call;
+    const deadlineMs = performance.now() + timeoutMs;
+    const closing = this.#closing.signal;
+    for (let retries = 0; ; retries++) {
+      try {
+        return await this.#attempt({ ...call, timeoutMs: deadlineMs - performance.now() });
+      } catch (error) {
+        const waitMs = retries < maxRetries ? findRetryDelayMs(method, error) : null;
+        if (waitMs === null || performance.now() + waitMs >= deadlineMs) throw error;
+        await delay(waitMs, undefined, { signal: AbortSignal.any([closing, signal ?? closing]) });
+      }
+    }
+  }
+
+  async #attempt(call: KubernetesApiRequest): Promise<IncomingMessage> {
     let response: IncomingMessage;
     try {
       response = await this.#send(call);
     } catch (error) {
-      // Retry once if the request was sent on an idle keep-alive connection that the server had
-      // just closed.
-      if (!(error instanceof StaleConnection)) throw error;
+      if (!(error instanceof ConnectionReset)) throw error;
       response = await this.#send(call);
     }
     const status = response.statusCode ?? 0;
@@ -184,12 +220,24 @@ export class KubernetesClient {
     throw new KubernetesApiError(
       status,
       failureText(status, call.permission, await readBody(response)),
+      Number.parseInt(response.headers['retry-after'] ?? '', 10),
     );
+  }
+
+  /** Reads the token. While its file is unreadable, the previous token is used. */
+  #readToken(): string | null {
+    if (this.#credentials === null) return null;
+    try {
+      this.#lastToken = readCredential(`${this.#credentials}/token`).trim();
+    } catch (error) {
+      if (this.#lastToken === null) throw error;
+    }
+    return this.#lastToken;
   }
 
   #send(call: KubernetesApiRequest): Promise<IncomingMessage> {
     const server = this.#server;
-    const bearer = this.#credentials && readCredential(`${this.#credentials}/token`).trim();
+    const bearer = this.#readToken();
     const request = server.protocol === 'https:' ? httpsRequest : httpRequest;
     const base = server.pathname.replace(/\/$/, '');
     const query = call.query === undefined ? '' : `?${call.query}`;
@@ -201,6 +249,7 @@ export class KubernetesClient {
         signal: call.signal,
         headers: {
           Accept: 'application/json',
+          'User-Agent': 'weave-net',
           ...(bearer === null ? {} : { Authorization: `Bearer ${bearer}` }),
           ...(call.body === undefined ? {} : { 'Content-Type': call.body.type }),
           'Content-Length': Buffer.byteLength(body),
@@ -225,14 +274,18 @@ export class KubernetesClient {
       });
       sent.on('error', (error) => {
         if (!isConnected) return reject(new ApiUnreachableError(explainConnectError(error)));
-        const isStale = sent.reusedSocket && errorCode(error) === 'ECONNRESET';
-        reject(isStale ? new StaleConnection('the API server closed the connection') : error);
+        // The server may have closed an idle keep-alive connection just as it was reused.
+        const isRepeatable = sent.reusedSocket || call.method === 'GET';
+        const isReset = isRepeatable && errorCode(error) === 'ECONNRESET';
+        reject(isReset ? new ConnectionReset('the API server closed the connection') : error);
       });
       sent.end(body);
     });
   }
 
   close(): void {
+    this.#closing.abort();
+    this.#closing = new AbortController();
     this.#agent?.agent.destroy();
     this.#agent = null;
   }
@@ -247,12 +300,34 @@ export class KubernetesClient {
     // Without a CA certificate, Node's default trust store applies.
     const ca = isTls && caPath && existsSync(caPath) ? readCredential(caPath) : undefined;
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
+    // Go trusts every certificate in `ca.crt`, whereas OpenSSL by default needs a self-signed root.
     const agent = isTls
-      ? new TlsAgent({ keepAlive: true, ca })
+      ? new TlsAgent({
+          keepAlive: true,
+          ca,
+          allowPartialTrustChain: true,
+          checkServerIdentity: checkHost,
+        })
       : new PlainAgent({ keepAlive: true });
     this.#agent = { ca, agent };
     return agent;
   }
+}
+
+/** Checks the server's name. Node 22.23 and 24.17 match no IPv6 address (nodejs/node issue 64144). */
+function checkHost(host: string, certificate: PeerCertificate): Error | undefined {
+  const hasAddress = isIP(host) === 6 && new X509Certificate(certificate.raw).checkIP(host);
+  return hasAddress ? undefined : checkServerIdentity(host, certificate);
+}
+
+/**
+ * Returns how long to wait before repeating a failed request, or null if it must not be repeated. A
+ * write that has failed with a server error may have taken effect, so its caller decides.
+ */
+function findRetryDelayMs(method: KubernetesApiRequest['method'], error: unknown): number | null {
+  if (!(error instanceof KubernetesApiError)) return null;
+  const isRepeatable = error.status === 429 || (error.status >= 500 && method === 'GET');
+  return isRepeatable ? error.retryAfterMs : null;
 }
 
 /** The kernel looks up a route before kube-proxy's rules can translate a Service's address. */

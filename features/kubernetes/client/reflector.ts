@@ -6,9 +6,10 @@
  *      ▲           │            │
  *      └──failure, with backoff─┘
  *
- * If a watch ends for any other reason, the objects are listed again. Resuming would be unsafe,
- * because an etcd restored from a backup reuses resource versions for different changes. The sink
- * keeps its objects until a list succeeds.
+ * A request that the server has throttled is repeated, so that the pages so far are not fetched
+ * again. If a watch ends for any other reason, the objects are listed again. Resuming would be
+ * unsafe, because an etcd restored from a backup reuses resource versions for different changes.
+ * The sink keeps its objects until a list succeeds.
  * Source: Kubernetes API concepts, "Efficient detection of changes".
  */
 
@@ -43,8 +44,8 @@ export type ReflectorAction =
   | { readonly kind: 'list'; readonly continueToken: string }
   | { readonly kind: 'watch'; readonly resourceVersion: string };
 
-/** The timeout that each watch request asks the API server to apply, in seconds. */
-export const WATCH_TIMEOUT_SECONDS = 300;
+/** The range of a watch's timeout. It is random, so that nodes don't renew their watches together. */
+const WATCH_TIMEOUT_SECONDS = { min: 240, max: 300 };
 const RETRY_BACKOFF = { firstMs: 200, maxMs: 30_000 };
 /** The backoff after a failure to connect, which does not indicate an overloaded API server. */
 const RECONNECT_BACKOFF = { firstMs: 200, maxMs: 2_000 };
@@ -59,8 +60,8 @@ const REWATCH_MS = 100;
  * requested timeout.
  */
 const HEALTHY_MS = 10_000;
-/** How long the list after a broken watch may take before the break is reported. */
-const RELIST_GRACE_MS = 10_000;
+/** How long the recovery from a broken watch or from throttling may take before it is reported. */
+const RECOVERY_GRACE_MS = 10_000;
 /**
  * How long to wait before listing a resource type again after finding that it is not installed in
  * the cluster.
@@ -74,7 +75,7 @@ const MAX_OBJECTS = 500_000;
 
 type ReflectorState =
   | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
-  | { readonly kind: 'listing' }
+  | { readonly kind: 'listing'; readonly request: ReflectorAction }
   /**
    * A watch request is in progress. `openedMs` is the time at which the API server accepted the
    * request. It is null while the response is still outstanding.
@@ -82,6 +83,8 @@ type ReflectorState =
   | { readonly kind: 'watching'; readonly openedMs: number | null };
 
 export class Reflector {
+  /** The timeout that each watch request must ask the API server to apply. */
+  readonly watchTimeoutSeconds: number;
   readonly #sink: ReflectorSink;
   /** Returns a random number in [0, 1). */
   readonly #random: () => number;
@@ -90,8 +93,10 @@ export class Reflector {
   #resourceVersion = '';
   /** The backoff after consecutive failed list requests, and after consecutive broken watches. */
   readonly #backoffMs = { list: 0, watch: 0 };
+  /** The backoff after consecutive throttled requests. */
+  #throttledBackoffMs = 0;
   #failure: string | null = null;
-  /** The reason and time of a broken watch that was not reported, until the next list has ended. */
+  /** The reason and time of a broken watch or a throttled request that was not reported yet. */
   #unreportedBreak: { readonly reason: string; readonly atMs: number } | null = null;
   #failureCount = 0;
   #isSynced = false;
@@ -101,6 +106,8 @@ export class Reflector {
   constructor(sink: ReflectorSink, random: () => number, nowMs: number) {
     this.#sink = sink;
     this.#random = random;
+    const { min, max } = WATCH_TIMEOUT_SECONDS;
+    this.watchTimeoutSeconds = Math.round(min + random() * (max - min));
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 
@@ -114,10 +121,10 @@ export class Reflector {
     return this.#failure;
   }
 
-  /** Returns `failure`, or why the watch broke if the list that follows it is overdue. */
+  /** Returns `failure`, or the cause of an interruption from which the recovery is overdue. */
   failureAt(nowMs: number): string | null {
     const { reason = null, atMs = nowMs } = this.#unreportedBreak ?? {};
-    return this.#failure ?? (nowMs - atMs >= RELIST_GRACE_MS ? reason : null);
+    return this.#failure ?? (nowMs - atMs >= RECOVERY_GRACE_MS ? reason : null);
   }
 
   get failureCount(): number {
@@ -136,7 +143,9 @@ export class Reflector {
     if (this.#state.kind !== 'waiting' || this.#state.atMs > nowMs) return null;
     const { next } = this.#state;
     this.#state =
-      next.kind === 'watch' ? { kind: 'watching', openedMs: null } : { kind: 'listing' };
+      next.kind === 'watch'
+        ? { kind: 'watching', openedMs: null }
+        : { kind: 'listing', request: next };
     return next;
   }
 
@@ -150,6 +159,7 @@ export class Reflector {
       return;
     }
     if (page.continueToken !== '') {
+      this.#throttledBackoffMs = 0;
       const next = { kind: 'list', continueToken: page.continueToken } as const;
       this.#state = { kind: 'waiting', atMs: nowMs, next };
       return;
@@ -157,6 +167,7 @@ export class Reflector {
     const objects = this.#listedObjects;
     this.#listedObjects = [];
     this.#backoffMs.list = 0;
+    this.#throttledBackoffMs = 0;
     this.#isSynced = true;
     this.#isKindMissing = false;
     this.#unreportedBreak = null;
@@ -194,6 +205,7 @@ export class Reflector {
   /** Records that the API server has accepted the watch. */
   handleWatchOpen(nowMs: number): void {
     this.#state = { kind: 'watching', openedMs: nowMs };
+    this.#unreportedBreak = null;
     this.#failure = null;
   }
 
@@ -207,12 +219,31 @@ export class Reflector {
 
   /** Handles a watch that the API server closed without an error. */
   handleWatchEnd(nowMs: number): void {
-    if (this.#watchedMs(nowMs) < WATCH_TIMEOUT_SECONDS * 1000 - HEALTHY_MS) {
+    if (this.#watchedMs(nowMs) < this.watchTimeoutSeconds * 1000 - HEALTHY_MS) {
       this.handleFailure('the API server ended the watch early', nowMs);
       return;
     }
     this.#backoffMs.watch = 0;
+    this.#throttledBackoffMs = 0;
     this.#watchAt(nowMs + REWATCH_MS);
+  }
+
+  /** Handles status 429 by scheduling the same request again, with backoff. */
+  handleThrottled(reason: string, nowMs: number): void {
+    const state = this.#state;
+    if (this.#watchedMs(nowMs) >= HEALTHY_MS) this.#throttledBackoffMs = 0;
+    this.#throttledBackoffMs = nextBackoffMs(RETRY_BACKOFF, this.#throttledBackoffMs);
+    const atMs = nowMs + withJitter(this.#throttledBackoffMs, this.#random());
+    if (state.kind === 'listing') this.#state = { kind: 'waiting', atMs, next: state.request };
+    else this.#watchAt(atMs);
+    this.#unreportedBreak = { reason, atMs: this.#unreportedBreak?.atMs ?? nowMs };
+    this.#failureCount += 1;
+  }
+
+  /** Delays the next request by the server's `Retry-After`. Call this after handling the failure. */
+  postpone(delayMs: number): void {
+    const state = this.#state;
+    if (state.kind === 'waiting') this.#state = { ...state, atMs: state.atMs + delayMs };
   }
 
   /** Handles a failure to connect to the API server. */

@@ -15,17 +15,13 @@ import { WATCH_FAILED } from '../problems.js';
 import { listResources } from './api-discovery.js';
 import {
   ApiUnreachableError,
+  hasStatus,
   KubernetesApiError,
   type KubernetesApiRequest,
   type KubernetesClient,
   MAX_KUBERNETES_RESPONSE_BYTES,
 } from './client.js';
-import {
-  Reflector,
-  type ReflectorAction,
-  type ReflectorSink,
-  WATCH_TIMEOUT_SECONDS,
-} from './reflector.js';
+import { Reflector, type ReflectorAction, type ReflectorSink } from './reflector.js';
 
 const PAGE_SIZE = 500;
 const LIST_TIMEOUT_MS = 60_000;
@@ -155,10 +151,12 @@ export class ResourceWatcher {
         else if (isInstalled) reflector.handleForbiddenKind(failureReason(error), nowMs);
         else if (error instanceof ApiUnreachableError)
           reflector.handleUnreachable(failureReason(error), nowMs);
+        else if (hasStatus(error, 429)) reflector.handleThrottled(failureReason(error), nowMs);
         else reflector.handleFailure(failureReason(error), nowMs);
+        if (error instanceof KubernetesApiError) reflector.postpone(error.retryAfterMs ?? 0);
       }
       // Log the problem now, because nothing reads the list before the router has started.
-      if (reflector.failure !== null) this.#env.health.list();
+      if (reflector.failureAt(this.#env.clock.nowMs()) !== null) this.#env.health.list();
     }
   }
 
@@ -192,6 +190,7 @@ export class ResourceWatcher {
         query,
         permission: `list ${basename(path)}`,
         timeoutMs: LIST_TIMEOUT_MS,
+        maxRetries: 0,
         signal: this.#aborter.signal,
       });
       const page = pageSchema.parse(value);
@@ -205,14 +204,15 @@ export class ResourceWatcher {
       watch: 'true',
       allowWatchBookmarks: 'true',
       resourceVersion: action.resourceVersion,
-      timeoutSeconds: `${WATCH_TIMEOUT_SECONDS}`,
+      timeoutSeconds: `${reflector.watchTimeoutSeconds}`,
     });
     const response = await this.client.openStream({
       method: 'GET',
       path,
       query,
       permission: `watch ${basename(path)}`,
-      timeoutMs: (WATCH_TIMEOUT_SECONDS + 30) * 1000,
+      timeoutMs: (reflector.watchTimeoutSeconds + 30) * 1000,
+      maxRetries: 0,
       signal: this.#aborter.signal,
     });
     reflector.handleWatchOpen(this.#env.clock.nowMs());

@@ -5,7 +5,7 @@
  *
  * Each node puts the following load on the API server:
  *
- * - One list request for nodes, followed by a watch that is renewed every five minutes.
+ * - One list request for nodes, followed by a watch that is renewed every four to five minutes.
  * - One request for the API servers' addresses, if the control plane runs on nodes.
  * - A ConfigMap read every five to ten minutes, and within five seconds of a node deletion.
  *

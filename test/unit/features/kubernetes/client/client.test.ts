@@ -7,7 +7,10 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer, type RequestListener } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { PassThrough } from 'node:stream';
@@ -35,12 +38,15 @@ function tempFolder(t: TestContext): string {
   return folder;
 }
 
-function certificate(folder: string): { readonly key: string; readonly cert: string } {
-  const key = join(folder, 'key.pem');
-  const cert = join(folder, 'cert.pem');
-  const subject = ['-subj', '/CN=api', '-addext', 'subjectAltName=IP:127.0.0.1'];
-  const form = ['-x509', '-newkey', 'rsa:2048', '-nodes', '-days', '2'];
-  execFileSync('openssl', ['req', ...form, '-keyout', key, '-out', cert, ...subject], {
+/** Creates a certificate. It is self-signed, unless `issuer` names an earlier one in the folder. */
+function certificate(folder: string, name = 'api', issuer?: string) {
+  const key = join(folder, `${name}.key`);
+  const cert = join(folder, `${name}.pem`);
+  const subject = ['-subj', `/CN=${name}`, '-addext', 'subjectAltName=IP:127.0.0.1,IP:::1'];
+  const form = '-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'.split(' ');
+  const signer = issuer === undefined ? [] : ['-CA', `${issuer}.pem`, '-CAkey', `${issuer}.key`];
+  execFileSync('openssl', ['req', ...form, '-keyout', key, '-out', cert, ...subject, ...signer], {
+    cwd: folder,
     stdio: 'ignore',
   });
   return { key: readFileSync(key, 'utf8'), cert: readFileSync(cert, 'utf8') };
@@ -73,6 +79,103 @@ test('the Kubernetes client picks up a rotated CA certificate and service accoun
   await assert.rejects(patchAs(client, next), /self-signed|certificate/);
   writeFileSync(join(folder, 'ca.crt'), second.cert);
   assert.equal(await patchAs(client, next), 'Bearer two');
+  rmSync(join(folder, 'token'));
+  assert.equal(await patchAs(client, next), 'Bearer two');
+});
+
+test('an intermediate certificate in ca.crt is trusted for the addresses that it has certified', async (t) => {
+  if (!requireTool(t, 'openssl')) return;
+  const folder = tempFolder(t);
+  certificate(folder, 'root');
+  const [own, sibling] = ['own', 'sibling'].map((name) => certificate(folder, name, 'root').cert);
+  const api = KubernetesApi.start({ tls: certificate(folder, 'api', 'own') });
+  t.after(() => api.down());
+  writeFileSync(join(folder, 'token'), 'one');
+  const connectTo = (host: string): Promise<string | undefined> => {
+    const url = api.url.replace('127.0.0.1', host);
+    const client = new KubernetesClient({ KUBE_API: url, KUBE_CREDENTIALS: folder });
+    return patchAs(client, api).finally(() => client.close());
+  };
+  writeFileSync(join(folder, 'ca.crt'), own ?? '');
+  for (const host of ['127.0.0.1', '[::1]']) assert.equal(await connectTo(host), 'Bearer one');
+  for (const host of ['127.0.0.2', '[::ffff:127.0.0.2]'])
+    await assert.rejects(connectTo(host), /does not match/);
+  writeFileSync(join(folder, 'ca.crt'), sibling ?? '');
+  await assert.rejects(connectTo('127.0.0.1'), /certificate/);
+});
+
+async function clientOf(t: TestContext, answer: RequestListener): Promise<KubernetesClient> {
+  const server = createServer(answer).listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const { port } = server.address() as AddressInfo;
+  const client = new KubernetesClient({ KUBE_API: `http://127.0.0.1:${port}` });
+  t.after(() => {
+    client.close();
+    server.close();
+  });
+  return client;
+}
+
+test('a request is repeated only if the server asks for it, it is safe, and time remains', async (t) => {
+  let requests = 0;
+  const client = await clientOf(t, ({ url = '' }, response) => {
+    const [, status, seconds] = url.split('/');
+    requests += 1;
+    response.writeHead(Number(status), seconds ? { 'Retry-After': seconds } : {}).end();
+  });
+  for (const [method, path, expected] of [
+    ['GET', '/429/0', 11],
+    ['PUT', '/429/0', 11],
+    ['GET', '/503/0', 11],
+    ['PUT', '/503/0', 1],
+    ['GET', '/403/0', 1],
+    ['GET', '/429', 1],
+    ['GET', '/429/soon', 1],
+    ['GET', '/429/45', 1],
+  ] as const) {
+    requests = 0;
+    const status = Number(path.split('/')[1]);
+    await assert.rejects(client.requestJson({ method, path, permission: '' }), { status });
+    assert.equal(requests, expected, `${method} ${path}`);
+  }
+  requests = 0;
+  const waiting = client.requestJson({ ...LIST_NODES, path: '/429/20' });
+  await waitFor('the first attempt', LIMIT_MS, () => requests > 0);
+  client.close();
+  await assert.rejects(waiting);
+});
+
+test('only a GET is repeated after a new connection has been reset', async (t) => {
+  const methods: unknown[] = [];
+  const client = await clientOf(t, ({ method, socket }) => {
+    methods.push(method);
+    socket.destroy();
+  });
+  for (const method of ['GET', 'POST'] as const)
+    await assert.rejects(client.requestJson({ ...LIST_NODES, method }));
+  assert.deepEqual(methods, ['GET', 'GET', 'POST']);
+});
+
+test('a watcher waits for Retry-After, and does not list again after status 429', async (t) => {
+  const seen: { readonly isWatch: boolean; readonly atMs: number }[] = [];
+  const client = await clientOf(t, ({ url = '' }, response) => {
+    seen.push({ isWatch: url.includes('watch=true'), atMs: performance.now() });
+    const throttled = { type: 'ERROR', object: { code: 429 } };
+    if (seen.length === 1) response.end('{"metadata":{"resourceVersion":"7"}}');
+    else if (seen.length === 2) response.writeHead(429, { 'Retry-After': '1' }).end();
+    else if (seen.length === 3) response.end(`${JSON.stringify(throttled)}\n`);
+  });
+  const sink = { replaceAll() {}, set() {}, remove() {} };
+  const env = testEnv({ clock: systemClock });
+  const watcher = new ResourceWatcher(client, [{ path: LIST_NODES.path, sink }], env);
+  watcher.start();
+  t.after(() => watcher.stop());
+  await waitFor('the third watch', LIMIT_MS, () => seen.length === 4);
+  assert.deepEqual(
+    seen.map(({ isWatch }) => isWatch),
+    [false, true, true, true],
+  );
+  assert.ok((seen[2]?.atMs ?? 0) - (seen[1]?.atMs ?? 0) >= 1000);
 });
 
 test('Kubernetes client errors identify a missing permission or an unresponsive API server', async (t) => {

@@ -8,7 +8,6 @@ import {
   Reflector,
   type ReflectorAction,
   type ReflectorSink,
-  WATCH_TIMEOUT_SECONDS,
 } from '../../../../../features/kubernetes/client/reflector.js';
 
 interface Rig {
@@ -76,7 +75,7 @@ test('the Kubernetes reflector resumes a timed-out watch from the last event or 
   r.reflector.handleEvent('DELETED', object('12'));
   r.reflector.handleEvent('BOOKMARK', object('20'));
   assert.deepEqual(r.sinkCalls, ['set {"metadata":{"resourceVersion":"11"}}', 'remove']);
-  r.nowMs += WATCH_TIMEOUT_SECONDS * 1000 - 50;
+  r.nowMs += r.reflector.watchTimeoutSeconds * 1000 - 50;
   r.reflector.handleWatchEnd(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '20' });
 });
@@ -88,7 +87,7 @@ test('the Kubernetes reflector relists all resources when a watch ends early or 
     (r) => r.reflector.handleFailure('too old resource version', r.nowMs),
     (r) => r.reflector.handleFailure('socket hang up', r.nowMs),
   ];
-  for (const ageMs of [0, 60_000, WATCH_TIMEOUT_SECONDS * 900]) {
+  for (const ageMs of [0, 60_000, rig().reflector.watchTimeoutSeconds * 900]) {
     for (const end of ends) {
       const r = watching();
       r.nowMs += ageMs;
@@ -183,4 +182,38 @@ test('the reflector tries to connect at least every two seconds', () => {
     assert.ok(r.reflector.nextTimeoutMs() <= r.nowMs + 2_000);
     r.next();
   }
+});
+
+test('a throttled page is requested again, after Retry-After, and earlier pages are kept', () => {
+  const r = rig();
+  r.next();
+  r.reflector.handlePage(page(500, 'more'), r.nowMs);
+  r.next();
+  r.reflector.handleThrottled('busy', r.nowMs);
+  r.reflector.postpone(3000);
+  assert.deepEqual(r.next(), { kind: 'list', continueToken: 'more' });
+  assert.ok(r.nowMs >= 3000 && r.nowMs <= 3200, `${r.nowMs} ms`);
+  r.reflector.handlePage(page(2), r.nowMs);
+  assert.deepEqual(r.sinkCalls, ['all 502']);
+  assert.equal(r.reflector.failureAt(r.nowMs + 60_000), null);
+});
+
+test('a throttled watch is repeated with backoff and without a list, and is reported after 10 s', () => {
+  const r = watching();
+  r.reflector.handleEvent('MODIFIED', object('11'));
+  let requests = 0;
+  for (; r.nowMs < 300_000; requests++) {
+    r.reflector.handleThrottled('busy', r.nowMs);
+    assert.equal(r.reflector.failureAt(r.nowMs), r.nowMs < 10_000 ? null : 'busy');
+    assert.deepEqual(r.next(), { kind: 'watch', resourceVersion: '11' });
+  }
+  assert.ok(requests < 25, `${requests} requests in five minutes`);
+  r.reflector.handleWatchOpen(r.nowMs);
+  assert.equal(r.reflector.failureAt(r.nowMs), null);
+});
+
+test('reflectors that start together renew their watches at different times', () => {
+  const sink = { replaceAll() {}, set() {}, remove() {} };
+  const timeouts = [0, 0.5, 0.999].map((n) => new Reflector(sink, () => n, 0).watchTimeoutSeconds);
+  assert.deepEqual(timeouts, [240, 270, 300]);
 });
