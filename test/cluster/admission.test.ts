@@ -23,6 +23,10 @@ import {
   buildPodNotConnectedCondition,
 } from '../../features/kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../features/kubernetes/node/cluster-api.js';
+import {
+  decodeClusterRecord,
+  encodeClusterRecord,
+} from '../../features/kubernetes/node/cluster-record.js';
 import { RolloutApi } from '../../features/kubernetes/node/rollout-api.js';
 import {
   buildEndpointSlices,
@@ -34,6 +38,7 @@ import { setPodCondition } from '../../features/kubernetes/second-network/pod-ap
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
 import { Lab } from '../support/lab/lab.js';
+import { generateClusterPeers } from '../support/large-cluster.js';
 import { runSync } from '../support/shell.js';
 import { waitFor } from '../support/wait.js';
 
@@ -363,6 +368,11 @@ test('a router has only the Kubernetes API write permissions that it needs for i
       // A node that has lost the race to create the ConfigMap must not overwrite it.
       async () => assert.equal(await new ClusterApi(other.client).writeRecord({}), null),
       () => api.readRecord(),
+      async () => {
+        const record = { ...decodeClusterRecord({}), peers: generateClusterPeers(5000) };
+        const stored = await api.writeRecord(encodeClusterRecord({}, record));
+        assert.deepEqual(decodeClusterRecord(stored?.annotations ?? {}), record);
+      },
       async () => assert.ok(await api.writeRecord({ 'weave-net/encrypted': 'true' })),
       () => api.readPassword(SECRET),
       () => api.writePassword(SECRET, 'first', { previousCaKey: null, removedPeers: [] }),

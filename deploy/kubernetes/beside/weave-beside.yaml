@@ -317,7 +317,8 @@ spec:
             'label endpointslice.kubernetes.io/managed-by', 'field ownerReferences'],
           'router pods': ['label weave-net/exclusive', 'status nominatedNodeName',
             'condition Ready=False'],
-          'configmaps': ['annotation kube-peers.weave.works/*', 'annotation weave-net/*'],
+          'configmaps': ['annotation kube-peers.weave.works/*', 'annotation weave-net/*',
+            'data more-peers'],
           'secrets': ['data password', 'annotation weave-net/rotation']
         }[?variables.kind].orValue([])
     # The new and the old values of the fields, except for conditions.

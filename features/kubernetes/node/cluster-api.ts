@@ -11,7 +11,7 @@ import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../cl
 import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../client/object-fields.js';
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
-import { type Annotations, peerNameSchema } from './cluster-record.js';
+import { type Annotations, MORE_PEERS, peerNameSchema } from './cluster-record.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
@@ -39,6 +39,7 @@ const configMapSchema = z.looseObject({
     uid: z.string(),
     annotations: z.record(z.string(), z.string()).nullish(),
   }),
+  data: z.record(z.string(), z.string()).nullish(),
 });
 const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
@@ -197,7 +198,8 @@ export class ClusterApi {
 
   /** Reads the ConfigMap's annotations without changing which version `writeRecord` replaces. */
   async peekRecord(): Promise<Annotations> {
-    return (await this.#getConfigMap())?.metadata.annotations ?? {};
+    const configMap = await this.#getConfigMap();
+    return configMap === null ? {} : annotationsOf(configMap);
   }
 
   #getConfigMap(): Promise<ConfigMap | null> {
@@ -209,10 +211,12 @@ export class ClusterApi {
    * Writes the annotations of the `weave-net` ConfigMap, and returns the stored result. Returns
    * null if the ConfigMap has changed since it was last read.
    */
-  async writeRecord(annotations: Annotations): Promise<StoredClusterRecord | null> {
+  async writeRecord(record: Annotations): Promise<StoredClusterRecord | null> {
     const old = this.#configMap ?? (await this.#createConfigMap());
     if (old === null) return null;
-    const value = { ...old, metadata: { ...old.metadata, annotations } };
+    const { [MORE_PEERS]: morePeers, ...annotations } = record;
+    const data = { ...old.data, [MORE_PEERS]: morePeers };
+    const value = { ...old, metadata: { ...old.metadata, annotations }, data };
     const permission = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const call = {
       method: 'PUT',
@@ -291,9 +295,14 @@ export class ClusterApi {
 
   #cacheConfigMap(configMap: ConfigMap): StoredClusterRecord {
     this.#configMap = configMap;
-    const { resourceVersion, uid, annotations } = configMap.metadata;
-    return { resourceVersion, uid, annotations: annotations ?? {} };
+    const { resourceVersion, uid } = configMap.metadata;
+    return { resourceVersion, uid, annotations: annotationsOf(configMap) };
   }
+}
+
+function annotationsOf({ metadata, data }: ConfigMap): Annotations {
+  const morePeers = data?.[MORE_PEERS];
+  return { ...metadata.annotations, ...(morePeers !== undefined && { [MORE_PEERS]: morePeers }) };
 }
 
 /** Parses the rotation annotation. Returns null if it is absent or malformed. */

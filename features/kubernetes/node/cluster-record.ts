@@ -3,6 +3,7 @@
  * annotations of the `weave-net` ConfigMap. The record lists which peer runs on which node. For
  * each deleted node, it also names the peer that is reclaiming that node's address ranges. The
  * format extends that of Weave Net 2, so nodes of both versions can share the ConfigMap.
+ * Kubernetes limits annotations to 256 KiB, so a long peer list continues in the ConfigMap's data.
  * Source: docs/weave-net-2/kubernetes.md 7.
  */
 import * as z from 'zod';
@@ -29,6 +30,12 @@ export const START_OVER = 'weave-net/start-over';
 export const NEW_CLUSTER = 'new';
 /** Maximum number of removed peers to list in the `weave-net/removed-peers` annotation. */
 const MAX_REMOVED_PEERS = 256;
+/** The key in the ConfigMap's `data` for the peers that do not fit into the annotation. */
+export const MORE_PEERS = 'more-peers';
+/** The API server's limit for the keys and values of an object's annotations. */
+const MAX_ANNOTATION_BYTES = 256 * 1024;
+/** The size up to which the annotation takes new peers. The other annotations need the rest. */
+const MAX_PEERS_BYTES = 224 * 1024;
 
 export interface ClusterPeer {
   /** The peer name, formatted as a MAC address. */
@@ -59,6 +66,7 @@ export interface ClusterRecord {
   readonly isEncrypted: boolean;
 }
 
+/** The ConfigMap's annotations, and the entry `MORE_PEERS` of its data if there is one. */
 export type Annotations = Readonly<Record<string, string>>;
 
 /**
@@ -69,10 +77,19 @@ export const peerNameSchema = z.string().regex(/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i
 const peersSchema = z.object({
   Peers: z
     .array(
-      z.object({ PeerName: peerNameSchema, NodeName: z.string(), NodeUID: z.string().optional() }),
+      z.object({
+        PeerName: peerNameSchema,
+        NodeName: z.string(),
+        NodeUID: z.string().optional(),
+        /** Used only in `MORE_PEERS`. Earlier versions delete the annotation of an unknown peer. */
+        Reclaimer: z.string().optional(),
+      }),
     )
     .nullish(),
 });
+type StoredPeer = NonNullable<z.infer<typeof peersSchema>['Peers']>[number];
+
+const parsePeers = (text = '{}'): StoredPeer[] => peersSchema.parse(JSON.parse(text)).Peers ?? [];
 
 const removedPeersSchema = z.record(peerNameSchema, z.string());
 
@@ -87,17 +104,20 @@ const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-
  * @throws {SyntaxError | z.ZodError} If the peer list is corrupt.
  */
 export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
-  const text = annotations[PEERS] ?? '{"Peers":[]}';
-  const { Peers } = peersSchema.parse(JSON.parse(text));
-  const peers = (Peers ?? []).map(({ PeerName, NodeName, NodeUID }) => ({
+  const first = parsePeers(annotations[PEERS]);
+  // A router that has been rolled back does not read `MORE_PEERS`, and registers a second time.
+  const names = new Set(first.map(({ PeerName }) => PeerName));
+  const more = parsePeers(annotations[MORE_PEERS]).filter(({ PeerName }) => !names.has(PeerName));
+  const stored = [...first, ...more];
+  const peers = stored.map(({ PeerName, NodeName, NodeUID }) => ({
     peer: PeerName,
     node: NodeName,
     ...(NodeUID !== undefined && { nodeUid: NodeUID }),
   }));
   const activeReclaimers = new Map<string, string>();
-  for (const { peer } of peers) {
-    const reclaimer = annotations[markerKey(peer)];
-    if (reclaimer !== undefined) activeReclaimers.set(peer, reclaimer);
+  for (const { PeerName, Reclaimer } of stored) {
+    const reclaimer = Reclaimer ?? annotations[markerKey(PeerName)];
+    if (reclaimer !== undefined) activeReclaimers.set(PeerName, reclaimer);
   }
   const removedPeers = new Map(
     Object.entries(removedPeersSchema.parse(JSON.parse(annotations[REMOVED_PEERS] ?? '{}'))),
@@ -120,20 +140,59 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
  */
 export function encodeClusterRecord(annotations: Annotations, record: ClusterRecord): Annotations {
   const kept = Object.entries(annotations).filter(
-    ([key]) => !key.startsWith(PREFIX) && key !== REMOVED_PEERS,
+    ([key]) => !key.startsWith(PREFIX) && key !== REMOVED_PEERS && key !== MORE_PEERS,
   );
   const list = record.peers.map(({ peer, node, nodeUid }) => ({
     PeerName: peer,
     NodeName: node,
     NodeUID: nodeUid,
   }));
+  const first = list.slice(0, countAnnotatedPeers(list, parsePeers(annotations[PEERS])));
+  const more = list
+    .slice(first.length)
+    .map((entry) => ({ ...entry, Reclaimer: record.reclaimers.get(entry.PeerName) }));
   const encoded = Object.fromEntries(kept);
-  encoded[PEERS] = JSON.stringify({ Peers: list });
-  for (const [peer, reclaimer] of record.reclaimers) encoded[markerKey(peer)] = reclaimer;
+  for (const { PeerName } of first) {
+    const reclaimer = record.reclaimers.get(PeerName);
+    if (reclaimer !== undefined) encoded[markerKey(PeerName)] = reclaimer;
+  }
   const removed = [...record.removedPeers].slice(-MAX_REMOVED_PEERS);
   if (removed.length > 0) encoded[REMOVED_PEERS] = JSON.stringify(Object.fromEntries(removed));
   if (record.isEncrypted) encoded[ENCRYPTED] = 'true';
+  const usedBytes = Buffer.byteLength(Object.entries(encoded).flat().join('') + PEERS);
+  encoded[PEERS] = formatPeersWithin(first, MAX_ANNOTATION_BYTES - usedBytes);
+  if (more.length > 0) encoded[MORE_PEERS] = JSON.stringify({ Peers: more });
   return encoded;
+}
+
+/**
+ * Returns how many peers, from the start of the list, belong in the annotation. An unchanged entry
+ * never leaves it, because a router of an earlier version would conclude that it has been removed.
+ */
+function countAnnotatedPeers(list: readonly StoredPeer[], before: readonly StoredPeer[]): number {
+  const annotated = new Set(before.map((entry) => JSON.stringify(entry)));
+  let bytes = 0;
+  const count = list.findIndex((entry) => {
+    const text = JSON.stringify(entry);
+    bytes += text.length + 1;
+    return bytes > MAX_PEERS_BYTES && !annotated.has(text);
+  });
+  return count < 0 ? list.length : count;
+}
+
+/**
+ * Formats the annotation's peers. If an earlier version has filled the annotations, this makes room
+ * by omitting as few UIDs as possible. Their routers add them again.
+ */
+function formatPeersWithin(peers: readonly StoredPeer[], maxBytes: number): string {
+  let excessBytes = JSON.stringify({ Peers: peers }).length - maxBytes;
+  const shortened = peers.map((entry) => {
+    if (excessBytes <= 0) return entry;
+    const shorter = { ...entry, NodeUID: undefined };
+    excessBytes -= JSON.stringify(entry).length - JSON.stringify(shorter).length;
+    return shorter;
+  });
+  return JSON.stringify({ Peers: shortened });
 }
 
 /** Returns whether a node may choose a password and a pod range, and found a network. */
