@@ -54,6 +54,7 @@ import {
   type CniAttachmentResult,
   createIpFamilyFilter,
   formatCniResult,
+  parsePrevResult,
   planPodRoutes,
 } from './result.js';
 
@@ -263,6 +264,7 @@ export class CniCommandHandler {
     }
     const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const requested = parseRequestedIpsAndMac(config, request);
+    const previous = parsePrevResult(config.prevResult ?? {});
     const granted = usesThirdPartyIpam
       ? null
       : await this.#obtainAddress(ident, config, requested, signal);
@@ -308,7 +310,7 @@ export class CniCommandHandler {
       const routes = given.routes.filter(
         ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
       );
-      return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
+      return formatCniResult(config.cniVersion, { ...given, interfaces, routes }, previous);
     } catch (error) {
       const fresh = granted?.fresh === true ? granted.cidrs : [];
       for (const { address } of fresh) await ipam?.client.freeIfOwnedBy(ident, address);
@@ -388,7 +390,7 @@ export class CniCommandHandler {
         'prevResult: CHECK requires the result of the previous ADD',
       );
     }
-    const wanted = addressesFromPrevResult(config.prevResult, request.ifName);
+    const wanted = addressesFromPrevResult(parsePrevResult(config.prevResult), request.ifName);
     const lost = wanted.find((address) => !present.includes(address));
     if (lost !== undefined)
       throw checkFailed(`pod interface ${request.ifName} has lost its address ${lost}`);

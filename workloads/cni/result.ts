@@ -53,12 +53,18 @@ export interface CniAttachmentResult {
   readonly dns: Readonly<Record<string, unknown>>;
 }
 
+/**
+ * Formats a result for the runtime.
+ * @param previous The result of the earlier plugins in the chain, which this one extends. Chains
+ *   exist since CNI 0.3.0.
+ */
 export function formatCniResult(
   version: string,
   { interfaces, ips, routes, dns }: CniAttachmentResult,
+  previous: PrevResult = parsePrevResult({}),
 ): Record<string, unknown> {
-  const routesField = (some: readonly PodRoute[]): object =>
-    some.length === 0 ? {} : { routes: some.map(formatRoute) };
+  const routesField = (some: readonly object[]): object =>
+    some.length === 0 ? {} : { routes: some };
   if (version.startsWith('0.1.') || version.startsWith('0.2.')) {
     const part = (family: Family): object => {
       const first = ips.find(({ address }) => ipFamily(address.address) === family);
@@ -67,22 +73,26 @@ export function formatCniResult(
       const familyRoutes = routes.filter(
         ({ destination }) => ipFamily(destination.address) === family,
       );
-      return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(familyRoutes) } };
+      return {
+        [`ip${family}`]: { ip: address, ...gateway, ...routesField(familyRoutes.map(formatRoute)) },
+      };
     };
     return { cniVersion: version, ...part(4), ...part(6), dns };
   }
-  const place = interfaces.length === 0 ? {} : { interface: POD_INTERFACE };
+  const place =
+    interfaces.length === 0 ? {} : { interface: previous.interfaces.length + POD_INTERFACE };
+  const ownIps = ips.map((ip) => ({
+    // CNI 1.0.0 removed the `version` field.
+    ...(version.startsWith('0.') ? { version: `${ipFamily(ip.address.address)}` } : {}),
+    ...place,
+    ...formatAddress(ip),
+  }));
   return {
     cniVersion: version,
-    ...(interfaces.length === 0 ? {} : { interfaces }),
-    ips: ips.map((ip) => ({
-      // CNI 1.0.0 removed the `version` field.
-      ...(version.startsWith('0.') ? { version: `${ipFamily(ip.address.address)}` } : {}),
-      ...place,
-      ...formatAddress(ip),
-    })),
-    ...routesField(routes),
-    dns,
+    ...(interfaces.length === 0 ? {} : { interfaces: [...previous.interfaces, ...interfaces] }),
+    ips: [...previous.ips, ...ownIps],
+    ...routesField([...previous.routes, ...routes.map(formatRoute)]),
+    dns: { ...previous.dns, ...dns },
   };
 }
 
@@ -136,27 +146,36 @@ function parseDelegatedIpamResult(value: unknown): CniAttachmentResult {
   };
 }
 
-const previousResult = foreignResult.extend({
-  interfaces: z.array(z.object({ name: z.string(), sandbox: z.string().optional() })).default([]),
-  ips: z
-    .array(z.object({ address: z.string(), interface: z.number().int().optional() }))
-    .default([]),
+/** Unknown fields are kept, because a later plugin in the chain may need them. */
+const listOf = <Shape extends z.ZodRawShape>(shape: Shape) =>
+  z
+    .array(z.looseObject(shape))
+    .nullish()
+    .transform((list) => list ?? []);
+const prevResultSchema = z.object({
+  interfaces: listOf({ name: z.string(), sandbox: z.string().optional() }),
+  ips: listOf({ address: z.string(), interface: z.number().int().optional() }),
+  routes: listOf({ dst: z.string() }),
+  dns: z.record(z.string(), z.unknown()).nullish(),
 });
+type PrevResult = z.output<typeof prevResultSchema>;
 
 /**
- * Returns the IP addresses of the pod interface `ifName` according to `prevResult`. That
- * configuration field contains the result of the earlier CNI ADD command.
- * @throws {CniError} If `prevResult` is malformed.
+ * Parses `prevResult`. In an ADD, it is the result of the earlier plugins in the chain. In a CHECK,
+ * it is the result of the whole chain's ADD.
+ * @throws {CniError} If it is malformed.
  */
-export function addressesFromPrevResult(value: unknown, ifName: string): string[] {
-  const parsed = previousResult.safeParse(value);
-  if (!parsed.success) {
-    throw new CniError(
-      CniErrorCode.invalidConfig,
-      'prevResult: expected the result of the previous ADD',
-    );
-  }
-  const { interfaces, ips } = parsed.data;
+export function parsePrevResult(value: unknown): PrevResult {
+  const parsed = prevResultSchema.safeParse(value);
+  if (parsed.success) return parsed.data;
+  throw new CniError(
+    CniErrorCode.invalidConfig,
+    'prevResult: expected the result of the previous ADD',
+  );
+}
+
+/** Returns the IP addresses that a result lists for the pod interface `ifName`. */
+export function addressesFromPrevResult({ interfaces, ips }: PrevResult, ifName: string): string[] {
   return ips
     .filter(({ interface: at }) => {
       const owner = at === undefined ? undefined : interfaces[at];

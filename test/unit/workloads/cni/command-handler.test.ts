@@ -525,3 +525,31 @@ test('CNI ADD fails with the reason, and leaves nothing behind, if the pod would
   assert.equal(codeOf(await host.call('ADD')), 100);
   assert.deepEqual([host.pods.size, host.held.size], [1, 1]);
 });
+
+test('ADD extends the result of an earlier plugin, and CHECK accepts the combined result', async () => {
+  const host = new FakeHost();
+  assert.match(errorOf(await host.call('ADD', { prevResult: { ips: 1 } })), /prevResult/);
+  assert.equal(host.held.size + host.pods.size, 0);
+  const prevResult = {
+    cniVersion: '1.0.0',
+    interfaces: [{ name: 'net1', sandbox: '/run/netns/c1', mtu: 9000 }],
+    ips: [{ interface: 0, address: '192.0.2.7/24', gateway: '192.0.2.1' }],
+    routes: [{ dst: '198.51.100.0/24', table: 7 }],
+    dns: { nameservers: ['192.0.2.53'], search: ['earlier.test'] },
+  };
+  const result = {
+    cniVersion: '1.0.0',
+    interfaces: [
+      ...prevResult.interfaces,
+      { name: 'port', mac: '02:00:00:00:00:01' },
+      { name: 'eth0', mac: '02:00:00:00:00:02', sandbox: '/run/netns/c1' },
+    ],
+    ips: [...prevResult.ips, { interface: 2, address: '10.32.0.9/12', gateway: '10.32.0.1' }],
+    routes: [...prevResult.routes, { dst: '0.0.0.0/0', gw: '10.32.0.1' }],
+    dns: { nameservers: ['192.0.2.53'], search: ['own.test'] },
+  };
+  assert.deepEqual(await host.call('ADD', { prevResult, dns: { search: ['own.test'] } }), {
+    result,
+  });
+  assert.deepEqual(await host.call('CHECK', { prevResult: result }), { result: null });
+});
