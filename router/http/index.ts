@@ -6,6 +6,7 @@ import type { Route } from '../../lib/core/http/io/route-helpers.js';
 import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
 import type { RouterContext } from '../context.js';
 import { lookUpClientUid } from './access-control.js';
+import { createMetricsClientFilter } from './metrics-access.js';
 import { ApiRejectionCounters } from './rejection-counters.js';
 import type { ApiServer } from './server.js';
 
@@ -20,7 +21,12 @@ export interface RouterHttpApi {
   start(routes: readonly Route[]): Promise<void>;
 }
 
-export function createRouterHttpApi({ config, env, scope }: RouterContext): RouterHttpApi {
+export function createRouterHttpApi({
+  config,
+  env,
+  scope,
+  kubernetes,
+}: RouterContext): RouterHttpApi {
   const { log } = env;
   const rejectionCounters = new ApiRejectionCounters();
   let server: ApiServer | null = null;
@@ -34,6 +40,10 @@ export function createRouterHttpApi({ config, env, scope }: RouterContext): Rout
         routes,
         counters: rejectionCounters,
         lookUpClientUid: clientUidLookup,
+        isMetricsClient: createMetricsClientFilter(
+          config,
+          (address) => kubernetes?.isClusterAddress(address) ?? false,
+        ),
         log,
       });
       await server.start((option, open) => openOptionalListener(option, open, env));

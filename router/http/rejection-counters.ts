@@ -7,6 +7,7 @@
 export type RejectionReason =
   | 'foreign-origin'
   | 'foreign-host'
+  | 'foreign-address'
   | 'not-root'
   | 'not-found'
   | 'method-not-allowed'

@@ -29,6 +29,7 @@ import {
   ROOT_REQUIRED_MESSAGE,
 } from './access-control.js';
 import { BlockingRequestLimiter } from './blocking-request-limiter.js';
+import { METRICS_REFUSED_MESSAGE } from './metrics-access.js';
 import type { ApiRejectionCounters } from './rejection-counters.js';
 
 const ROUTER_UID = process.getuid?.() ?? 0;
@@ -42,6 +43,8 @@ export interface ApiServerDeps {
    * is used to allow changes only by root. If this field is null, any client may make changes.
    */
   readonly lookUpClientUid: ((socket: IncomingHttpMessage['socket']) => number | null) | null;
+  /** Reports whether a TCP client may use the metrics listeners. By default, every client may. */
+  readonly isMetricsClient?: ((remoteAddress: string) => boolean) | null;
   readonly log: Logger;
 }
 
@@ -52,7 +55,7 @@ export interface ApiServerDeps {
 export const selectRoutesForListener = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
   routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
 
-export interface RequestAccessChecks {
+export interface RequestAccessChecks extends Pick<ApiServerDeps, 'isMetricsClient'> {
   /** Whether the Host header must be `localhost` or an IP address. */
   readonly requiresLocalHostHeader?: boolean;
   /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
@@ -125,11 +128,20 @@ function parseBody(text: string, type: string): unknown {
 }
 
 function createRequestFilter(
-  { requiresLocalHostHeader: checkHost = false, lookUpClientUid = null }: RequestAccessChecks,
+  {
+    requiresLocalHostHeader: checkHost = false,
+    lookUpClientUid = null,
+    isMetricsClient,
+  }: RequestAccessChecks,
   counters: ApiRejectionCounters,
 ): (message: IncomingHttpMessage, reply: HttpResponse) => boolean {
   return (message, reply) => {
     reply.setHeader('X-Content-Type-Options', 'nosniff');
+    if (isMetricsClient?.(message.socket.remoteAddress ?? '') === false) {
+      counters.countRejection('foreign-address');
+      sendText(reply, 403, `${METRICS_REFUSED_MESSAGE}\n`);
+      return false;
+    }
     const { method = '' } = message;
     const refusal = checkCrossSiteRequest(message, checkHost);
     if (refusal !== null) {

@@ -64,12 +64,15 @@ export class ApiServer {
     const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
     // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
     const lookUpClientUid = http?.kind === 'tcp' ? this.#deps.lookUpClientUid : null;
+    const { isMetricsClient = null } = this.#deps;
+    const checkClient = (address: ListenAddress | null): RequestAccessChecks =>
+      address?.kind === 'tcp' ? { isMetricsClient } : {};
     const listeners = [
       ['http-addr', http, 'control', { requiresLocalHostHeader: true, lookUpClientUid }],
       ['socket', socket, 'control', {}],
       ['status-addr', status, 'status', { requiresLocalHostHeader: isLoopback(status) }],
-      ['metrics-addr', metrics, 'metrics', {}],
-      ['npc-metrics-addr', policyMetrics, 'policy-metrics', {}],
+      ['metrics-addr', metrics, 'metrics', checkClient(metrics)],
+      ['npc-metrics-addr', policyMetrics, 'policy-metrics', checkClient(policyMetrics)],
     ] as const;
     try {
       for (const [option, address, kind, checks] of listeners) {

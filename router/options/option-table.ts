@@ -259,6 +259,12 @@ const operation = {
     '',
     'WEAVE_METRICS_ADDR',
   ),
+  'metrics-allow': valueOption(
+    commaSeparatedListSchema('networks like 192.0.2.7/32 or 2001:db8::/64', parseSourceNetwork),
+    'networks that may use --metrics-addr and --npc-metrics-addr, besides private addresses, the overlay and the cluster (default: none in Kubernetes, otherwise all)',
+    '',
+    'WEAVE_METRICS_ALLOW',
+  ),
   'sample-flows': flagOption('sample traffic to show the busiest flows', 'WEAVE_SAMPLE_FLOWS'),
   'log-level': valueOption(
     enumOptionSchema(['debug', 'info', 'warning', 'error']),

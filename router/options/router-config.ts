@@ -140,6 +140,8 @@ function buildConfig(
     httpChanges: values['http-changes'],
     status: values['status-addr'],
     metrics: values['metrics-addr'],
+    /** The public networks that may use the two metrics listeners. */
+    metricsClients: Object.freeze(values['metrics-allow']),
     /** The path of the root-only control socket, or null if it is disabled. */
     socketPath: values.socket === '' ? null : values.socket,
     ...buildHostConfig(values),

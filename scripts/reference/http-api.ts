@@ -17,6 +17,7 @@ and the message says whether the change is in effect and whether a restart would
 type ListenerRow = readonly [option: keyof typeof optionSpecs, access: string];
 
 const NO_AUTHENTICATION = 'any client that can reach the address';
+const METRICS_CLIENTS = 'the clients that [`--metrics-allow`](options.md#operation) admits';
 
 const LISTENERS: Record<ListenerKind, readonly ListenerRow[]> = {
   control: [
@@ -27,9 +28,9 @@ const LISTENERS: Record<ListenerKind, readonly ListenerRow[]> = {
     ],
   ],
   status: [['status-addr', NO_AUTHENTICATION]],
-  metrics: [['metrics-addr', `${NO_AUTHENTICATION}. On Kubernetes, the default is \`:6782\``]],
+  metrics: [['metrics-addr', `${METRICS_CLIENTS}. On Kubernetes, the default is \`:6782\``]],
   'policy-metrics': [
-    ['npc-metrics-addr', `${NO_AUTHENTICATION}. It is open only if network policies are enabled`],
+    ['npc-metrics-addr', `${METRICS_CLIENTS}. It is open only if network policies are enabled`],
   ],
 };
 

@@ -1,6 +1,7 @@
 /**
  * Checks that a real Prometheus discovers and scrapes every node of a cluster that was installed
- * with the Helm chart's defaults, through the pod annotations and through the chart's PodMonitor.
+ * with the Helm chart, through the pod annotations and through the chart's PodMonitor. Prometheus
+ * has a public address, which the only value that is not a default admits.
  *
  *   control plane with Prometheus ─┬─ node-1
  *                                  └─ node-2
@@ -196,7 +197,11 @@ test('Prometheus monitors a cluster that was installed with the Helm chart', asy
   t.after(() => lab.close());
   await lab.withLogsOnFailure(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 2 });
-    await cluster.helmOk('install', CHART_DIRECTORY);
+    await cluster.helmOk(
+      'install',
+      CHART_DIRECTORY,
+      `--set=env.WEAVE_METRICS_ALLOW=${cluster.address}/32`,
+    );
     await cluster.waitRollout();
     await startPrometheus(cluster, { helm, prometheus }, lab.folder);
     await t.test('every node has every metric that the alerts and the dashboard use', () =>

@@ -6,10 +6,18 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { waitAtMost } from '../../../lib/core/io/waiting.js';
-import { FAMILIES, type Family, ipFamily, parseIpOrNull } from '../../../lib/core/ip.js';
+import {
+  cidrContains,
+  FAMILIES,
+  type Family,
+  type Ip,
+  ipFamily,
+  parseIpOrNull,
+} from '../../../lib/core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../../workloads/context.js';
 import type { KubernetesClient } from '../client/client.js';
+import { parseCidrs } from '../client/object-fields.js';
 import type { WatchedResource } from '../client/resource-watcher.js';
 import type { Environment } from '../options.js';
 import type { PodCniOperations } from '../second-network/pod-connector.js';
@@ -200,6 +208,13 @@ export class KubernetesNode {
    */
   nodeOf(peer: string): string | null {
     return this.#context.membership.nodeOf(peer);
+  }
+
+  /** Reports whether an address belongs to a node, or to a pod of another primary network. */
+  isClusterAddress(address: Ip): boolean {
+    const { nodes, pods } = this.#context.membership.nodes.addressRanges();
+    const otherPods = this.#parts.secondNetwork === null ? [] : parseCidrs(pods);
+    return nodes.includes(address) || otherPods.some((range) => cidrContains(range, address));
   }
 
   /** Adds the pod network to the status report. This may be called before `start`. */

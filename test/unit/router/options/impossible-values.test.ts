@@ -46,6 +46,7 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   'http-changes': ['nobody'],
   'status-addr': LISTEN,
   'metrics-addr': LISTEN,
+  'metrics-allow': ['224.0.0.0/4', 'prometheus', '10.0.0.0/33'],
   'log-level': ['trace'],
   'log-format': ['xml'],
   'db-prefix': [LONG_PATH],

@@ -101,6 +101,7 @@ test('uses the default configuration when no options are given', () => {
     httpChanges: 'root',
     status: { kind: 'tcp', host: '127.0.0.1', port: 6782 },
     metrics: null,
+    metricsClients: [],
     socketPath: '/run/weave/weave.sock',
     bridge: 'weave',
     dockerBridges: [],
