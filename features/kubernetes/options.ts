@@ -56,6 +56,7 @@ export interface NodeConfig {
   readonly kubernetes: KubernetesConfig | null;
   readonly ipam: IpamConfig | null;
   readonly peers: readonly string[];
+  readonly maxProtocolVersion: number;
   readonly dbPrefix: string;
   readonly hostRoot: string;
   readonly procPath: string;

@@ -204,7 +204,7 @@ const security = {
   ),
   'min-protocol-version': valueOption(
     minProtocolVersion,
-    'minimum protocol version to accept; 3 rejects Weave Net 2 peers (default: 3 if the network was founded with a generated password outside Kubernetes, otherwise 2)',
+    'minimum protocol version to accept; 3 rejects Weave Net 2 peers (default: 3 in a new Kubernetes cluster, and elsewhere if the network was founded with a generated password; otherwise 2)',
     '',
     'WEAVE_MIN_PROTOCOL_VERSION',
   ),

@@ -54,8 +54,8 @@ export function shouldReuseStoredPeers({
  *
  * Weave Net 2 peers don't sign their messages, so accepting such peers also lets a compromised
  * worker host forge messages. A network that was created with a generated password cannot have been
- * upgraded from Weave Net 2, so it refuses Weave Net 2 peers by default. Kubernetes is the
- * exception, because a cluster may be upgraded from Weave Net 2 one node at a time.
+ * upgraded from Weave Net 2, so it refuses Weave Net 2 peers by default. A Kubernetes node knows
+ * whether its cluster is new, and sets the option accordingly.
  * @param psk The network's pre-shared key, or null if the network is not encrypted.
  */
 export function chooseMinProtocolVersion(

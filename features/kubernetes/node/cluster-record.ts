@@ -28,6 +28,8 @@ export const NETWORK = 'weave-net/network';
  */
 export const START_OVER = 'weave-net/start-over';
 export const NEW_CLUSTER = 'new';
+/** Set by the first node of a new cluster, which has no Weave Net 2 routers to connect to. */
+export const REFUSES_LEGACY = 'weave-net/refuses-weave-net-2';
 /** Maximum number of removed peers to list in the `weave-net/removed-peers` annotation. */
 const MAX_REMOVED_PEERS = 256;
 /** The key in the ConfigMap's `data` for the peers that do not fit into the annotation. */

@@ -54,8 +54,8 @@ interface NodeParts {
   readonly secondNetwork: SecondNetworkController | null;
   /**
    * Additional environment variables for the router, with settings that were obtained from the
-   * cluster: the network password, the pod range, the peers and the initial IPAM mode. Don't
-   * log this object, because it contains the password.
+   * cluster: the network password, the pod range, the peers, the initial IPAM mode and the minimum
+   * protocol version. Don't log this object, because it contains the password.
    */
   readonly environmentVariables: Environment;
 }

@@ -16,6 +16,7 @@ import {
   listCurrentPeers,
   NETWORK,
   NEW_CLUSTER,
+  REFUSES_LEGACY,
   START_OVER,
 } from './cluster-record.js';
 import type { IdentityDeps, NetworkIdentity } from './network-identity.js';
@@ -130,11 +131,12 @@ export class NetworkFounding {
       this.#router.exit("the cluster has started a new network; discarding this node's state");
       return true;
     }
+    identity.saveLegacyRefusal(annotations);
     if (isUnverified) this.#adopt(id, hasRing);
     else if (identity.saved.networkId === undefined)
       identity.save({ networkId: id ?? UNNAMED_NETWORK });
     if (!hasRing) return await this.#foundOrWait(allocator, annotations);
-    const { networkId, isFounder } = identity.saved;
+    const { networkId, isFounder, refusesLegacy } = identity.saved;
     // Wait until the ring is on disk. After that, this node must never create it again.
     if (isFounder) {
       await allocator.handleVerdict('founder');
@@ -142,7 +144,11 @@ export class NetworkFounding {
     }
     if (networkId !== id || isFoundingOpen(annotations)) {
       // The network exists, whatever a deleted or restored ConfigMap says.
-      await api.writeRecord({ ...others, ...(networkId && { [NETWORK]: networkId }) });
+      await api.writeRecord({
+        ...others,
+        ...(networkId && { [NETWORK]: networkId }),
+        ...(refusesLegacy && { [REFUSES_LEGACY]: 'true' }),
+      });
       return false;
     }
     if (await this.#doubtIfTakenOver(stored))

@@ -20,6 +20,7 @@ import {
   decodeClusterRecord,
   NETWORK,
   NEW_CLUSTER,
+  REFUSES_LEGACY,
   START_OVER,
 } from './cluster-record.js';
 import type { ClusterMembershipController } from './membership-controller.js';
@@ -35,6 +36,8 @@ const savedIdentitySchema = z.object({
   isFounder: z.boolean().optional(),
   /** Whether a later network has replaced `networkId`, so that the next start discards it. */
   isAbandoned: z.boolean().optional(),
+  /** Whether the ConfigMap has had the annotation `REFUSES_LEGACY`. */
+  refusesLegacy: z.boolean().optional(),
   /** The name under which this node is listed in the ConfigMap with the UID `configMapUid`. */
   peerName: z.string().optional(),
   configMapUid: z.string().optional(),
@@ -100,9 +103,19 @@ export class NetworkIdentity {
         ![...(membership.nodes.states ?? [])].some(([, { isSetUp }]) => isSetUp) &&
         // A second network leaves no trace on the Nodes.
         !(await api.hasReadyRouter());
-      if (stored !== null && !isNew) return annotations;
-      await api.writeRecord(isNew ? { ...annotations, [START_OVER]: NEW_CLUSTER } : {});
+      if (stored !== null && !isNew) {
+        this.saveLegacyRefusal(annotations);
+        return annotations;
+      }
+      const opened = { ...annotations, [START_OVER]: NEW_CLUSTER, [REFUSES_LEGACY]: 'true' };
+      await api.writeRecord(isNew ? opened : {});
     }
+  }
+
+  /** Saves that the cluster refuses Weave Net 2, so that a restart needs no API server for that. */
+  saveLegacyRefusal(annotations: Annotations): void {
+    if (REFUSES_LEGACY in annotations && !this.saved.refusesLegacy)
+      this.save({ refusesLegacy: true });
   }
 
   /**

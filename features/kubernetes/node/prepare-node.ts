@@ -124,6 +124,10 @@ export async function prepareNode(
   }
   const password = await waitForNetworkPassword(context, wasReady);
   const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
+  // Protocol version 3 needs a password.
+  if (identityFile.peek()?.refusesLegacy && password !== '' && config.maxProtocolVersion === 3)
+    environmentVariables['WEAVE_MIN_PROTOCOL_VERSION'] =
+      processEnv['WEAVE_MIN_PROTOCOL_VERSION'] || '3';
   const podRange = new PodRange(context, readStoredRange);
   if (!isSecondNetwork) {
     await waitUntil(context, 'the pod range is known', async () => {

@@ -25,6 +25,7 @@ import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 60_000;
+const REFUSES_LEGACY = /min-protocol-version\W+3/;
 const CONFLIST = 'etc/cni/net.d/10-weave.conflist';
 
 /** Returns how many times this pod has set up the node's network. */
@@ -101,6 +102,10 @@ e2e(
     assert.equal(await old.ended, 0);
     assert.equal((await h1.api('GET', '/readyz')).status, 200);
     assert.doesNotMatch(logOf(next), new RegExp(KUBE_PASSWORD));
+    // A new cluster refuses Weave Net 2 at every start, even at one without the API server.
+    const starts = `${logOf(old)}${logOf(next)}`.match(/configuration loaded.*/g) ?? [];
+    assert.ok(starts.length >= 4);
+    for (const line of starts) assert.match(line, REFUSES_LEGACY);
 
     // The DaemonSet controller deletes an unready pod before its replacement has started.
     const metadata = { name: 'next', namespace: 'kube-system', deletionTimestamp: 'now' };
@@ -338,5 +343,6 @@ for (const hasPods of [false, true]) {
     if (!hasPods) await waitFor('the founding', LIMIT_MS, isFounded);
     else await waitFor('the advice', LIMIT_MS, () => logOf(pod).includes('start over with'));
     assert.equal(isFounded(), !hasPods, SAFETY_VIOLATION);
+    assert.equal(REFUSES_LEGACY.test(logOf(pod)), !hasPods);
   });
 }

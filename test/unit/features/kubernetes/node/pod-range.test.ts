@@ -89,10 +89,10 @@ class FakeCluster {
     membership.watchedResources[0]?.sink.replaceAll(this.#nodes);
     const nodeFiles = Promise.resolve({ storedStateVersion: () => null });
     const context = fake<NodeContext>({
-      identity: new NetworkIdentity(
-        fake({ api: new ClusterApi(client), membership, nodeFiles }),
-        fake({}),
-      ),
+      identity: new NetworkIdentity(fake({ api: new ClusterApi(client), membership, nodeFiles }), {
+        load: () => null,
+        replaceSync: () => {},
+      }),
       config: { dbPrefix: join(this.#folder, nodeName) },
       client,
       membership,
