@@ -14,7 +14,7 @@ const SAFE_SETTINGS = new Set(
     'weave-bridge mtu no-expose no-dhcp allow-ipv6-routers no-masq-local socket http-addr ' +
     'http-changes status-addr metrics-addr sample-flows log-level log-format db-prefix ' +
     'host-root proc-path no-fastdp lanes disable no-dns dns-domain dns-listen-address dns-ttl ' +
-    'metrics-allow dns-allow resolv-conf dns-fallback-timeout docker-api docker-bridge ' +
+    'pod-sources metrics-allow dns-allow resolv-conf dns-fallback-timeout docker-api docker-bridge ' +
     'force-tcp ipalloc-range ipalloc-range6 ' +
     'ipalloc-default-subnet ipalloc-init ipalloc-reclaim-after ipalloc-allow-overlap'
   ).split(' '),

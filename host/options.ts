@@ -4,15 +4,17 @@
  */
 
 import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
-import { DEFAULT_MTU } from '../lib/core/limits.js';
+import { DEFAULT_MTU, MAX_NFT_COMMENT_CHARS } from '../lib/core/limits.js';
 import type { ListenAddress } from '../lib/core/listen-address.js';
 import {
+  commaSeparatedListSchema,
   createOptionSchema,
   enumOptionSchema,
   filePathSchema,
   flagOption,
   integerRangeSchema,
   type ParsedOptions,
+  parseSourceNetwork,
   valueOption,
 } from '../lib/core/option-spec.js';
 
@@ -47,12 +49,26 @@ export const ipv6RouterOptions = {
   ),
 };
 
+/** Parses `NAMESPACE/POD=CIDR`. The pod's name must fit into the comment of an nftables element. */
+function parsePodSource(text: string) {
+  const [, pod, network] = /^([a-z0-9-]+\/[a-z0-9.-]+)=(.+)$/.exec(text) ?? [];
+  if (pod === undefined || network === undefined || pod.length > MAX_NFT_COMMENT_CHARS) return;
+  const range = parseSourceNetwork(network);
+  return range && { pod, range };
+}
+
 export const portSecurityOptions = {
   'port-security': valueOption(
     enumOptionSchema(['pods', 'off']),
     'source address filtering for Kubernetes pods: "pods" restricts each pod to its own addresses, "off" allows any address',
     'pods',
     'WEAVE_PORT_SECURITY',
+  ),
+  'pod-sources': valueOption(
+    commaSeparatedListSchema('entries like NAMESPACE/POD=10.8.0.0/24', parsePodSource),
+    "further source ranges for Kubernetes pods that are gateways, as NAMESPACE/POD=CIDR; the overlay's own addresses are never allowed",
+    '',
+    'WEAVE_POD_SOURCES',
   ),
 };
 
@@ -80,6 +96,8 @@ export function buildHostConfig(values: HostValues) {
     mtu: values.mtu === 0 ? null : values.mtu,
     /** Whether Kubernetes pods are restricted to their assigned source addresses. */
     portSecurity: values['port-security'] === 'pods',
+    /** The further source ranges of pods, each of which is named as `NAMESPACE/NAME`. */
+    podSources: Object.freeze(values['pod-sources']),
     /** Whether workloads may send router advertisements and DHCPv6 replies. */
     allowsIpv6Routers: values['allow-ipv6-routers'],
     procPath: values['proc-path'],

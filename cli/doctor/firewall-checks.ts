@@ -27,7 +27,7 @@ import {
 import { MAX_LANES } from '../../lib/core/limits.js';
 import { getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import { fixByCommand, type Problem } from '../../lib/core/problem.js';
-import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
+import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
 import {
   getPeerUdpPort,
@@ -38,7 +38,6 @@ import {
 import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
 import { assessHostHealth } from '../../lib/health/host-health.js';
 import type { HostInspector } from '../host-actions.js';
-import { FIREWALL_RESTRICTS } from './problems.js';
 
 /** What a firewall rule matches. A field that is left out matches everything. */
 interface RuleMatch {

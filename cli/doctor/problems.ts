@@ -11,11 +11,6 @@ export const SELF_TEST_FAILED = defineFault('self-test-failed', {
   advice: "if this persists, see the router's log",
 });
 
-export const FIREWALL_RESTRICTS = defineWarning('firewall-restricts', {
-  meaning: 'A probe showed that this host drops optional traffic, possibly on purpose.',
-  advice: "if that is not intended, check this host's firewall and routes",
-});
-
 export const SINGLE_PUBLIC_HOST = defineWarning('single-public-host', {
   meaning: 'Other sites reach only one of the hosts in a private network, and depend on it.',
   advice: "give a second host a public address, and open the router's TCP and UDP port there",

@@ -7,6 +7,7 @@
  *                    from other hosts, because they could reconfigure every workload.
  *    workloads       Rate-limit broadcast, multicast and new source MAC addresses.
  *    pods            Allow only the pod's own MAC and IP addresses, including in ARP and NDP.
+ *                    pod-source-rules.ts handles all other source addresses.
  *                    Drop priority tags (VLAN 0), which receivers treat as untagged.
  *    closed pods     Allow only ARP, in both directions, until network policies are applied.
  *    external ports  Clamp the TCP MSS, because VMs default to an MTU of 1500 and the bridge drops
@@ -44,6 +45,12 @@ import {
   renderTablesScript,
   toIndexKey,
 } from './nft-table-spec.js';
+import {
+  buildOtherSourceChains,
+  type GatewayPort,
+  POD_SOURCE_SETS,
+  renderGatewayErrorRules,
+} from './pod-source-rules.js';
 import {
   buildPodPortSetElements,
   buildPortNameSetElement,
@@ -215,7 +222,7 @@ const clampMssRule = (etherType: string, bytes: number): string =>
 
 const buildChains = (
   limits: BridgePortRateLimits,
-  { isForPods, allowsIpv6Routers, bridge: { mtu, mac, lanPorts } }: PortSecurityRuleState,
+  { isForPods, allowsIpv6Routers, gateways, bridge: { mtu, mac, lanPorts } }: PortSecurityRuleState,
 ): Readonly<Record<string, readonly string[]>> => ({
   // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
   // set was full, the kernel would abort the rule and the frame would not be dropped.
@@ -260,13 +267,22 @@ const buildChains = (
       'parameter-problem } goto error-ipv4',
     'accept',
   ],
-  'error-ipv4': ['iifname . ether saddr . @th,192,32 @receivers accept', 'goto unknown'],
+  'error-ipv4': [
+    'iifname . ether saddr . @th,192,32 @receivers accept',
+    ...renderGatewayErrorRules(gateways, 4),
+    'goto unknown',
+  ],
   'own-ipv6': [
     'icmpv6 type { destination-unreachable, packet-too-big, time-exceeded, ' +
       'parameter-problem } goto error-ipv6',
     'accept',
   ],
-  'error-ipv6': ['iifname . ether saddr . @th,256,128 @targets accept', 'goto unknown'],
+  'error-ipv6': [
+    'iifname . ether saddr . @th,256,128 @targets accept',
+    ...renderGatewayErrorRules(gateways, 6),
+    'goto unknown',
+  ],
+  ...buildOtherSourceChains(gateways, VALID_ARP),
   'check-arp': [
     `meta pkttype != 1-2 ${rateLimitRule('broadcasts', limits)}`,
     `${VALID_ARP} arp operation { request, reply } iifname . ether saddr . arp saddr ip @ipv4 ` +
@@ -274,7 +290,7 @@ const buildChains = (
     // Accept ARP probes (RFC 5227), whose sender address is 0.0.0.0 instead of the pod's address.
     `${VALID_ARP} arp operation request arp saddr ip 0.0.0.0 iifname . ether saddr @macs ` +
       'iifname . arp saddr ether @macs accept',
-    'goto unknown',
+    'goto other-arp',
   ],
   'check-ipv6': [
     'icmpv6 type { nd-router-advert, nd-redirect } goto unknown',
@@ -289,7 +305,7 @@ const buildChains = (
     'ip6 saddr :: icmpv6 type nd-neighbor-solicit accept',
     'ip6 saddr :: ip6 daddr ff02::/16 icmpv6 type { mld-listener-report, mld2-listener-report } ' +
       'iifname . ether saddr @macs accept',
-    'goto unknown',
+    'goto other-ipv6',
   ],
   // In a rule that also matches the ICMPv6 type, `nft` 1.1 lists this lookup in a form that it
   // cannot load again.
@@ -338,7 +354,7 @@ const buildChains = (
     `${OWN_IPV4} goto own-ipv4`,
     FROM_WORKLOAD,
     'iifname != @pods goto workload',
-    'ether type ip goto unknown',
+    'ether type ip goto other-ipv4',
     'ether type arp goto check-arp',
     'ether type ip6 goto check-ipv6',
     // Drop frames that are tagged with VLAN ID 0, because receivers treat them as untagged. The
@@ -417,6 +433,7 @@ const SETS: Readonly<Record<string, string>> = {
   routers: dynamicPortSet(COUNTER_LIFETIME),
   closed: 'type ifname; flags timeout;',
   blocked: dynamicPortSet(COUNTER_LIFETIME),
+  ...POD_SOURCE_SETS,
 };
 
 /**
@@ -467,6 +484,7 @@ export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
 /** The desired state of the port security nftables table. */
 export interface PortSecurityRuleState {
   readonly ports: readonly PodBridgePort[];
+  readonly gateways: readonly GatewayPort[];
   readonly bridge: BridgeSnapshot;
   /**
    * Whether any port is blocked, either because its network policies are not yet applied or because
@@ -524,8 +542,8 @@ export function diffPortSecurityRules(
   before: PortSecurityRuleState,
   after: PortSecurityRuleState,
 ): string | NftSetElementUpdate | null {
-  const ruleInputs = ({ bridge, isOldNft }: PortSecurityRuleState) =>
-    `${bridge.mtu} ${bridge.mac} ${bridge.lanPorts} ${isOldNft}`;
+  const ruleInputs = ({ bridge, isOldNft, gateways }: PortSecurityRuleState) =>
+    `${bridge.mtu} ${bridge.mac} ${bridge.lanPorts} ${isOldNft} ${JSON.stringify(gateways)}`;
   if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
   // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
   // Only the remaining ports need to be compared.
@@ -557,6 +575,7 @@ const keyed = (rules: PortSecurityRuleState): Map<string, NftSetElement> =>
 
 const allElements = ({
   ports,
+  gateways,
   bridge,
   isOldNft,
 }: PortSecurityRuleState): PortSecuritySetElement[] => [
@@ -564,6 +583,10 @@ const allElements = ({
     .flatMap(buildPodPortSetElements)
     .filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
   ...bridge.externalPorts.map((port) => buildPortNameSetElement('others', port)),
+  ...gateways.map(({ name, podName }) => ({
+    ...buildPortNameSetElement('gateways', name),
+    comment: podName,
+  })),
 ];
 
 /** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */

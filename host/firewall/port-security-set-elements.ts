@@ -5,6 +5,7 @@
  */
 import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../lib/core/ip.js';
+import { MAX_NFT_COMMENT_CHARS } from '../../lib/core/limits.js';
 import { formatMac, type Mac } from '../../lib/core/mac.js';
 import type { NftSetElement, NftSetElementInfo } from '../../lib/core/nftables-types.js';
 import { INDEX_KEY_BIT } from './nft-table-spec.js';
@@ -54,8 +55,6 @@ export const encodePortSecuritySetElement = ({
 
 const NAME_BYTES = 16;
 const MAC_END = NAME_BYTES + 8;
-/** The maximum length of an element comment in nftables. */
-const MAX_COMMENT_CHARS = 127;
 
 /** Returns a set element whose key is a port name. */
 export const buildPortNameSetElement = (set: string, port: string): PortSecuritySetElement => ({
@@ -80,7 +79,7 @@ const isPlain = (text: string): boolean => /^[A-Za-z0-9_.:/-]*$/.test(text);
  * if the name is too long or would need escaping.
  */
 const podText = (pod: string): string =>
-  isPlain(pod) && pod.length <= MAX_COMMENT_CHARS ? pod : '';
+  isPlain(pod) && pod.length <= MAX_NFT_COMMENT_CHARS ? pod : '';
 
 /**
  * Returns the nftables set elements that allow a pod to send from its own MAC and IP addresses. If
@@ -184,6 +183,19 @@ export const decodeDevicesSeenOnBridgePorts = (
     portIndex: element.key.readUInt32LE(0) & ~INDEX_KEY_BIT,
     mac: element.key.readUIntBE(4, 6) as Mac,
     address: ipFromBytes(element.key.subarray(12, 16)),
+  }));
+
+/** Returns the comments of a set's elements, keyed by bridge port name. */
+export const decodeCommentsByPort = (
+  elements: readonly NftSetElementInfo[],
+): ReadonlyMap<string, string> =>
+  new Map(elements.map((element) => [nameIn(element), element.comment]));
+
+/** Decodes the elements of a set whose key is a bridge port's name and an IP address. */
+export const decodePortAddresses = (elements: readonly NftSetElementInfo[]) =>
+  elements.map((element) => ({
+    portName: nameIn(element),
+    address: ipFromBytes(element.key.subarray(NAME_BYTES)),
   }));
 
 /** Returns the packet counters of an nftables set, keyed by bridge port name. */

@@ -16,6 +16,7 @@ import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interf
 import type { AttachedWorkload } from '../linux/link-state.js';
 import type { PortTrafficCounters } from '../linux/netns-manager.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
+import { type GatewayPort, isAllowedSource } from './pod-source-rules.js';
 import {
   type BridgeSnapshot,
   buildTemporaryPortBlock,
@@ -26,9 +27,11 @@ import {
 } from './port-security-rules.js';
 import {
   type DeviceSeenOnBridgePort,
+  decodeCommentsByPort,
   decodeDevicesSeenOnBridgePorts,
   decodePacketCountsByPort,
   decodePodBridgePorts,
+  decodePortAddresses,
   type PodBridgePort,
 } from './port-security-set-elements.js';
 
@@ -37,11 +40,19 @@ const PENALTY_MS = 10_000;
 
 type DropReason = PortSecurityReport['dropped'][number]['reason'];
 
+/** A source address from which a pod has recently sent packets that were dropped. */
+interface DroppedSource {
+  readonly port: PodBridgePort;
+  readonly address: Ip;
+}
+
 export class PortSecurity {
   readonly #context: HostNetworkContext;
   readonly #managedTables: ManagedNftTables<PortSecurityRuleState>;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
+  /** The `NAMESPACE/NAME` of the pods that have a port, as far as known, keyed by pod ID. */
+  #podNames: ReadonlyMap<string, string> = new Map();
   /** The callback that ends `waitUntilOpen`, by port. */
   readonly #openWaiters = new Map<string, () => void>();
   /**
@@ -116,6 +127,14 @@ export class PortSecurity {
     for (const port of [...stored, ...untracked]) {
       this.#ports.set(port.name, expectNpc ? port : { ...port, isClosed: false });
     }
+    // Gateway pods keep their ranges even if the API server cannot name the pods now.
+    const names = this.#listSetElements((list) => decodeCommentsByPort(list('gateways')));
+    this.#podNames = new Map(
+      stored.flatMap(({ name, pod }) => {
+        const podName = names?.get(name);
+        return podName === undefined || pod === '' ? [] : [[pod, podName]];
+      }),
+    );
     this.#managedTables.start();
     await this.#settle();
     this.onPortsChanged();
@@ -158,6 +177,45 @@ export class PortSecurity {
     return this.#context.config.portSecurity && this.#isInstalled
       ? [...this.#ports.values()]
       : null;
+  }
+
+  /** Whether `--pod-sources` names any pod, so that `namePods` must be called for each new port. */
+  get needsPodNames(): boolean {
+    return this.#context.config.podSources.length > 0;
+  }
+
+  /**
+   * Applies the ranges of `--pod-sources` to the pods that it names.
+   * @param names The `NAMESPACE/NAME` of local pods, keyed by pod ID. Other pods keep their names.
+   */
+  async namePods(names: ReadonlyMap<string, string>): Promise<void> {
+    const present = new Set([...this.#ports.values()].map(({ pod }) => pod));
+    this.#podNames = new Map([...this.#podNames, ...names].filter(([pod]) => present.has(pod)));
+    await this.#settle();
+  }
+
+  /** Returns the sources that pods have recently used, and still may not use. */
+  droppedSources(): readonly DroppedSource[] {
+    const recorded = this.#listSetElements((list) =>
+      decodePortAddresses([...list('dropped-ipv4'), ...list('dropped-ipv6')]),
+    );
+    const gateways = this.#listGateways();
+    return (recorded ?? []).flatMap(({ portName, address }) => {
+      const port = this.#ports.get(portName);
+      const isAllowed = gateways.some((it) => it.name === portName && isAllowedSource(it, address));
+      return port === undefined || isAllowed ? [] : { port, address };
+    });
+  }
+
+  #listGateways(): GatewayPort[] {
+    const { podSources, ipam } = this.#context.config;
+    const overlay = [ipam?.universe, ipam?.ipv6Range].flatMap((range) => range ?? []);
+    return [...this.#ports.values()].flatMap(({ name, mac, pod }) => {
+      const podName = this.#podNames.get(pod);
+      if (podName === undefined) return [];
+      const ranges = podSources.flatMap((source) => (source.pod === podName ? source.range : []));
+      return ranges.length === 0 ? [] : { name, mac, podName, ranges, overlay };
+    });
   }
 
   /**
@@ -247,6 +305,7 @@ export class PortSecurity {
     const ports = [...this.#ports.values()];
     return {
       ports,
+      gateways: this.#listGateways(),
       bridge: this.#bridge,
       isOldNft: this.#isOldNft,
       hasClosedPorts:

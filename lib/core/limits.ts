@@ -25,3 +25,6 @@ export const DEFAULT_MTU = 1376;
 export const IPV6_MIN_MTU = 1280;
 /** Maximum number of peers in the topology. Additional peers are rejected and counted. */
 export const MAX_PEERS = 10_000;
+
+/** The maximum length of an element comment in nftables. */
+export const MAX_NFT_COMMENT_CHARS = 127;

@@ -20,6 +20,11 @@ export const FIREWALL_BLOCKS = defineFault('firewall-blocks', {
   advice: "check this host's firewall and routes for the traffic in the message",
 });
 
+export const FIREWALL_RESTRICTS = defineWarning('firewall-restricts', {
+  meaning: 'This host drops some traffic, possibly on purpose. The message says which.',
+  advice: "if that is not intended, check this host's firewall and routes",
+});
+
 export const CONFIG_INVALID = defineFault('config-invalid', {
   meaning: 'The settings are invalid, so the next start of the router will fail.',
   advice: "correct weave.yaml, and test it with 'weaver --check-config'",

@@ -362,6 +362,11 @@ function loadConfig(
       ),
     );
   }
+  if (values['pod-sources'].length > 0 && !values.kubernetes) {
+    errors.push(
+      new ConfigError('--pod-sources', 'pods have names only with --kubernetes; remove the option'),
+    );
+  }
   const isUnencrypted = password === null && passwordFile === null && !isMember;
   if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(

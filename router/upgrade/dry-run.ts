@@ -33,7 +33,7 @@ const POLL_MS = 100;
  */
 const ISOLATION_OPTIONS = [
   ...['--take-over=false', '--resume=false', '--no-expose=true', '--host-root=', '--docker-api='],
-  ...['--plugin=false', '--expect-npc=false'],
+  ...['--plugin=false', '--expect-npc=false', '--pod-sources='],
 ];
 
 export interface DryRunOptions {

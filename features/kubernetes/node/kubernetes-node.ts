@@ -28,6 +28,7 @@ import { NetworkFounding } from './network-founding.js';
 import { maintainHostsFile, watchNodeAddresses } from './node-addresses.js';
 import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
 import type { PodRange } from './pod-range.js';
+import { PodSourceMonitor } from './pod-source-monitor.js';
 import { ROUTER_STARTING, type WatchdogResponder } from './pod-volume.js';
 import {
   createRolloutCoordinator,
@@ -39,6 +40,7 @@ import { NodeSetup } from './set-up-node.js';
 const MEMBERS_INTERVAL_MS = 10_000;
 const FOUNDING_INTERVAL_MS = 1_000;
 const PASSWORD_INTERVAL_MS = 1_000;
+const POD_SOURCES_INTERVAL_MS = 2_000;
 /** How long a status report waits for the Secret to be read. */
 const REPORT_WAIT_MS = 500;
 
@@ -119,6 +121,16 @@ export class KubernetesNode {
     });
     maintainHostsFile(context);
     watchNodeAddresses(context);
+    const { client, kubernetes, host } = context;
+    const { portSecurity } = host;
+    const sources = new PodSourceMonitor({
+      portSecurity,
+      client,
+      nodeName: kubernetes.nodeName,
+      env,
+    });
+    env.health.watch(() => sources.problems);
+    env.scheduler.every(POD_SOURCES_INTERVAL_MS, 'pod sources', () => sources.check());
   }
 
   /** Lists this node in the ConfigMap, removes deleted nodes, and follows the password Secret. */

@@ -149,7 +149,8 @@ e2e(
     const node = new KubeNode(h1, 'node-a', api.url);
     const old = node.start({ LABEL: 'old' });
     await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
-    const next = node.start({ LABEL: 'next' });
+    // The dry run before the take-over must accept a setting that needs a cluster.
+    const next = node.start({ LABEL: 'next', WEAVE_POD_SOURCES: 'net/vpn=10.8.0.0/24' });
     await waitFor('the old pod to enter standby', LIMIT_MS, () =>
       logOf(old).includes('waiting on standby'),
     );

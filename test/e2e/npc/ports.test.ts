@@ -22,7 +22,7 @@ import {
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
 } from '../../../host/firewall/port-security-rules.js';
-import { parseIp } from '../../../lib/core/ip.js';
+import { parseCidr, parseIp } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -50,6 +50,7 @@ const LIMIT_MS = 20_000;
 const NODE = 'node1';
 const NO_PORTS: PortSecurityRuleState = {
   ports: [],
+  gateways: [],
   bridge: EMPTY_BRIDGE_SNAPSHOT,
   hasClosedPorts: false,
   isForPods: false,
@@ -344,6 +345,78 @@ e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   const seen = await near.agent.seen();
   const arrived = marks.filter((mark) => seen.has(mark)).length;
   assert.ok(arrived >= 50 && arrived < 900, `${arrived} broadcasts`);
+});
+
+e2e('a gateway pod sends from its further ranges, but never as another pod', [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true);
+  const [near, gateway, other] = fixture.pods;
+  const ports = fixture.pods.map(({ name, mac, ip }) => ({
+    name: portOf(name),
+    pod: name,
+    isClosed: false,
+    mac: parseMac(mac),
+    addresses: [parseIp(ip)],
+  }));
+  const allowed = {
+    name: portOf(gateway.name),
+    mac: parseMac(gateway.mac),
+    podName: 'x/gateway',
+    ranges: ['10.0.0.0/9', '192.0.2.1/32', 'fd00::/15'].map(parseCidr),
+    overlay: ['10.36.0.0/16', 'fd00:36::/96'].map(parseCidr),
+  };
+  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, ports, gateways: [allowed] }));
+  // Each source, and whether the gateway may use it.
+  const cases = Object.entries({
+    '10.8.0.2': true,
+    '192.0.2.1': true,
+    'fd01::2': true,
+    '10.128.0.2': false,
+    '192.0.2.2': false,
+    'fd02::2': false,
+    [other.ip]: false,
+    'fd00:36::3': false,
+    [other.ipv6]: false,
+  });
+  const familyOf = (address: string) => (address.includes(':') ? 'ipv6' : 'ip');
+  const datagram = (from: string, to: string, mark: number): Buffer => {
+    const ips = { from, to };
+    return (familyOf(from) === 'ip' ? ipv4 : ipv6)(
+      ips,
+      Protocol.udp,
+      udp(ips, [4, 5], marked(mark)),
+    );
+  };
+  const asSource = (_: Pod, client: string, mark: number): Buffer =>
+    datagram(client, near[familyOf(client)], mark);
+  const asError = (from: Pod, client: string, mark: number): Buffer => {
+    const family = familyOf(client);
+    const ips = { from: from[family], to: near[family] };
+    const quoted = datagram(ips.to, client, mark);
+    return family === 'ip'
+      ? ipv4(ips, Protocol.icmp, icmpError(ips, [3, 3], quoted))
+      : ipv6(ips, Protocol.icmpv6, icmpError(ips, [1, 4], quoted));
+  };
+  const arrivals = (from: Pod, build: typeof asError, clients: readonly string[]) =>
+    fixture.arrivals(
+      from,
+      near,
+      clients.map((client) => {
+        const mark = fixture.mark();
+        return { mark, frames: [frameOf(from, near, build(from, client, mark))] };
+      }),
+    );
+  for (const build of [asSource, asError]) {
+    const clients = cases.map(([client]) => client);
+    assert.deepEqual(
+      await arrivals(gateway, build, clients),
+      cases.map(([, isAllowed]) => isAllowed),
+    );
+    assert.deepEqual(await arrivals(other, build, ['10.8.0.2', 'fd01::2']), [false, false]);
+  }
+  const saved = (await lab.exec(fixture.host, ['nft', 'list', 'table', 'bridge', 'weave-ports']))
+    .stdout;
+  lab.nft(fixture.host, `delete table bridge weave-ports\n${saved}`);
+  assert.deepEqual(await arrivals(gateway, asError, ['10.8.0.2', other.ip]), [true, false]);
 });
 
 e2e('DHCP server replies from a pod are dropped', [], async (lab) => {

@@ -93,6 +93,7 @@ const EXAMPLES: Values = {
   ...examples(MARKER, 'priorityClassName', ...ofMonitoringObjects('namespace')),
   ...examples(MARKER, 'env.IPALLOC_INIT', 'env.KUBE_PEERS', 'env.EXTRA_ARGS'),
   ...examples(MARKER, 'env.KUBERNETES_SERVICE_HOST', 'env.WEAVE_METRICS_ALLOW'),
+  ...examples(MARKER, 'env.WEAVE_POD_SOURCES'),
   ...examples(`${MARKER}:1`, 'env.WEAVE_HTTP_ADDR', 'env.WEAVE_STATUS_ADDR'),
   ...examples(`${MARKER}:1`, 'env.WEAVE_METRICS_ADDR'),
   ...examples('10.40.0.0/16', 'env.IPALLOC_RANGE', 'env.WEAVE_EXPOSE_IP'),

@@ -65,7 +65,7 @@ test('the nftables rules for bridge port security can be installed in a user nam
     allowsIpv6Routers: false,
   };
   await applier.apply(
-    renderPortSecurityRuleset({ ports: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
+    renderPortSecurityRuleset({ ports: [], gateways: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
   );
   assert.match(ruleset, /udp dport 67 .* log group/);
   assert.match(ruleset, /goto unknown/);

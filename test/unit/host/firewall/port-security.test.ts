@@ -10,16 +10,18 @@ import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/port-security-rules.js';
 import { createHostDeps } from '../../../../host/linux/host-deps.js';
 import { type NftTool, nftTool } from '../../../../host/linux/nft-tool.js';
+import type { HostConfig } from '../../../../host/options.js';
 import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.js';
 import { SysError, WeaveError } from '../../../../lib/core/errors.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { parseMac } from '../../../../lib/core/mac.js';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { formatMac, parseMac } from '../../../../lib/core/mac.js';
 import { createContainerEngines } from '../../../../workloads/registry/container-inspector.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { hostNetworkContext } from '../../../support/fakes/host-store.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { problemLines } from '../../../support/problems.js';
 import { requireNetns } from '../../../support/requirements.js';
+import { waitFor } from '../../../support/wait.js';
 
 const pod = (number: number) => ({
   name: `vethwepl${number}`,
@@ -38,6 +40,7 @@ class Fixture {
   #writer: NftTableManager | null = null;
   readonly health = newHealth();
   repairs = 0;
+  podSources: HostConfig['podSources'] = [];
 
   constructor(t: TestContext) {
     this.#t = t;
@@ -62,12 +65,33 @@ class Fixture {
     this.#t.after(() => deps.netns.host.close());
     const adapted = { ...deps, nft: { ...deps.nft, ...overrides } };
     this.#writer = new NftTableManager(adapted);
-    const context = hostNetworkContext(adapted, { portSecurity: true, expectNpc: true });
+    const context = hostNetworkContext(adapted, {
+      portSecurity: true,
+      expectNpc: true,
+      podSources: this.podSources,
+    });
     const security = new PortSecurity(context, this.#writer, () => {
       this.repairs += 1;
     });
     await security.setUp(present, async () => []);
     return security;
+  }
+
+  /** Connects a pod, and returns a function that pings the bridge from an address of its choice. */
+  addPod({ name, mac }: typeof FIRST): (source: string) => Promise<boolean> {
+    const lab = this.#lab;
+    const netns = lab.addNetns('pod');
+    lab.addVethPair({ netns, device: 'eth0' }, { netns: this.#netns, device: name }, 1376);
+    lab.ip(netns, [`link set eth0 address ${formatMac(mac)}`, 'route add default dev eth0']);
+    lab.ip(this.#netns, [
+      ...['link add weave up type bridge', `link set ${name} master weave`],
+      ...['addr add 10.32.0.9/12 dev weave', 'route add default dev weave'],
+    ]);
+    return async (source) => {
+      lab.ip(netns, [`addr replace ${source} dev lo`, 'neigh flush dev eth0']);
+      const argv = ['ping', '-c1', '-W0.5', '-I', source, '10.32.0.9'];
+      return (await lab.exec(netns, argv)).code === 0;
+    };
   }
 
   async table(): Promise<string> {
@@ -197,4 +221,26 @@ test('an unexpected nftables error is reported instead of causing a fallback to 
   const security = await fixture.start(new Set(), refusing(/./, error));
   assert.equal(problemLines(fixture.health).length, 1);
   assert.equal(security.ports(), null);
+});
+
+test("a pod's dropped sources are listed, and its further ranges survive a restart until they are withdrawn", async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  fixture.podSources = [{ pod: 'net/vpn', range: parseCidr('10.8.0.0/24') }];
+  let security = await fixture.start(new Set());
+  const pingFrom = fixture.addPod(FIRST);
+  await security.add(FIRST);
+  security.openPorts(security.ports() ?? []);
+  const dropped = () =>
+    security.droppedSources().map(({ port, address }) => `${port.name} ${address}`);
+  await security.namePods(new Map([[FIRST.pod, 'net/other']]));
+  assert.equal(await pingFrom('10.8.0.2'), false);
+  assert.deepEqual(dropped(), [`${FIRST.name} 10.8.0.2`]);
+  await security.namePods(new Map([[FIRST.pod, 'net/vpn']]));
+  assert.deepEqual(dropped(), []);
+  security = await fixture.start(BOTH);
+  await waitFor('a reply', 20_000, () => pingFrom('10.8.0.2'));
+  fixture.podSources = [];
+  security = await fixture.start(BOTH);
+  assert.equal(await pingFrom('10.8.0.2'), false);
 });

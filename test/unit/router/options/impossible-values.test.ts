@@ -37,6 +37,7 @@ const IMPOSSIBLE: Partial<Record<OptionName, readonly string[] | null>> = {
   cipher: ['aes-128-cbc'],
   'trusted-subnets': ['224.0.0.0/8', 'ff00::/8', '10.0.0.0/33'],
   'port-security': ['on'],
+  'pod-sources': ['vpn=10.8.0.0/24', 'net/vpn', 'net/vpn=224.0.0.0/4', 'net/v"pn=10.8.0.0/24'],
   'force-tcp': ['192.0.2.7', '2001:db8::7', 'host1:6783', 'two hosts', '*'],
   'npc-metrics-addr': LISTEN,
   'weave-bridge': ['lo', 'home'],

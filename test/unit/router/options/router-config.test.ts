@@ -89,6 +89,7 @@ test('uses the default configuration when no options are given', () => {
     allowMulticast: false,
     policyMetrics: null,
     portSecurity: true,
+    podSources: [],
     answersDhcp: true,
     allowsIpv6Routers: false,
     sampleFlows: false,
