@@ -11,11 +11,13 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import { HostChangeMonitor } from '../lib/sys/netlink/route-change-monitor.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import type { HostContext } from './context.js';
+import { findUnknownTables } from './firewall/unknown-tables.js';
 import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import { createHostDeps } from './linux/host-deps.js';
 import { runInsideNetns } from './linux/netns-manager.js';
 import type { HostConfig } from './options.js';
+import { KNOWN_TABLES } from './removable-resources.js';
 import type { StoredHostState } from './state.js';
 
 export { readBridgeMac } from './bridge/bridge.js';
@@ -70,7 +72,7 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
  * @param onChecked Called after each check.
  */
 export function startHostRepairs(
-  { env: { scheduler }, scope, host, hostDeps }: HostContext,
+  { env: { scheduler, health }, scope, host, hostDeps }: HostContext,
   onChecked: (hasLegacyContainers: boolean) => void,
 ): void {
   const changes = runInsideNetns(hostDeps.netns.host, () => new HostChangeMonitor());
@@ -88,6 +90,15 @@ export function startHostRepairs(
   );
   scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
   scheduler.every(1000, 'IP forwarding check', () => host.checkForwarding());
+  let hasUnknownTables = false;
+  const scanTables = () => {
+    const problems = findUnknownTables(hostDeps.nft.listChains(hostDeps.netns.host), KNOWN_TABLES);
+    hasUnknownTables = problems.length > 0;
+    return problems;
+  };
+  scheduler.every(60_000, 'unknown nftables tables', scanTables, true);
+  // Look again for each report, so that the warning ends as soon as the table is deleted.
+  health.watch(() => (hasUnknownTables ? scanTables() : null));
 }
 
 /** @public scripts/reference/metrics.ts finds this function by its name. */

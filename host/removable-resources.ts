@@ -92,7 +92,8 @@ export function listRemovableHostResources(
   ];
 }
 
-const TABLES: readonly NftTableName[] = [
+/** All nftables tables that this version or an earlier one leaves on a host. */
+export const KNOWN_TABLES: readonly NftTableName[] = [
   { family: 'inet', name: NFT_TABLE },
   { family: 'bridge', name: NFT_TABLE },
   { family: 'arp', name: NFT_TABLE },
@@ -134,7 +135,7 @@ export async function removeStaleTables({
   // Keep the tables that block traffic during the boot.
   const usesExitNode = existsSync(`${dbPrefix}${StateFileName.exitNodeMarker}`);
   const kept = [BOOT_TABLE.name, ...(usesExitNode ? [EXIT_NFT_TABLE] : [])];
-  const stale = TABLES.filter(
+  const stale = KNOWN_TABLES.filter(
     (table) => !kept.includes(table.name) && nft.fingerprint(host, [table]) !== '',
   );
   if (stale.length > 0) await nft.apply(host, renderDeleteTablesScript(stale));
@@ -177,7 +178,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
   const chains = (): readonly NftChainInfo[] => nft.listChains(host);
   const isManaged = ({ name }: NftChainInfo): boolean =>
     name.startsWith(getAcceptChainPrefix(bridge));
-  const tables = () => TABLES.filter((table) => nft.fingerprint(host, [table]) !== '');
+  const tables = () => KNOWN_TABLES.filter((table) => nft.fingerprint(host, [table]) !== '');
   return [
     {
       description: 'rules in other firewalls',

@@ -44,6 +44,8 @@ e2e(
     const node = new KubeNode(h1, 'node-a', api.url);
     // A table left by an earlier run with network policies enabled.
     lab.nft(h1.netns, 'add table inet weave-npc\nadd chain inet weave-npc forward');
+    // A table left by a later version, before a rollback.
+    lab.nft(h1.netns, 'table inet weave-later { chain c { type filter hook input priority 0; }; }');
     const data = { password: Buffer.from(KUBE_PASSWORD).toString('base64') };
     api.put('secrets', { metadata: { name: 'weave-password' }, data } as never);
     const old = node.start({
@@ -69,6 +71,17 @@ e2e(
       const { stdout } = await lab.exec(h1.netns, ['nft', 'list', 'tables']);
       return stdout.includes('weave-ports') && !stdout.includes('weave-npc');
     });
+
+    const report = async (): Promise<string> =>
+      (await h1.api('GET', '/report', '', { Accept: 'application/json' })).body;
+    const advice = (await report()).match(/nft delete table [^']+/g) ?? [];
+    assert.deepEqual([...new Set(advice)], ['nft delete table inet weave-later']);
+    await lab.exec(h1.netns, ['sh', '-c', `${advice[0]}`]);
+    await waitFor(
+      'the end of the warning',
+      LIMIT_MS,
+      async () => !/weave-later/.test(await report()),
+    );
 
     // The entrypoint restarts a crashed router itself, avoiding the kubelet's backoff. It does not
     // need the API server to read the password again.
