@@ -12,10 +12,11 @@ import { readdirSync } from 'node:fs';
 import { after, test } from 'node:test';
 import { CHART, Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
-import { buildProgramImage } from '../support/cluster/images.js';
+import { BUSYBOX_IMAGE, buildProgramImage } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';
 import {
+  type CommandRunner,
   inPod,
   queryWebServer,
   readyPods,
@@ -222,6 +223,74 @@ step('pods resolve service names and external names', async (current, _log, skip
       });
     }
   }
+});
+
+/** Changes the routers' environment as the guide does, and waits for the rollout. */
+async function setEnv(cluster: Cluster, ...settings: string[]): Promise<void> {
+  await cluster.kubectlOk('-n', 'kube-system', 'set', 'env', 'ds/weave-net', ...settings);
+  await cluster.waitRollout();
+}
+
+async function weaveOn(cluster: Cluster, node: ClusterNode, ...args: string[]): Promise<string> {
+  const exec = ['exec', '-n', 'kube-system', await cluster.podOn(node), '--'];
+  return (await cluster.kubectl(...exec, 'weave', ...args)).stdout;
+}
+
+step('metrics and further pod sources are refused until an admin allows them', async (current) => {
+  const { cluster, first, second } = current;
+  // The test network has public addresses.
+  const scrape = (from: CommandRunner): Promise<string[]> =>
+    Promise.all(
+      [6781, 6782].map(async (port) => {
+        const request = `printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n'; sleep 2`;
+        const { stdout } = await from([
+          'sh',
+          '-c',
+          `(${request}) | busybox nc -w 5 ${first.address} ${port}`,
+        ]);
+        return stdout.split(' ')[1] ?? '';
+      }),
+    );
+  const outside: CommandRunner = (argv) => cluster.run(argv);
+  assert.deepEqual(await scrape(outside), ['403', '403'], SAFETY_VIOLATION);
+  for (const from of [inPod(cluster, 'a'), inPod(cluster, 'b'), second.exec.bind(second)])
+    assert.deepEqual(await scrape(from), ['200', '200']);
+
+  const client = '10.8.0.2';
+  const command = ['sh', '-c', `busybox ip addr add ${client}/32 dev lo && exec sleep 3600`];
+  const securityContext = { capabilities: { add: ['NET_ADMIN'] } };
+  const containers = [{ name: 'vpn', image: BUSYBOX_IMAGE, command, securityContext }];
+  const spec = { nodeName: first.name, terminationGracePeriodSeconds: 0, containers };
+  await cluster.apply(
+    ['vpn', 'rogue'].map((name) => ({ apiVersion: 'v1', kind: 'Pod', metadata: { name }, spec })),
+  );
+  const pods = await readyPods(cluster, ['vpn', 'rogue', 'b']);
+  const addressOf = (name: string): string => pods.get(name)?.status.podIP ?? '';
+  const reachesB = async (pod: string): Promise<boolean> => {
+    await second.exec(['ip', 'route', 'replace', `${client}/32`, 'via', addressOf(pod)]);
+    const ping = ['busybox', 'ping', '-c2', '-W2', '-I', client, addressOf('b')];
+    return (await inPod(cluster, pod)(ping)).code === 0;
+  };
+  const isExplained = async (pod: string): Promise<boolean> => {
+    const text = new RegExp(`pod default/${pod} are dropped.*${client}`);
+    const events = await cluster.kubectlOk('describe', 'pod', pod);
+    return text.test(events) && text.test(await weaveOn(cluster, first, 'status'));
+  };
+  assert.ok(!(await reachesB('vpn')), SAFETY_VIOLATION);
+  await waitFor('the explanation', LIMIT_MS, () => isExplained('vpn'));
+
+  await setEnv(
+    cluster,
+    `WEAVE_METRICS_ALLOW=${cluster.address}/32`,
+    'WEAVE_POD_SOURCES=default/vpn=10.8.0.0/24',
+  );
+  assert.deepEqual(await scrape(outside), ['200', '200']);
+  await waitFor("the gateway's client", LIMIT_MS, () => reachesB('vpn'));
+  assert.ok(!(await reachesB('rogue')), SAFETY_VIOLATION);
+  await waitFor('the explanation', LIMIT_MS, () => isExplained('rogue'));
+  assert.doesNotMatch(await weaveOn(cluster, first, 'status'), /default\/vpn/);
+  await second.exec(['ip', 'route', 'delete', `${client}/32`]);
+  await cluster.kubectlOk('delete', 'pod', 'vpn', 'rogue');
 });
 
 step('commands from the Weave Net 2 documentation still work', async ({ cluster, first }) => {
