@@ -293,6 +293,30 @@ step('metrics and further pod sources are refused until an admin allows them', a
   await cluster.kubectlOk('delete', 'pod', 'vpn', 'rogue');
 });
 
+step('WeaveDNS is off until it is turned on beside CoreDNS', async (current, _log, skip) => {
+  const { cluster, second } = current;
+  if (coredns === null) return skip('requires coredns');
+  assert.doesNotMatch(await weaveOn(cluster, second, '--local', 'status'), /Service: dns/);
+  await setEnv(cluster, 'EXTRA_ARGS=--no-dns=false');
+  await weaveOn(cluster, second, 'dns-add', '192.0.2.44', '-h', 'printer.weave.local');
+  const path = 'jsonpath={.items[*].metadata.annotations.weave-net/bridge-address}';
+  const servers = await cluster.kubectlOk('get', 'nodes', '-o', path);
+  const system = (...args: string[]) => cluster.kubectlOk('-n', 'kube-system', ...args);
+  const before = await system('get', 'configmap', 'coredns', '-o', 'jsonpath={.data.Corefile}');
+  const Corefile = `${before}\nweave.local:53 {\n  forward . ${servers}\n}\n`;
+  await system('patch', 'configmap', 'coredns', '-p', JSON.stringify({ data: { Corefile } }));
+  await system('rollout', 'restart', 'deployment/coredns');
+  const resolves = async (pod: string, name: string, address: string): Promise<boolean> =>
+    (await inPod(cluster, pod)(['nslookup', name])).stdout.includes(`Address: ${address}`);
+  for (const pod of ['a', 'b']) {
+    await waitFor('the new name', LIMIT_MS, () =>
+      resolves(pod, 'printer.weave.local', '192.0.2.44'),
+    );
+    await waitFor('other names', LIMIT_MS, () => resolves(pod, OUTSIDE.name, OUTSIDE.address));
+  }
+  assert.match(await weaveOn(cluster, second, '--local', 'status'), /Service: dns/);
+});
+
 step('commands from the Weave Net 2 documentation still work', async ({ cluster, first }) => {
   const pod = await cluster.podOn(first);
   const inPod = (...argv: string[]): Promise<string> =>
