@@ -188,7 +188,7 @@ function doubtNodeLocalDns(
       pod.labels.get('k8s-app') === 'node-local-dns',
   );
   if (cache === undefined) return reply;
-  const reason = `if ${namespacedName(cache)} listens on ${target}, the query stays on the pod's node, and only a ClusterNetworkPolicy can deny it`;
+  const reason = `if ${namespacedName(cache)} listens on ${target}, the query stays on the pod's node, and an egress rule must allow that address instead of the DNS pods`;
   return {
     ...withdrawVerdict(reply, reason),
     ...(reply.delivery && { delivery: { viaNode: null, backends: [] } }),

@@ -4,6 +4,7 @@
  *
  *   client, server ── bridge of n1 (which also has the address NODE)
  *
+ * @suite ci
  * @safety
  */
 import assert from 'node:assert/strict';
@@ -35,8 +36,9 @@ const onlyPort80 = (tier: string, action: string): ClusterPolicyText => {
   return { tier, priority: 1, subject: { namespaces: {} }, egress, ingress };
 };
 const NO_EGRESS: PolicyText = { namespace: 'a', podSelector: {}, policyTypes: ['Egress'] };
+const ONLY_PORT_81: PolicyText = { ...NO_EGRESS, egress: [{ ports: [{ port: 81 }] }] };
 
-test("cluster policies filter new connections to a pod's own node, and leave open connections alone", async (t) => {
+test("policies filter new connections to a pod's own node, and leave open connections alone", async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   await lab.withLogsOnFailure(t, async () => {
@@ -55,18 +57,19 @@ test("cluster policies filter new connections to a pod's own node, and leave ope
     apply([], []);
     for (const to of [SERVER, NODE]) assert.ok(await bridges.hold(CLIENT, to, 81, LIMIT_MS));
 
-    const cases = [
-      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [], reachesPort81: false },
-      // A NetworkPolicy overrides the Baseline tier, and always allows the pod's own node.
-      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [NO_EGRESS], reachesPort81: true },
-      { tiers: [onlyPort80('Admin', 'Pass')], policies: [NO_EGRESS], reachesPort81: false },
-      { tiers: [onlyPort80('Admin', 'Accept')], policies: [], reachesPort81: false },
+    const cases: { tiers: ClusterPolicyText[]; policies: PolicyText[]; open: number[] }[] = [
+      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [], open: [80] },
+      // A NetworkPolicy overrides the Baseline tier.
+      { tiers: [onlyPort80('Baseline', 'Accept')], policies: [ONLY_PORT_81], open: [81] },
+      { tiers: [onlyPort80('Admin', 'Pass')], policies: [NO_EGRESS], open: [] },
+      { tiers: [onlyPort80('Admin', 'Accept')], policies: [NO_EGRESS], open: [80] },
+      { tiers: [], policies: [NO_EGRESS], open: [] },
     ];
-    for (const [index, { tiers, policies, reachesPort81 }] of cases.entries()) {
+    for (const [index, { tiers, policies, open }] of cases.entries()) {
       apply(tiers, policies);
       const attempts = [
-        { from: CLIENT, to: NODE, port: 80, expected: true },
-        { from: CLIENT, to: NODE, port: 81, expected: reachesPort81 },
+        { from: CLIENT, to: NODE, port: 80, expected: open.includes(80) },
+        { from: CLIENT, to: NODE, port: 81, expected: open.includes(81) },
         { from: CLIENT, to: SERVER, port: 80, expected: false },
         { from: NODE, to: CLIENT, port: 81, expected: true },
       ].map((attempt) => ({ ...attempt, protocol: 'TCP' }));

@@ -164,8 +164,6 @@ export class PolicyCompiler {
       return this.#groupChain(direction, policies, chains, groups);
     });
     const hasClusterPolicies = this.#cluster.clusterPolicies.size > 0;
-    const toNodePolicies = hasClusterPolicies ? policiesTowardsNode(egress, groups) : new Map();
-    const toNode = this.#groupChain('egress', toNodePolicies, chains, groups);
     for (const [name, chain] of groups) chains.set(name, chain);
     this.#groups = groups;
     this.#groupsByKey = this.#newGroups;
@@ -190,7 +188,6 @@ export class PolicyCompiler {
       localTrafficMatch: null,
       closedBridge: null,
       ...subjects,
-      toNode,
       sets,
       ports,
       portsToOpen,
@@ -517,29 +514,6 @@ const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
   ...addresses,
   linkLocal,
 ];
-
-/**
- * Returns the policy chains for connections from each pod to its own node. The NetworkPolicy tier
- * always allows these connections, so only the cluster policies of the pod's egress group remain.
- * A pod whose policies are unknown stays blocked, because a cluster policy might deny it access.
- */
-function policiesTowardsNode(
-  egress: ReadonlyMap<Ip, string>,
-  groups: ReadonlyMap<string, GroupChain>,
-): Map<Ip, string> {
-  const namesOf = new Map(
-    [...groups].map(([name, { admin, policies, baseline }]) => {
-      const denyAll = policies.filter((policy) => policy === denyAllChainName('egress'));
-      return [name, [...admin, ...denyAll, ...baseline].join(' ')];
-    }),
-  );
-  const policiesOf = new Map<Ip, string>();
-  for (const [address, group] of egress) {
-    const names = namesOf.get(group) ?? '';
-    if (names !== '') policiesOf.set(address, names);
-  }
-  return policiesOf;
-}
 
 /**
  * Reports whether network policies can deny any traffic for a local pod address in the given

@@ -7,9 +7,6 @@ import { cidrContains, type Ip, ipFamily, parseCidr } from '../../../../lib/core
 import type { RuleAction } from './cluster-objects.js';
 import type { ClusterPolicyChain, NamedSet, OrderedRule, Ruleset } from './ruleset.js';
 
-/** A check that a connection can undergo. `toNode` is the egress check towards the pod's node. */
-type Checkpoint = Direction | 'toNode';
-
 /** A policy that was evaluated for a connection, with its first matching rule, if any. */
 export type EvaluationStep =
   | { readonly kind: 'policy'; readonly policy: string; readonly rule: Rule | undefined }
@@ -27,14 +24,14 @@ export interface Evaluation {
 /** Evaluates the Admin, NetworkPolicy and Baseline tiers in order, until one of them decides. */
 export function evaluateConnection(
   ruleset: Ruleset,
-  checkpoint: Checkpoint,
+  direction: Direction,
   attempt: ConnectionAttempt,
 ): Evaluation {
-  const subject = checkpoint === 'ingress' ? attempt.to : attempt.from;
-  const group = ruleset.chains.get(ruleset[checkpoint].get(subject) ?? '');
+  const subject = direction === 'ingress' ? attempt.to : attempt.from;
+  const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
   const steps: EvaluationStep[] = [];
   if (group?.kind !== 'group') return { isAllowed: true, steps };
-  const matches = (rule: Rule): boolean => ruleMatches(ruleset, rule, group.direction, attempt);
+  const matches = (rule: Rule): boolean => ruleMatches(ruleset, rule, direction, attempt);
   const evaluateTier = (names: readonly string[]): RuleAction => {
     for (const name of names) {
       const chain = ruleset.chains.get(name);

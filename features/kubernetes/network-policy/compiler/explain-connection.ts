@@ -77,18 +77,8 @@ export function explainDirection(
     const line = `${direction}: not filtered, because the address is not a pod that is subject to network policies`;
     return { isAllowed: true, lines: [line] };
   }
-  const node = cluster.nodes.get(`/${pod.nodeName}`);
-  const isToNode =
-    direction === 'egress' && (node?.addresses.includes(to) || node?.bridgeAddresses.includes(to));
-  const lines = isToNode
-    ? ["egress: NetworkPolicy does not restrict connections to the pod's own node"]
-    : [];
-  const checkpoint = isToNode ? 'toNode' : direction;
-  const evaluation = evaluateConnection(rulesets(pod.nodeName), checkpoint, attempt);
-  if (!isToNode || evaluation.steps.length > 0) {
-    lines.push(...describeEvaluation(direction, evaluation));
-  }
-  return { isAllowed: evaluation.isAllowed, lines };
+  const evaluation = evaluateConnection(rulesets(pod.nodeName), direction, attempt);
+  return { isAllowed: evaluation.isAllowed, lines: describeEvaluation(direction, evaluation) };
 }
 
 function describeEvaluation(direction: Direction, { isAllowed, steps }: Evaluation): string[] {

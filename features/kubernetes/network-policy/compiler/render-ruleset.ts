@@ -189,9 +189,9 @@ function buildMainTable(ruleset: Ruleset): NftTableSpec {
 }
 
 /** Returns the verdict maps from local pod addresses to their chains, each for IPv4 and IPv6. */
-function verdictMaps({ ingress, egress, toNode }: Ruleset): NftSets {
+function verdictMaps({ ingress, egress }: Ruleset): NftSets {
   const maps: Record<string, NftSetSpec> = {};
-  for (const [name, chainByAddress] of Object.entries({ ingress, egress, 'to-node': toNode })) {
+  for (const [name, chainByAddress] of Object.entries({ ingress, egress })) {
     for (const family of FAMILIES) {
       maps[`${name}${family}`] = {
         declaration: `type ipv${family}_addr : verdict;`,
@@ -254,7 +254,7 @@ const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
 function hookOf(chain: string, ruleset: Ruleset): string | undefined {
   const hook = (priority: number): string =>
     `type filter hook ${chain} priority ${priority}; policy accept;`;
-  if (chain === 'input' && ruleset.toNode.size > 0) return hook(INPUT_HOOK_PRIORITY);
+  if (chain === 'input' && ruleset.egress.size > 0) return hook(INPUT_HOOK_PRIORITY);
   if ((chain === 'forward' || chain === 'output') && isHooked(ruleset)) return hook(HOOK_PRIORITY);
   return undefined;
 }
@@ -288,21 +288,22 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
       : Object.values(MULTICAST_REPORT_MATCHES).map((match) => `${match} accept`)),
   ];
   const filterRules = [...exemptions, 'jump egress', 'jump ingress'];
-  const checkSource = (map: string): string[] => [
+  const egress = [
     // Egress policies tag allowed packets with a special value in the priority field. If a packet
     // already has that value, for example because other software has set it, clear the field first.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
-    `ip saddr vmap @${map}4`,
-    `ip6 saddr vmap @${map}6`,
+    'ip saddr vmap @egress4',
+    'ip6 saddr vmap @egress6',
     `${IS_ALLOWED} ${CLEAR_MARK} return`,
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
   if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
   const chains = {
-    egress: checkSource('egress'),
+    egress,
     ingress,
     forward: [known, ...filterRules],
-    input: [known, ...exemptions, ...checkSource('to-node')],
+    // A pod's replies to its own node, such as those to the kubelet's probes, are established.
+    input: [known, ...exemptions, 'jump egress'],
   };
   if (ruleset.localTrafficMatch === null) return chains;
   return { ...chains, output: [known, OWN_PACKETS[ruleset.localTrafficMatch], ...filterRules] };

@@ -8,8 +8,8 @@
  *   ingress:  destination address -> group chain
  *
  * The two maps hold the local pods that a policy selects. Each distinct set of policies has a group
- * chain, which jumps to each policy's chain, tier by tier. A third map, `toNode`, replaces the
- * egress map for connections from a pod to its own node.
+ * chain, which jumps to each policy's chain, tier by tier. A connection from a pod to its own node
+ * is checked only for egress, and one from the node to its own pod is not checked.
  */
 
 import type { Direction, Rule } from '../../../../host/filter/filter-rule.js';
@@ -135,11 +135,6 @@ export interface Ruleset {
   readonly ingress: ReadonlyMap<Ip, string>;
   readonly egress: ReadonlyMap<Ip, string>;
   /**
-   * The equivalent of `egress` for connections from a pod to its own node. Only cluster policies
-   * filter these connections.
-   */
-  readonly toNode: ReadonlyMap<Ip, string>;
-  /**
    * The contents of the nftables sets for filtering frames by bridge port. Null if the router does
    * not track which pod owns each port.
    */
@@ -166,7 +161,6 @@ export function buildStartupRuleset(options: {
     chains: new Map(),
     ingress: new Map(),
     egress: new Map(),
-    toNode: new Map(),
     allowMulticast: options.allowMulticast,
     localTrafficMatch: options.localTrafficMatch ?? null,
     closedBridge: options.bridge,

@@ -250,9 +250,11 @@ test('the verdict is unknown if the backends disagree, or if some were not evalu
   serve(many);
   const limited = await explain('x/client', CLUSTER_IP);
   assert.deepEqual([limited.allowed, limited.delivery?.backends.length], [null, 16]);
-  // Host-network backends: egress policies do not cover the pod's own node.
+  // Host-network backends, of which the first is on the client's own node.
   serve([{ addresses: [N1] }, { addresses: [N2] }]);
   limitEgress({ podSelector: {} }, 8080);
+  assert.equal((await explain('x/client', CLUSTER_IP)).allowed, false);
+  limitEgress(block(N1), 8080);
   const { allowed, lines } = await explain('x/client', CLUSTER_IP);
   assert.equal(allowed, null);
   assert.equal(lines.at(-1), 'unknown: by backend, 1 allowed, 1 denied and 0 unknown');

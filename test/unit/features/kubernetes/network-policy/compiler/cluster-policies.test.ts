@@ -216,10 +216,27 @@ test('weave npc explain gives no verdict for multicast and link-local addresses'
   assert.equal(explainConnectionBetweenEndpoints(cluster, 'fe80::1', 'fe80::2', '').allowed, null);
 });
 
-test('ClusterNetworkPolicy can block connections from a pod to its own node, but NetworkPolicy cannot', () => {
-  const cluster = createCluster([{ namespace: 'a', podSelector: {}, policyTypes: ['Egress'] }]);
-  assert.equal(explain(cluster, NODE).allowed, true);
-  assert.doesNotMatch(renderRuleset(compileNodeRuleset(cluster, 'n0', OPTIONS)), /hook input/);
+test("an egress NetworkPolicy covers both addresses of the pod's own node", () => {
+  const verdicts = (more: Partial<PolicyText>) => {
+    const policy = { namespace: 'a', podSelector: {}, policyTypes: ['Egress'], ...more };
+    const cluster = createCluster([policy]);
+    const script = renderRuleset(compileNodeRuleset(cluster, 'n0', OPTIONS));
+    assert.equal(/hook input/.test(script), policy.policyTypes.includes('Egress'));
+    assert.equal(explainConnectionBetweenEndpoints(cluster, NODE, CLIENT, '80').allowed, true);
+    return [NODE, '10.1.0.254'].map((to) => explain(cluster, to).allowed);
+  };
+  const toNode = (port: number) => [
+    { to: [{ ipBlock: { cidr: `${NODE}/32` } }], ports: [{ port }] },
+  ];
+  assert.deepEqual(verdicts({}), [false, false]);
+  assert.deepEqual(verdicts({ egress: [{ to: [{ podSelector: {} }] }] }), [false, false]);
+  assert.deepEqual(verdicts({ egress: toNode(81) }), [false, false]);
+  assert.deepEqual(verdicts({ egress: toNode(80) }), [true, true]);
+  assert.deepEqual(verdicts({ policyTypes: ['Ingress'] }), [true, true]);
+});
+
+test("a ClusterNetworkPolicy selects a pod's own node by its labels", () => {
+  const cluster = createCluster();
   const nodes = { matchLabels: { role: 'control' } };
   addPolicy(cluster, 'p', { egress: [{ action: 'Deny', to: [{ nodes }] }] });
   assert.equal(explain(cluster, NODE).allowed, true);

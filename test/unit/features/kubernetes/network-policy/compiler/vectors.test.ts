@@ -34,10 +34,8 @@ for (const [placement, nodeOf] of placements) {
               ruleset === undefined || evaluateConnection(ruleset, direction, attempt).isAllowed
             );
           };
-          // Traffic from a pod to itself, or between a pod and its own node, does not traverse
-          // the forward hook.
-          const bypassesPolicy =
-            source === target || from?.hostNetwork === true || to?.hostNetwork === true;
+          // No hook checks the traffic from a pod to itself, or from a node to its own pods.
+          const bypassesPolicy = source === target || from?.hostNetwork === true;
           const actual = bypassesPolicy || (isAllowed('egress', from) && isAllowed('ingress', to));
           const probe = `${attempt.protocol}/${attempt.port}`;
           assert.equal(actual, expected, `${title}: ${probe} ${source} > ${target}`);
