@@ -52,6 +52,7 @@ import {
   type ExposedAddressRecord,
 } from './routes/exposed-address-manager.js';
 import { HostRouteManager, Ipv6ForwardingChecker } from './routes/host-route-manager.js';
+import { NodeRouteManager, type NodeRoutingPlan } from './routes/node-route-manager.js';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
@@ -76,6 +77,8 @@ export class HostNetwork {
   readonly #firewall: HostFirewall;
   readonly #forwarding: Ipv4Forwarding;
   readonly routes: HostRouteManager;
+  /** The routes to other Kubernetes nodes, or null unless this is a cluster's primary network. */
+  readonly #nodeRoutes: NodeRouteManager | null;
   readonly bootProtector: BootProtector;
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
@@ -110,6 +113,7 @@ export class HostNetwork {
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
     this.#exposures = new ExposedAddressManager(context, this.#bridge);
     this.routes = new HostRouteManager(context, this.#exposures);
+    this.#nodeRoutes = kubernetes?.isSecondNetwork === false ? new NodeRouteManager(context) : null;
     this.bootProtector = new BootProtector(context, this.routes);
     this.#forwarding = new Ipv4Forwarding(context);
     this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
@@ -122,6 +126,7 @@ export class HostNetwork {
     const parts = {
       nftTables,
       routes,
+      nodeRoutes: this.#nodeRoutes,
       bridge: this.#bridge,
       exposures: this.#exposures,
       forwarding: this.#forwarding,
@@ -171,6 +176,7 @@ export class HostNetwork {
   setUpFirewall(): Promise<void> {
     return this.#queue.run(async () => {
       this.#forwarding.adopt();
+      this.#nodeRoutes?.adopt();
       await this.#firewall.start();
       this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
       await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
@@ -261,6 +267,22 @@ export class HostNetwork {
       this.routes.setServedNetworks(listServedNetworks(lans));
       await this.#firewall.setLans(lans);
     });
+  }
+
+  /**
+   * Routes pods' connections to other Kubernetes nodes through the overlay. Idempotent.
+   * @throws {SysError} If a netlink request fails.
+   */
+  setNodeRoutes(plan: NodeRoutingPlan): Promise<void> {
+    return this.#queue.run(() => this.#syncNodeRoutes(plan));
+  }
+
+  async #syncNodeRoutes(plan?: NodeRoutingPlan): Promise<void> {
+    if (!this.#isUp || this.#nodeRoutes === null) return;
+    const before = this.#nodeRoutes.sources;
+    this.#nodeRoutes.sync(this.routes.exposedCidrs(), plan);
+    if (plan !== undefined || !isDeepStrictEqual(before, this.#nodeRoutes.sources))
+      await this.#firewall.apply();
   }
 
   /**
@@ -392,6 +414,7 @@ export class HostNetwork {
     await this.#applyForwarding();
     this.bootProtector.update();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
+    await this.#syncNodeRoutes();
     return !isDeepStrictEqual(counters, before);
   }
 

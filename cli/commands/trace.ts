@@ -213,9 +213,7 @@ async function traceDelivery(
   }
   const paths = traces.map(({ path }) => path);
   const text = [
-    viaNode === null
-      ? ''
-      : `Path: not checked from ${from} to ${viaNode}, because it is outside the overlay\n`,
+    viaNode === null ? '' : `Path: not checked from ${from} to ${viaNode}'s own address\n`,
     ...traces.map((traced) => traced.text),
     backends.some(({ pod }) => pod === null)
       ? 'Path: not checked for backends outside the pod network\n'

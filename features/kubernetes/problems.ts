@@ -42,7 +42,7 @@ export const NODE_REPLACED = defineFault('node-replaced', {
 
 export const NODE_ADDRESS_AMBIGUOUS = defineWarning('node-address-ambiguous', {
   meaning:
-    "A node's InternalIP leads to another machine from here, which misdirects monitoring and Services with hostNetwork pods.",
+    "A node's address also belongs to another node, or may belong to a machine at this site. That affects monitoring and Services with hostNetwork pods.",
   advice:
     'give each site its own subnet, and each node its own address; until then, reach nodes at the address in their annotation weave-net/bridge-address',
 });

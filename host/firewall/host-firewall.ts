@@ -17,6 +17,7 @@ import { VXLAN_DEVICE_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { ExposedAddressManager } from '../routes/exposed-address-manager.js';
 import type { HostRouteManager } from '../routes/host-route-manager.js';
+import type { NodeRouteManager } from '../routes/node-route-manager.js';
 import { buildBridgeTable } from './bridge-rules.js';
 import { buildHostGuardRules } from './host-guard-rules.js';
 import { buildHostTable } from './host-ruleset.js';
@@ -68,6 +69,7 @@ interface FirewallContext extends HostNetworkContext {
   /** This host's overlay addresses. Call `HostFirewall.apply` when they change. */
   readonly exposures: ExposedAddressManager;
   readonly routes: HostRouteManager;
+  readonly nodeRoutes: NodeRouteManager | null;
   readonly forwarding: { describe(links: readonly LinkState[]): EnabledForwarding };
 }
 
@@ -331,6 +333,7 @@ export class HostFirewall {
       unmasqueradedRanges: this.#unmasqueradedRanges,
       hasNetworkPolicies: config.expectNpc,
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
+      nodeSources: this.#context.nodeRoutes?.sources ?? null,
       neighbours: routes.neighbours,
       dnsRedirect,
       usesNat,

@@ -36,6 +36,7 @@ import {
   renderKeepPodSourceRules,
 } from './nat-rules.js';
 import type { NftChains, NftTableSpec } from './nft-table-spec.js';
+import { buildNodeTrafficChains, renderNodeVethRules } from './node-traffic-rules.js';
 import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
 import { drop, fromLocalBridge, hook, matchAddresses } from './rule-syntax.js';
 import { DOCKER_GATEWAY_BRIDGE, type HostRulesetInput } from './ruleset-input.js';
@@ -59,6 +60,7 @@ export function buildHostTable(host: HostRulesetInput): NftTableSpec {
     ...(dnsPort !== null && DNS_RATE_LIMIT_CHAINS),
     ...optional,
     ...buildForwardingChains(host),
+    ...buildNodeTrafficChains(host),
   };
   const sets = {
     ...MEMBER_SETS,
@@ -100,6 +102,7 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
       rules: [
         RESERVED_ADDRESS_RULE,
         classify(host, 'goto no-loopback', 'jump from-container'),
+        ...renderNodeVethRules(host).beforeDefrag,
         ...DETACHED_PORT_RULES,
         ...renderRoutedLanForgeryRules(host),
         ...matchAddresses('daddr', [...addresses]).map(
@@ -177,6 +180,7 @@ function buildForwardChains(host: HostRulesetInput, optional: NftChains): NftCha
       hook: hook('forward', -10),
       rules: [
         `iifname ${bridge} goto from-overlay`,
+        ...renderNodeVethRules(host).forward,
         ...renderForwardingJump(host),
         `oifname ${bridge} ${clampMss}`,
         `oifname ${bridge} jump outside-to-overlay`,

@@ -24,6 +24,8 @@ type DropReason =
   | 'other-network'
   /** The packet would leave by the local uplink, instead of an exit node or its server. */
   | 'exit-leak'
+  /** The packet is between a pod and another node, and would leave by the underlay. */
+  | 'node-leak'
   | 'icmp-redirect'
   | 'dns-flood';
 

@@ -147,4 +147,9 @@ export interface HostRulesetInput {
   readonly canUntrackVxlan: boolean;
   readonly hasConntrackLabels: boolean;
   readonly isKubernetesNode: boolean;
+  /**
+   * The addresses from which pods' connections to other nodes come, instead of the bridge's. Null
+   * unless Weave Net is a cluster's primary network.
+   */
+  readonly nodeSources: readonly Ip[] | null;
 }

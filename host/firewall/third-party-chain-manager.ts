@@ -96,6 +96,7 @@ export class ThirdPartyChainManager {
       lans: { offeredLans, unmasqueraded },
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
       dnsInterfaces: listDnsClientInterfaces(links, config),
+      hasNodeVeth: config.kubernetes?.isSecondNetwork === false,
     };
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(isThirdPartySnatChain);

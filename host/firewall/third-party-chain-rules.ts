@@ -8,7 +8,7 @@ import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { isDockerBridge } from '../../lib/core/containers.js';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
-import type { BridgeNames } from '../linux/interface-names.js';
+import { type BridgeNames, NODE_VETH } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 import type { RoutedLanSubnets } from './ruleset-input.js';
 import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
@@ -39,6 +39,8 @@ export interface AcceptRuleConfig {
   readonly lans: Pick<RoutedLanSubnets, 'offeredLans' | 'unmasqueraded'>;
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
+  /** Whether pods' traffic to other nodes passes the node veth (node-traffic-rules.ts). */
+  readonly hasNodeVeth?: boolean;
 }
 
 /**
@@ -298,8 +300,9 @@ export function renderAcceptRulesScript(
 
 function acceptRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): string[] {
   if (chain.hook === 'input') return inputRules(chain, wanted);
-  if (chain.hook === 'forward') return forwardRules(chain, wanted);
-  return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`];
+  const fromNodeVeth = wanted.hasNodeVeth ? [`iifname "${NODE_VETH.exit}"`] : [];
+  if (chain.hook === 'forward') return [...forwardRules(chain, wanted), ...fromNodeVeth];
+  return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`, ...fromNodeVeth];
 }
 
 /**

@@ -20,6 +20,11 @@ export const DEFAULT_TAP_NAME = 'vethwe-tap';
  * The VXLAN device that replaces the TAP device as the bridge port when the kernel forwards frames.
  */
 export const VXLAN_DEVICE_NAME = 'vethwe-vxlan';
+/**
+ * The two ends of the node veth, through which a Kubernetes node routes packets back to itself. See
+ * host/firewall/node-traffic-rules.ts.
+ */
+export const NODE_VETH = { entry: 'vethwe-node-tx', exit: 'vethwe-node-rx' } as const;
 export const WORKLOAD_INTERFACE_NAME = 'ethwe';
 /** The name prefix for the host end of a workload's veth pair. */
 export const WORKLOAD_VETH_NAME_PREFIX = 'vethwepl';

@@ -10,6 +10,8 @@ import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
+  NODE_DETOUR_ROUTING_TABLE,
+  NODE_ROUTING_TABLE,
   OVERLAY_ROUTING_TABLE,
   PUBLICATION_ROUTING_TABLES,
   REPLY_ROUTING_TABLE,
@@ -40,6 +42,8 @@ import { type NetnsHandle, withNetlink } from './netns-manager.js';
  * rules come just before the main table (32766), so that other programs' rules take precedence.
  */
 export const POLICY_ROUTING = {
+  /** Two priorities. */
+  nodes: { priority: 32_747, tables: [NODE_DETOUR_ROUTING_TABLE, NODE_ROUTING_TABLE] },
   publications: { priority: 32_749, tables: PUBLICATION_ROUTING_TABLES },
   /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
   underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },
@@ -48,6 +52,16 @@ export const POLICY_ROUTING = {
   exit: { priority: 32_761, tables: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE] },
   /** Five priorities, of which the first is shared. Some of the rules look up the main table. */
   overlay: { priority: 32_761, tables: [OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE] },
+} as const;
+
+/**
+ * The packet marks for the purpose `nodes`. They occupy the top byte, and leave kube-proxy's bits
+ * alone. `direct` selects the routes over the bridge, and `detour`, which includes it, those over
+ * the node veth.
+ */
+export const NODE_MARKS = {
+  direct: { value: 0x4e00_0000, mask: 0xfe00_0000 },
+  detour: { value: 0x4f00_0000, mask: 0xff00_0000 },
 } as const;
 
 type RoutingPurpose = keyof typeof POLICY_ROUTING;
@@ -246,7 +260,7 @@ export function uniqueByDestination(routes: readonly KernelRouteEntry[]): Kernel
   return [...found.values()];
 }
 
-/** Identifies a rule. It omits the mark, which is not listed, and `protocol`, which may be lost. */
+/** Identifies a rule. It omits the fields that are not listed, and `protocol`, which may be lost. */
 const ruleKey = (rule: RoutingRule): string =>
   JSON.stringify([
     rule.priority,

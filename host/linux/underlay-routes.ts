@@ -57,6 +57,7 @@ const LOOPBACK = 1;
 const KNOWN_TABLES = [
   ...BUILTIN_ROUTING_TABLE_IDS,
   CONTAINER_ROUTING_TABLE,
+  ...POLICY_ROUTING.nodes.tables,
   ...POLICY_ROUTING.overlay.tables,
   ...POLICY_ROUTING.publications.tables,
   UNDERLAY_ROUTING_TABLE,

@@ -98,6 +98,9 @@ export const EXIT_ROUTING_TABLE = 0x5751;
 export const EXIT_DNS_ROUTING_TABLE = 0x5752;
 /** IDs of the routing tables for the replies of published ports, one for each server. */
 export const PUBLICATION_ROUTING_TABLES = [0x5755, 0x5756, 0x5757, 0x5758];
+/** IDs of the routing tables for other Kubernetes nodes. See host/routes/node-route-manager.ts. */
+export const NODE_ROUTING_TABLE = 0x5759;
+export const NODE_DETOUR_ROUTING_TABLE = 0x575a;
 
 /** Unix sockets on which Docker discovers the network plugins. */
 export const DOCKER_PLUGIN_SOCKET_PATHS = {

@@ -39,7 +39,7 @@ export interface PolicyExplanationReply {
 
 /** How a connection travels if its destination is not an overlay address. */
 export interface Delivery {
-  /** The node that the source reaches outside the overlay, or null if there is no such step. */
+  /** The node that the source reaches at its own address, or null if there is no such step. */
   readonly viaNode: string | null;
   readonly backends: readonly {
     /** The backend's `namespace/name`, or null if it is not on the pod network. */

@@ -119,7 +119,7 @@ function connections({ pods, services, nodes, outside }: Addresses): readonly Ro
     ['outside', second, NODE_PORT, 'far', null],
     ['a', second, NODE_PORT, 'far', null],
     ['outside', second, HOST_PORT, 'far', outside],
-    ['a', second, HOST_PORT, 'far', null],
+    ['a', second, HOST_PORT, 'far', first],
     ['a', outside, WEB_PORT, 'outside', first],
     ['far', outside, WEB_PORT, 'outside', second],
   ];

@@ -229,9 +229,9 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
     /** Checks that a node reports the homes' overlapping addresses, and nothing else. */
     const assertOnlyOverlap = (node: ClusterNode, problems: readonly Problem[]): void => {
       const shared =
-        "the wrong machine may answer at a node's InternalIP: 192.168.1.2 is shared by node-2, node-3";
-      const remote = '; 192.168.1.3 is in a local subnet, but node-4 is at another site';
-      const expected = node === cloud ? [] : [node === three ? shared + remote : shared];
+        "a node's address is ambiguous: 192.168.1.2 is shared by node-2, node-3, so pods on other nodes are refused";
+      const remote = '; 192.168.1.3 is in a local subnet, but leads pods to node-4 at another site';
+      const expected = [node === three ? shared + remote : shared];
       assert.deepEqual(
         problems.map(({ message }) => message),
         expected,

@@ -9,6 +9,7 @@ import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { drop } from '../../../host/firewall/rule-syntax.js';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
+import { NODE_VETH } from '../../../host/linux/interface-names.js';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
@@ -159,7 +160,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
       rules: [
         ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
-        `oifname { "lo", "${bridge.name}" } accept`,
+        `oifname { "lo", "${bridge.name}", "${NODE_VETH.entry}" } accept`,
         `${matchPeerLookup(plan)} accept`,
         `${TCP_OR_UDP} th dport { 53, 853 } ${drop('exit-leak')}`,
         ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),

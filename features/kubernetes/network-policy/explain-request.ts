@@ -51,13 +51,13 @@ export async function explainRequest(
   const { source, target } = resolveEndpoints(cluster, request.from, request.to).pair;
   const sourceNode = nodeAt(cluster, source)?.name;
   const node = nodeAt(cluster, target);
-  // A node's name stands for its router, whereas its address is reached outside the overlay.
-  const isOnUnderlay = node !== null && node.name !== request.to && node.addresses.includes(target);
+  // A node's name stands for its router, whereas the path to its address is not traced.
+  const isToAddress = node !== null && node.name !== request.to && node.addresses.includes(target);
   const connection = { source, target, port: parsePort(request.port || DEFAULT_PORT) };
   const reply = await explainAddresses(context, client, request, connection);
   return {
     ...(sourceNode !== undefined && { sourceNode }),
-    ...(isOnUnderlay && { delivery: { viaNode: node.name, backends: [] } }),
+    ...(isToAddress && { delivery: { viaNode: node.name, backends: [] } }),
     ...doubtNodeLocalDns(context, connection, reply),
   };
 }

@@ -12,6 +12,7 @@ import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../clien
 import type { PasswordSecret } from '../options.js';
 import type { StoredClusterRecord } from './address-range-reclaimer.js';
 import { type Annotations, MORE_PEERS, peerNameSchema } from './cluster-record.js';
+import { formatAnnouncement } from './node-list.js';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';
@@ -96,16 +97,21 @@ export class ClusterApi {
 
   /**
    * Clears the node's NetworkUnavailable condition and publishes its bridge address.
+   * @param announcedIps The node's addresses that other nodes' pods should reach over the overlay.
    * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
    */
-  markNetworkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
+  markNetworkAvailable(
+    nodeName: string,
+    bridgeAddress: string,
+    announcedIps: readonly string[] = [],
+  ): Promise<void> {
     return this.setCondition(
       nodeName,
       {
         type: 'NetworkUnavailable',
         status: 'False',
         reason: 'WeaveIsUp',
-        message: 'Weave pod has set this',
+        message: formatAnnouncement(announcedIps),
       },
       { annotations: { [BRIDGE_ADDRESS_ANNOTATION]: bridgeAddress } },
     );

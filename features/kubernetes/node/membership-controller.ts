@@ -226,12 +226,15 @@ export class ClusterMembershipController {
     }));
   }
 
-  /** Clears the NetworkUnavailable condition of this machine's Node, and publishes its address. */
-  async markNetworkAvailable(bridgeAddress: string): Promise<void> {
+  /** Clears the NetworkUnavailable condition of this machine's Node, and publishes addresses. */
+  async markNetworkAvailable(
+    bridgeAddress: string,
+    announcedIps: readonly string[],
+  ): Promise<void> {
     const { nodeName } = this.#deps.kubernetes;
     if (this.ownNode() === undefined)
       throw new WeaveError('no-own-node', `the cluster has no Node "${nodeName}" for this machine`);
-    await this.#deps.api.markNetworkAvailable(nodeName, bridgeAddress);
+    await this.#deps.api.markNetworkAvailable(nodeName, bridgeAddress, announcedIps);
   }
 
   /**

@@ -1,21 +1,12 @@
 /**
  * Deals with InternalIPs that work only at their node's own site. See docs/guides/home-and-cloud.md.
- *
- * They are not routed through the overlay. An address that is unique among the nodes may also
- * belong to a local machine behind the default gateway, and nothing on this host reveals that.
- * Each kubelet also chooses its own address, so any node could attract that machine's traffic.
+ * Pods reach them through the overlay (node-routes.ts), but a node's own processes do not.
  */
 
 import { open } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errorCode } from '../../../lib/core/errors.js';
-import {
-  type Cidr,
-  cidrContains,
-  type Ip,
-  isPrivateAddress,
-  parseIpOrNull,
-} from '../../../lib/core/ip.js';
+import { type Cidr, cidrContains, isPrivateAddress, parseIpOrNull } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { joinLabels } from '../../../lib/core/untrusted-text.js';
@@ -23,6 +14,7 @@ import { type HostEndpoints, isPublicIpv4 } from '../../../mesh/pair/host-endpoi
 import { NODE_ADDRESS_AMBIGUOUS } from '../problems.js';
 import { type RunContext, watchCheck } from './context.js';
 import type { NodeState } from './node-list.js';
+import { groupByAddress } from './node-routes.js';
 
 const HOSTS_FILE = '/etc/kubernetes/weave-hosts';
 const UPDATE_INTERVAL_MS = 2_000;
@@ -35,7 +27,8 @@ type NodeAddresses = ReadonlyMap<string, Pick<NodeState, 'bridgeAddress' | 'inte
 /**
  * Fills HOSTS_FILE, if it exists on the node, with the names and bridge addresses of all nodes. An
  * API server that mounts it as its /etc/hosts, and prefers `Hostname` addresses, reaches the
- * kubelets behind NAT through the overlay. So does metrics-server.
+ * kubelets behind NAT through the overlay. So does metrics-server, if two nodes share an
+ * address.
  *
  * Kubernetes has no setting for this. The kubelet overwrites addresses that others add to its Node,
  * and a static pod gets only a copy of the node's /etc/hosts.
@@ -73,7 +66,7 @@ export async function updateHostsFile(path: string, local: string, nodes: NodeAd
   }
 }
 
-/** Reports the nodes' addresses at which this node and its pods would reach the wrong machine. */
+/** Reports the nodes' addresses that may also mean another machine. */
 export function watchNodeAddresses({ membership, mesh, hostDeps, env }: RunContext): void {
   const { ip, netns } = hostDeps;
   const check = watchCheck(env.health, "check the nodes' addresses", async () => {
@@ -94,31 +87,27 @@ function isAtAnotherSite(endpoints: HostEndpoints, peer: PeerName): boolean {
 }
 
 /**
- * Returns a problem if an address in a local subnet belongs to several nodes, or to a node at
- * another site. Only ready nodes count, because clouds reuse the addresses of terminated machines.
+ * Returns a problem if an address belongs to several nodes, or is in a local subnet although its
+ * node is at another site. Only ready nodes count, because clouds reuse the addresses of
+ * terminated machines.
  */
 export function findAmbiguousAddresses(
-  nodes: ReadonlyMap<string, Pick<NodeState, 'internalIps' | 'isReady'>>,
+  nodes: ReadonlyMap<string, Pick<NodeState, 'internalIps' | 'announcedIps' | 'isReady'>>,
   remoteNodes: readonly string[],
   localSubnets: readonly Cidr[],
 ): Problem | null {
-  const owners = new Map<Ip, string[]>();
-  for (const [name, { internalIps, isReady }] of nodes) {
-    if (isReady) for (const ip of internalIps) owners.set(ip, [...(owners.get(ip) ?? []), name]);
-  }
-  const conflicts = [...owners].flatMap(([ip, names]) => {
-    const isShared = names.length > 1;
-    const isRemote = isPrivateAddress(ip) && names.some((name) => remoteNodes.includes(name));
-    if (!(isShared || isRemote) || !localSubnets.some((subnet) => cidrContains(subnet, ip)))
-      return [];
+  const conflicts = [...groupByAddress(nodes)].flatMap(([ip, owners]) => {
+    const names = owners.flatMap(([name, { isReady }]) => (isReady ? name : []));
     const listed = joinLabels(names.sort(), MAX_NAMED);
-    return isShared
-      ? `${ip} is shared by ${listed}`
-      : `${ip} is in a local subnet, but ${listed} is at another site`;
+    if (names.length > 1) return `${ip} is shared by ${listed}, so pods on other nodes are refused`;
+    const isRemote = isPrivateAddress(ip) && names.some((name) => remoteNodes.includes(name));
+    return isRemote && localSubnets.some((subnet) => cidrContains(subnet, ip))
+      ? `${ip} is in a local subnet, but leads pods to ${listed} at another site`
+      : [];
   });
   if (conflicts.length === 0) return null;
   return NODE_ADDRESS_AMBIGUOUS.create(
     'pods/node addresses',
-    `the wrong machine may answer at a node's InternalIP: ${conflicts.sort().slice(0, MAX_NAMED).join('; ')}`,
+    `a node's address is ambiguous: ${conflicts.sort().slice(0, MAX_NAMED).join('; ')}`,
   );
 }

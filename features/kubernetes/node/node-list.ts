@@ -92,6 +92,9 @@ export interface NodeState {
   readonly families: readonly Family[];
   /** The node's InternalIP addresses. Empty if unknown. */
   readonly internalIps: readonly Ip[];
+  readonly externalIps: readonly Ip[];
+  /** Those of the addresses at which the node's router accepts pods' connections over the overlay. */
+  readonly announcedIps: readonly Ip[];
   /** Whether the node's Ready condition is true. */
   readonly isReady: boolean;
   /** The boot ID that the kubelet has reported. Empty if unknown. */
@@ -261,7 +264,14 @@ export class NodeList implements ReflectorSink {
     const hasRouter = (labels[OS_LABEL] ?? 'linux') === 'linux' && !isVirtual;
     const known = this.#nodes.get(metadata.name);
     const families = (internalIps.length === 0 ? external : internalIps).map(ipFamily);
-    const state = { ...parseNodeState(parsed.data), families, internalIps };
+    const announcedIps = parseAnnouncement(parsed.data, addresses);
+    const state = {
+      ...parseNodeState(parsed.data),
+      families,
+      internalIps,
+      externalIps: external,
+      announcedIps,
+    };
     const isControlPlane = CONTROL_PLANE_LABEL in labels;
     const [scheme = ''] = spec?.providerID?.split(':') ?? [];
     // These distributions give every node a provider ID, wherever it runs.
@@ -286,11 +296,23 @@ function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'
   return FAMILIES.flatMap((family) => ips.find((ip) => ipFamily(ip) === family) ?? []);
 }
 
+const ANNOUNCEMENT = 'Weave Net carries traffic from pods to: ';
+
+/** Returns the message of the NetworkUnavailable condition that announces these addresses. */
+export const formatAnnouncement = (ips: readonly string[]): string => ANNOUNCEMENT + ips.join(' ');
+
+/** Returns those of a node's addresses that its router has announced. */
+function parseAnnouncement({ status }: NodeObject, addresses: readonly Ip[]): Ip[] {
+  const message = status?.conditions?.find(({ type }) => type === 'NetworkUnavailable')?.message;
+  const words = message?.startsWith(ANNOUNCEMENT) ? message.split(' ') : [];
+  return [...new Set(addresses)].filter((ip) => words.includes(ip));
+}
+
 function parseNodeState({
   metadata,
   spec,
   status,
-}: NodeObject): Omit<NodeState, 'families' | 'internalIps'> {
+}: NodeObject): Omit<NodeState, 'families' | 'internalIps' | 'externalIps' | 'announcedIps'> {
   const conditions = status?.conditions ?? [];
   const findTrueCondition = (wanted: string) =>
     conditions.find(({ type, status }) => type === wanted && status === 'True');

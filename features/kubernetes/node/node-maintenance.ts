@@ -28,6 +28,7 @@ import { findContainerRuntime } from '../runtime/cri-client.js';
 import { readCachedAttachments } from './cni-cache.js';
 import type { NodeCheck, RunContext } from './context.js';
 import type { NodeFileManager } from './node-file-manager.js';
+import { listAddressesToAnnounce } from './node-routes.js';
 
 export class NodeMaintenance {
   readonly #context: RunContext;
@@ -104,13 +105,18 @@ export class NodeMaintenance {
     const [address = ''] = (await this.#followBridge()).map(stripPrefixLength);
     const isPublished = node.bridgeAddress === address;
     const reason = node.networkUnavailableReason;
-    if (reason === null && isPublished) return null;
+    const ips = listAddressesToAnnounce(this.#context);
+    if (reason === null && isPublished && ips.join() === node.announcedIps.join()) return null;
     if (reason !== null && (await findNotReadyReason(this.#context)) !== null) return null;
     try {
-      await membership.markNetworkAvailable(address);
+      await membership.markNetworkAvailable(address, ips);
     } catch (error) {
+      const withAddress =
+        reason === null
+          ? "other nodes' pods may reach it unencrypted"
+          : 'no pods are scheduled on it';
       const effect = isPublished
-        ? 'no pods are scheduled on it'
+        ? withAddress
         : "network policies on other nodes do not recognise this node's traffic";
       const text = `failed to update this node's Node object, so ${effect}: ${errorText(error)}`;
       // The pod's token names the UID of the Node for which it was issued.

@@ -1,8 +1,8 @@
 /**
  * Sets up a node for pods. The steps run in order: wait until the router is ready and enforcing
- * network policies, register in the cluster record, give the bridge an address, wait while this
- * node alone is cut off after a boot, install the CNI plugin and its configuration, and clear the
- * node's NetworkUnavailable condition.
+ * network policies, register in the cluster record, give the bridge an address, install the routes
+ * to the other nodes, wait while this node alone is cut off after a boot, install the CNI plugin
+ * and its configuration, and clear the node's NetworkUnavailable condition.
  *
  * A failed step is retried until it succeeds. Meanwhile, running pods keep their network and new
  * pods wait.
@@ -27,6 +27,7 @@ import {
   NodeMaintenance,
   recreateDetachedPods,
 } from './node-maintenance.js';
+import { listAddressesToAnnounce, startNodeRouting } from './node-routes.js';
 import type { PodRange } from './pod-range.js';
 
 const READY_INTERVAL_MS = 5_000;
@@ -210,6 +211,7 @@ export async function setUpNode(
   );
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
+  await retryStep('install the routes to the other nodes', waiter, () => startNodeRouting(context));
   // Pods that nothing reaches would become endpoints of Services. A node that has already been set
   // up keeps starting pods, so that a network fault does not become an outage.
   if (hasBooted)
@@ -223,7 +225,7 @@ export async function setUpNode(
     files.precedenceProblem().then((problem) => problem && formatProblem(problem)),
   );
   await retryStep('clear the NetworkUnavailable condition', waiter, () =>
-    membership.markNetworkAvailable(bridgeAddress),
+    membership.markNetworkAvailable(bridgeAddress, listAddressesToAnnounce(context)),
   );
   log.info('node network is ready', { node: kubernetes.nodeName });
   return exposed;

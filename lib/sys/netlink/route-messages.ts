@@ -103,6 +103,10 @@ export interface RoutingRule {
   readonly withoutMarkBits?: number;
   /** The exact packet mark to match. Listings omit this field too. */
   readonly mark?: number;
+  /** The value that a part of the packet mark must have (`fwmark VALUE/MASK`). Not listed. */
+  readonly markField?: { readonly value: number; readonly mask: number };
+  /** The name of the interface on which the packets arrive (`iif NAME`). Not listed. */
+  readonly inputInterface?: string;
   /**
    * A number that identifies who created the rule, as in `ip rule add … protocol N`. It is 0 if
    * unspecified. Values of 5 and above can be chosen freely by programs.
@@ -261,6 +265,11 @@ export function buildRoutingRuleRequest(
   if (source.prefixLength > 0) writer.attribute(FRA.source, ipBytes(source.address));
   if (rule.withoutMarkBits !== undefined) writer.attributeU32(FRA.markMask, rule.withoutMarkBits);
   if (rule.mark !== undefined) writer.attributeU32(FRA.mark, rule.mark);
+  if (rule.markField !== undefined)
+    writer
+      .attributeU32(FRA.mark, rule.markField.value)
+      .attributeU32(FRA.markMask, rule.markField.mask);
+  if (rule.inputInterface !== undefined) writer.attributeText(FRA.inputName, rule.inputInterface);
   if (rule.isLocalOrigin) writer.attributeText(FRA.inputName, 'lo');
   if (rule.suppressPrefixLength !== null)
     writer.attributeU32(FRA.maxIgnoredPrefix, rule.suppressPrefixLength);

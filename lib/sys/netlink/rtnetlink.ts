@@ -62,6 +62,7 @@ const AF_UNSPEC = 0;
 const AF_BRIDGE = 7;
 const IFF_UP = 1;
 const IFF_RUNNING = 0x40;
+const IFF_NOARP = 0x80;
 const IFF_LOWER_UP = 0x10000;
 const IFLA = {
   address: 1,
@@ -207,13 +208,14 @@ export interface VethSpec {
   readonly name: string;
   readonly peerName: string;
   /**
-   * The file descriptor of the network namespace in which to create the other end of the veth pair.
+   * The file descriptor of the network namespace in which to create the other end of the veth pair,
+   * or null for this socket's namespace.
    */
-  readonly peerNetnsFd: number;
+  readonly peerNetnsFd: number | null;
   /** The MAC address for the other end of the veth pair, or null to let the kernel choose one. */
   readonly peerMac: Mac | null;
   readonly mtu: number;
-  /** Index of the bridge to which the local end is attached. */
+  /** Index of the bridge to which the local end is attached, or 0 for none. */
   readonly masterIndex: number;
 }
 
@@ -319,8 +321,8 @@ export class RouteNetlink {
         peer
           .bytes(new Uint8Array(LINK_BODY_BYTES))
           .attributeText(IFLA.name, spec.peerName)
-          .attributeU32(IFLA.mtu, spec.mtu)
-          .attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
+          .attributeU32(IFLA.mtu, spec.mtu);
+        if (spec.peerNetnsFd !== null) peer.attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
         if (spec.peerMac !== null) peer.attribute(IFLA.address, bytesOf(formatMac(spec.peerMac)));
       }),
     ).attributeU32(IFLA.master, spec.masterIndex);
@@ -369,6 +371,15 @@ export class RouteNetlink {
   setUp(index: number): void {
     this.#socket.request(
       linkWriter(RTM_SETLINK, CHANGE, index, IFF_UP, IFF_UP),
+      'bring interface up',
+    );
+  }
+
+  /** Brings an interface up with ARP and neighbour discovery disabled. */
+  setUpWithoutArp(index: number): void {
+    const flags = IFF_UP | IFF_NOARP;
+    this.#socket.request(
+      linkWriter(RTM_SETLINK, CHANGE, index, flags, flags),
       'bring interface up',
     );
   }

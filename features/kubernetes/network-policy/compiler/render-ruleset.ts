@@ -18,6 +18,7 @@ import {
   renderTableDiffScript,
   renderTablesScript,
 } from '../../../../host/firewall/nft-table-spec.js';
+import { NODE_VETH } from '../../../../host/linux/interface-names.js';
 import {
   NPC_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
@@ -298,10 +299,12 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
   if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
+  // A packet was checked when it entered the node veth, and comes out with a translated source.
+  const checked = closedBridge === null ? [`iifname "${NODE_VETH.exit}" accept`] : [];
   const chains = {
     egress,
     ingress,
-    forward: [known, ...filterRules],
+    forward: [known, ...checked, ...filterRules],
     // A pod's replies to its own node, such as those to the kubelet's probes, are established.
     input: [known, ...exemptions, 'jump egress'],
   };

@@ -12,6 +12,7 @@ import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 
 const node = (internalIp: string, bridgeAddress: string | null) => ({
   internalIps: [parseIp(internalIp)],
+  announcedIps: [],
   bridgeAddress,
   isReady: true,
 });
@@ -40,7 +41,7 @@ test('an existing hosts file follows the bridge addresses of the nodes, and keep
   assert.equal(readFileSync(mounted, 'utf8'), withoutHome);
 });
 
-test("a node's address is reported only where it leads to another machine", () => {
+test("a node's address is reported if it is shared, or where it may hide a local machine", () => {
   const nodes = new Map([
     ['cloud', node('10.0.0.4', null)],
     ['terminated', { ...node('10.0.0.4', null), isReady: false }],
@@ -51,11 +52,16 @@ test("a node's address is reported only where it leads to another machine", () =
   ]);
   const seenFrom = (subnet: string, ...remote: string[]) =>
     findAmbiguousAddresses(nodes, remote, [parseCidr(subnet)])?.message.split(': ')[1];
-  assert.equal(seenFrom('10.0.0.4/24', 'a', 'b', 'c'), undefined);
+  assert.equal(
+    seenFrom('10.0.0.4/24'),
+    '192.168.1.2 is shared by a, b, so pods on other nodes are refused',
+  );
+  nodes.delete('b');
+  assert.equal(seenFrom('10.0.0.4/24', 'a', 'c'), undefined);
   assert.equal(seenFrom('198.51.100.8/24', 'server'), undefined);
-  assert.equal(seenFrom('192.168.1.2/22', 'cloud'), '192.168.1.2 is shared by a, b');
+  assert.equal(seenFrom('192.168.1.2/22', 'cloud'), undefined);
   assert.equal(
     seenFrom('192.168.2.9/24', 'c'),
-    '192.168.2.3 is in a local subnet, but c is at another site',
+    '192.168.2.3 is in a local subnet, but leads pods to c at another site',
   );
 });

@@ -14,6 +14,7 @@ import {
 } from '../../../../../features/kubernetes/node/node-maintenance.js';
 import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.js';
+import { parseIp, toHostCidr } from '../../../../../lib/core/ip.js';
 import { silentLogger } from '../../../../../lib/core/log.js';
 import type { Problem } from '../../../../../lib/core/problem.js';
 import { fake } from '../../../../support/context.js';
@@ -22,6 +23,7 @@ import { problemLines } from '../../../../support/problems.js';
 
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';
+const NODE_IP = parseIp('192.0.2.1');
 const HEALTHY: NodeState = {
   uid: 'uid-1',
   families: [4],
@@ -30,7 +32,9 @@ const HEALTHY: NodeState = {
   isIsolated: null,
   networkUnavailableReason: null,
   runtimeError: null,
-  internalIps: [],
+  internalIps: [NODE_IP],
+  externalIps: [parseIp('203.0.113.1')],
+  announcedIps: [NODE_IP],
   bridgeAddress: '10.50.0.1',
   podCidrs: [],
   isSetUp: true,
@@ -87,10 +91,10 @@ class FakeNode {
       }),
       membership: {
         ownNode: () => this.object,
-        markNetworkAvailable: async (address: string) => {
+        markNetworkAvailable: async (address: string, announcedIps: readonly string[]) => {
           if (this.isTokenStale) throw new Error('denied');
           this.announced.push(address);
-          this.object = HEALTHY;
+          this.object = { ...HEALTHY, announcedIps: announcedIps.map(parseIp) };
         },
       },
     };
@@ -99,6 +103,7 @@ class FakeNode {
     const context = fake<RunContext>({
       attachments,
       membership,
+      hostDeps: { ip: { links: () => [{ addresses: [toHostCidr(NODE_IP)] }] }, netns: {} },
       reporter: { health },
       signal,
       env: { log: silentLogger },
@@ -113,6 +118,14 @@ class FakeNode {
     return problemLines(this.board).join();
   }
 }
+
+test('a node announces those of its addresses that are on an interface, once', async () => {
+  const node = new FakeNode();
+  node.object = { ...HEALTHY, announcedIps: [] };
+  await node.look();
+  await node.look();
+  assert.deepEqual([node.announced.length, node.object.announcedIps], [1, [NODE_IP]]);
+});
 
 test('deleted CNI files are restored after the deletions have stopped', async () => {
   const node = new FakeNode();

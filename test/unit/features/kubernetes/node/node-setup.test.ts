@@ -40,7 +40,7 @@ async function startSetup(
   const aborter = new AbortController();
   const hostDeps = {
     sysctl: { read: (_netns: unknown, key: string) => sysctls[key] ?? '1' },
-    ip: { routes: () => [{ destination: parseCidr('::/0'), device: 'eth0' }] },
+    ip: { routes: () => [{ destination: parseCidr('::/0'), device: 'eth0' }], links: () => [] },
     netns: {},
   };
   const context = fake<RunContext>({
@@ -52,6 +52,7 @@ async function startSetup(
     kubernetes: { nodeName: 'node1', exposeCidr: null },
     founding: { join: () => null },
     membership: {
+      nodes: { states: null },
       notListedReason: () => null,
       nameConflict: () => null,
       ownNode: () => ({ families }),

@@ -10,6 +10,7 @@ import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
 import { WeaveError } from '../../../../../lib/core/errors.js';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
 import { fake } from '../../../../support/context.js';
+import { testEnv } from '../../../../support/env.js';
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 
@@ -45,7 +46,12 @@ class FakeNode {
         },
       },
       founding: { join: () => (this.#fails('join') ? 'no node has the network' : null) },
+      env: testEnv(),
+      host: { setNodeRoutes: async () => this.#step('routes') },
+      hostDeps: { ip: { links: () => [] }, netns: {} },
       membership: {
+        nodes: { states: new Map() },
+        ownNode: () => undefined,
         notListedReason: () => (this.#fails('listed') ? 'it was not written yet' : null),
         nameConflict: () =>
           this.#fails('nameConflict') ? 'another node has this peer name' : null,
@@ -90,7 +96,7 @@ test("node setup runs its steps in order and updates the node's network conditio
   const node = new FakeNode();
   await node.setUp();
   const order =
-    'ready,listed,nameConflict,join,expose,reachable,plugin,conflist,precedenceProblem,condition 10.32.0.1';
+    'ready,listed,nameConflict,join,expose,routes,reachable,plugin,conflist,precedenceProblem,condition 10.32.0.1';
   assert.equal(node.calls.join(), order);
   assert.deepEqual(node.waits, []);
 });
@@ -100,7 +106,7 @@ test('node setup installs nothing before the router is ready', async () => {
   await node.setUp();
   const failed = ['ready failed', 'ready failed', 'ready failed'];
   const ready = [...failed, 'ready', 'listed', 'nameConflict', 'join', 'expose'];
-  assert.deepEqual(node.calls.slice(0, 9), [...ready, 'reachable']);
+  assert.deepEqual(node.calls.slice(0, 9), [...ready, 'routes']);
   // Each reason is logged once, not on every poll.
   assert.equal(node.logged.filter((line) => line.includes('parts are starting')).length, 1);
 });
@@ -119,9 +125,10 @@ test('node setup names each step that it waits for, except for the router', asyn
   const node = new FakeNode({ ready: 1, nameConflict: 1, plugin: 1 });
   const waits: string[] = [];
   await node.setUp((text) => void waits.push(text));
-  assert.deepEqual(waits.slice(0, 4), [
+  assert.deepEqual(waits.slice(0, 5), [
     'waiting until this node has a unique peer name: another node has this peer name',
     'trying to assign an address to the bridge',
+    'trying to install the routes to the other nodes',
     'trying to install the CNI plugin',
     'failed to install the CNI plugin: plugin does not work',
   ]);
@@ -131,7 +138,7 @@ test('a cut-off node installs nothing after a boot, but a restarted router does 
   const booted = new FakeNode({ reachable: 1000 });
   const waits: string[] = [];
   await booted.setUp((text) => void waits.push(text));
-  assert.equal(booted.calls.indexOf('plugin'), 1006);
+  assert.equal(booted.calls.indexOf('plugin'), 1007);
   assert.ok(waits.includes('waiting until pods here would be reachable: it is cut off'));
   const restarted = new FakeNode({ reachable: 1000 });
   restarted.hasBooted = false;

@@ -1,0 +1,164 @@
+/**
+ * Builds the rules that keep a pod's connections to other Kubernetes nodes on the overlay. They
+ * only mark packets, and ../routes/node-route-manager.ts decides which addresses are nodes'.
+ *
+ *   pod ─▶ bridge ─▶ node veth ─▶ bridge ═══ overlay ═══▶ bridge ─▶ the other node's address
+ *                    source NAT                              └─▶ node veth ─▶ bridge ─▶ a backend
+ *
+ * The first packet of a connection chooses its path, and a conntrack flag keeps it there. A node's
+ * own connections never get the flag, so the mesh and the kubelet cannot depend on the overlay.
+ *
+ * The node veth leads from the host back to the host. It exists because br_netfilter switches a
+ * packet instead of routing it if DNAT leaves it on the same bridge, and a bridge never sends a
+ * frame back through the port on which it came. A node port could then not lead to a third node.
+ * Source: `br_nf_pre_routing_finish` in net/bridge/br_netfilter_hooks.c.
+ */
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import {
+  cidrContains,
+  FAMILIES,
+  type Family,
+  formatCidr,
+  type Ip,
+  ipFamily,
+  networkOf,
+} from '../../lib/core/ip.js';
+import { NODE_VETH } from '../linux/interface-names.js';
+import { NODE_MARKS } from '../linux/policy-routing.js';
+import { type ConnectionFlag, renderConnectionFlag } from './connection-flags.js';
+import type { NftChains } from './nft-table-spec.js';
+import { drop, hook, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
+import type { HostRulesetInput } from './ruleset-input.js';
+
+/** The connection leads from a pod to another node, whichever end this host is. */
+const NODE_TRAFFIC: ConnectionFlag = { label: 115, mark: 0x200 };
+/** The connection has arrived from another host. */
+const INBOUND: ConnectionFlag = { label: 114, mark: 0x400 };
+/** Source: kube-proxy, `--iptables-masquerade-bit`. */
+const KUBE_MASQUERADE_MARK = 0x4000;
+
+const { direct, detour } = NODE_MARKS;
+const addMark = ({ value }: { readonly value: number }): string =>
+  `meta mark set meta mark | ${value}`;
+
+/**
+ * Returns the rules for packets that come out of the node veth. Those have been tracked, filtered
+ * and translated on their way in, so they only have to be routed to the bridge.
+ */
+export function renderNodeVethRules({ bridge, nodeSources }: HostRulesetInput) {
+  if (nodeSources === null) return { beforeDefrag: [], forward: [] };
+  const from = `iifname "${NODE_VETH.exit}"`;
+  return {
+    beforeDefrag: [`${from} meta mark set ${direct.value} notrack accept`],
+    forward: [`${from} oifname "${bridge}" accept`, `${from} ${drop('node-leak')}`],
+  };
+}
+
+export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
+  const { bridge, bridgeMac, nodeSources, exposures } = host;
+  if (nodeSources === null || exposures.length === 0) return {};
+  const node = renderConnectionFlag(host, NODE_TRAFFIC);
+  const inbound = renderConnectionFlag(host, INBOUND);
+  return {
+    // This runs after DNAT, so a Service's address has become that of its backend.
+    'find-node-traffic': {
+      hook: hook('prerouting', -90),
+      rules: [
+        `${node.isSet} goto mark-node-traffic`,
+        `ct status & confirmed == 0 iifname "${bridge}" ether daddr ${bridgeMac} goto new-node-traffic`,
+      ],
+    },
+    'new-node-traffic': { rules: FAMILIES.flatMap((family) => renderNewRules(host, family)) },
+    'from-other-node': { rules: [node.set, inbound.set, addMark(detour)] },
+    'mark-node-traffic': {
+      rules: [
+        // A reply to a local pod needs the mark only to pass the reverse path filter.
+        `ct direction reply ${inbound.isClear} ${addMark(direct)} accept`,
+        addMark(detour),
+      ],
+    },
+    'reply-to-other-node': {
+      hook: hook('output', -150, 'route'),
+      rules: [
+        `${node.isSet} ${addMark(direct)}`,
+        // After DNAT in br_netfilter, Linux takes an IPv6 packet's output interface for its input
+        // interface. The redirect that it then sends would quote the packet on the underlay.
+        `icmpv6 type nd-redirect ${drop('icmp-redirect')}`,
+      ],
+    },
+    // This runs before the masquerade rules, which would find no address on the node veth.
+    'node-source': {
+      hook: hook('postrouting', 2, 'nat'),
+      rules: [
+        `oifname != "${NODE_VETH.entry}" accept`,
+        ...FAMILIES.flatMap((family) => renderSourceRules(host, family, nodeSources)),
+      ],
+    },
+    'after-node-routing': {
+      hook: hook('postrouting', 105),
+      rules: [
+        `meta mark & ${direct.mask} != ${direct.value} accept`,
+        `oifname "${NODE_VETH.entry}" ${node.set} accept`,
+        // The client's node is not known yet, or no longer. Its address may be a stranger's here.
+        `oifname != "${bridge}" ct direction reply ${drop('node-leak')}`,
+        // A VXLAN packet inherits the mark, and would be routed back into the overlay.
+        `meta mark set meta mark & ${~detour.mask}`,
+      ],
+    },
+  };
+}
+
+const ofFamily = (texts: readonly string[], family: Family): string[] =>
+  texts.filter((text) => (ipKeyword(text) === 'ip') === (family === 4));
+
+const listSubnets = ({ exposures }: HostRulesetInput, family: Family): string[] =>
+  ofFamily(formatUniqueSubnets(exposures.map(({ cidr }) => cidr)), family);
+
+/** Returns the rules for the first packet of a connection that arrives at the bridge itself. */
+function renderNewRules(host: HostRulesetInput, family: Family): string[] {
+  const { otherAddresses, trustedSubnets } = host;
+  const subnets = listSubnets(host, family);
+  if (subnets.length === 0) return [];
+  const ip = family === 4 ? 'ip' : 'ip6';
+  const overlay = `{ ${subnets.join(', ')} }`;
+  const own = ofFamily([...new Set(otherAddresses.map(({ address }) => address))], family);
+  const isOnTrustedSubnet = otherAddresses.some(({ address }) =>
+    trustedSubnets.some((subnet) => cidrContains(subnet, address)),
+  );
+  const trusted = trustedSubnets.filter(({ address }) => ipFamily(address) === family);
+  return [
+    ...matchAddresses('daddr', own).flatMap((to) =>
+      // A node whose address is not unique sends from its bridge address, as a local pod might.
+      [`${ip} saddr != ${overlay}`, 'ether saddr @members'].map(
+        (from) => `${from} ct original ${to} goto from-other-node`,
+      ),
+    ),
+    ...matchNetworks('daddr', isOnTrustedSubnet ? trusted : []).map((to) => `${to} accept`),
+    `${ip} saddr ${overlay} ${ip} daddr != ${overlay} ether saddr != @members ${addMark(detour)}`,
+  ];
+}
+
+/**
+ * Returns the source NAT for the node veth. It gives each connection the source that it would have
+ * on the underlay. With a source in the pod range, kube-proxy would ignore `externalTrafficPolicy`.
+ * Source: kube-proxy's KUBE-EXT chains.
+ */
+function renderSourceRules(host: HostRulesetInput, family: Family, sources: readonly Ip[]) {
+  const exposures = host.exposures.filter(({ cidr }) => ipFamily(cidr.address) === family);
+  const source = ofFamily(sources, family)[0] ?? exposures[0]?.cidr.address;
+  if (exposures.length === 0) return [];
+  const ip = family === 4 ? 'ip' : 'ip6';
+  const local = matchAddresses('daddr', ofFamily(host.unmasqueradedRanges ?? [], family));
+  return [
+    ...exposures.flatMap(({ cidr, masquerade }) => {
+      const subnet = formatCidr(networkOf(cidr));
+      const toSubnet = `${ip} daddr ${subnet}`;
+      const mayKeepSource = `meta mark & ${KUBE_MASQUERADE_MARK} == 0 ${ip} saddr != ${subnet}`;
+      return [
+        ...(masquerade ? local : [toSubnet]).map((to) => `${mayKeepSource} ${to} accept`),
+        `${toSubnet} snat ${ip} to ${cidr.address}`,
+      ];
+    }),
+    `meta nfproto ipv${family} snat ${ip} to ${source}`,
+  ];
+}

@@ -1,0 +1,203 @@
+/**
+ * Maintains the routes that lead pods to other Kubernetes nodes through the overlay, and the node
+ * veth. They apply only to the packets that ../firewall/node-traffic-rules.ts has marked:
+ *
+ *    mark `detour`, from the bridge   NODE_DETOUR   the node veth
+ *    mark `direct` or `detour`        NODE          the bridge, via the other node's bridge address
+ *
+ * Both tables also have the overlay's subnets. Any other destination is left to the later rules.
+ */
+import {
+  NODE_DETOUR_ROUTING_TABLE,
+  NODE_ROUTING_TABLE,
+} from '../../lib/api/host-resource-names.js';
+import {
+  type Cidr,
+  cidrContains,
+  FAMILIES,
+  getCidrBounds,
+  type Ip,
+  ipFamily,
+  isIpv6,
+  networkOf,
+  parseCidr,
+  toHostCidr,
+} from '../../lib/core/ip.js';
+import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
+import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import type { HostNetworkContext } from '../linux/host-deps.js';
+import { NODE_VETH } from '../linux/interface-names.js';
+import { withNetlink } from '../linux/netns-manager.js';
+import {
+  createRoutingRule,
+  NODE_MARKS,
+  POLICY_ROUTING,
+  syncPolicyRouting,
+} from '../linux/policy-routing.js';
+
+export interface NodeRoute {
+  readonly address: Ip;
+  /** The bridge address of the node, in the same family, or null to refuse the connections. */
+  readonly via: Ip | null;
+}
+
+export interface NodeRoutingPlan {
+  readonly routes: readonly NodeRoute[];
+  /** The source of pods' connections, at most one in each family. The default is the bridge's. */
+  readonly sources: readonly Ip[];
+}
+
+/** Without ARP, a device sends to its own MAC address, so both ends need the same one. */
+const VETH_MAC = '02:57:4e:4e:4f:44';
+/**
+ * Even a loose reverse path filter drops all packets on an interface without an IPv4 address. This
+ * one is local already, and the kernel gives it host scope. Source: `__fib_validate_source`.
+ */
+const VETH_ADDRESS = parseCidr('127.87.78.1/32');
+
+export class NodeRouteManager {
+  readonly #context: HostNetworkContext;
+  #plan: NodeRoutingPlan | null = null;
+  #sources: readonly Ip[] = [];
+
+  constructor(context: HostNetworkContext) {
+    this.#context = context;
+  }
+
+  /** The sources that are in force. The firewall must be applied after they have changed. */
+  get sources(): readonly Ip[] {
+    return this.#sources;
+  }
+
+  /** Reads the sources from the previous run's routes, which stay until there is a plan. */
+  adopt(): void {
+    this.#sources = withNetlink(this.#context.netns.host, (netlink) =>
+      FAMILIES.flatMap(
+        (family) =>
+          netlink.routes(family, NODE_DETOUR_ROUTING_TABLE).find(({ source }) => source)?.source ??
+          [],
+      ),
+    );
+  }
+
+  /**
+   * Installs a plan, or restores the last one. Idempotent.
+   * @param exposed This host's overlay addresses, in both families.
+   * @throws {SysError} If a netlink request fails.
+   */
+  sync(exposed: readonly Cidr[], plan = this.#plan): void {
+    if (plan === null) return;
+    this.#plan = plan;
+    const { config, netns, sysctl } = this.#context;
+    const veth = withNetlink(netns.host, (netlink) => setUpVeth(netlink, config.bridge));
+    sysctl.writeAll(netns.host, buildSysctls(config.bridge, exposed));
+    withNetlink(netns.host, (netlink) => {
+      const bridge = netlink.link(config.bridge);
+      // The kernel rejects a route over an interface that is down, or with a missing source.
+      if (!bridge.isUp) return;
+      const local = new Set(netlink.addresses().map(({ address }) => address));
+      const subnets = exposed.filter(({ address }) => local.has(address)).map(networkOf);
+      const sources = plan.sources.filter((address) => local.has(address));
+      const usable = plan.routes.flatMap((route) => makeUsable(route, subnets, local));
+      const routes = buildTables({ routes: usable, sources }, subnets, bridge, veth);
+      const families = FAMILIES.filter((family) =>
+        subnets.some(({ address }) => ipFamily(address) === family),
+      );
+      const { priority } = POLICY_ROUTING.nodes;
+      const rules = families.flatMap((family) => [
+        createRoutingRule(family, {
+          priority,
+          table: NODE_DETOUR_ROUTING_TABLE,
+          markField: NODE_MARKS.detour,
+          inputInterface: config.bridge,
+        }),
+        createRoutingRule(family, {
+          priority: priority + 1,
+          table: NODE_ROUTING_TABLE,
+          markField: NODE_MARKS.direct,
+        }),
+      ]);
+      syncPolicyRouting(netlink, { purpose: 'nodes', families: FAMILIES, routes, rules });
+      this.#sources = sources;
+    });
+  }
+}
+
+/**
+ * Returns a route in a form that the kernel accepts, so that one Node with a wrong or outdated
+ * bridge address cannot block the others. A node in another overlay subnet gets no route.
+ */
+function makeUsable(
+  route: NodeRoute,
+  subnets: readonly Cidr[],
+  local: ReadonlySet<Ip>,
+): NodeRoute[] {
+  const { address, via } = route;
+  const candidates = subnets.filter((subnet) => ipFamily(subnet.address) === ipFamily(address));
+  if (candidates.length === 0 || candidates.some((subnet) => cidrContains(subnet, address)))
+    return [];
+  if (via === null) return [route];
+  const subnet = candidates.find((candidate) => cidrContains(candidate, via));
+  if (subnet === undefined) return [];
+  const isBroadcast = getCidrBounds(subnet).includes(getCidrBounds(toHostCidr(via))[0]);
+  return [local.has(via) || isBroadcast ? { address, via: null } : route];
+}
+
+function buildTables(
+  { routes, sources }: NodeRoutingPlan,
+  subnets: readonly Cidr[],
+  bridge: NetlinkLink,
+  veth: NetlinkLink,
+): Record<number, KernelRouteEntry[]> {
+  const direct = [
+    ...subnets.map((destination) => ({ destination, interfaceIndex: bridge.index, gateway: null })),
+    ...routes.map(({ address, via }) => ({
+      destination: toHostCidr(address),
+      interfaceIndex: via === null ? 0 : bridge.index,
+      gateway: via,
+    })),
+  ];
+  // Forwarding ignores a route's source. It is there for `adopt`.
+  const detour = direct.map((route) => {
+    if (route.interfaceIndex === 0) return route;
+    const source = sources.find((ip) => ipFamily(ip) === ipFamily(route.destination.address));
+    return { ...route, interfaceIndex: veth.index, gateway: null, source };
+  });
+  return { [NODE_ROUTING_TABLE]: direct, [NODE_DETOUR_ROUTING_TABLE]: detour };
+}
+
+/** Creates or repairs the node veth, and returns its entry. */
+function setUpVeth(netlink: RouteNetlink, bridge: string): NetlinkLink {
+  const { mtu } = netlink.link(bridge);
+  const { entry, exit } = NODE_VETH;
+  if (netlink.findLink(entry) === null) {
+    const peer = { peerName: exit, peerNetnsFd: null, peerMac: null };
+    netlink.addVeth({ name: entry, mtu, masterIndex: 0, ...peer });
+  }
+  for (const link of [netlink.link(exit), netlink.link(entry)]) {
+    if (link.mac !== VETH_MAC) netlink.setMac(link.index, VETH_MAC);
+    if (link.mtu !== mtu) netlink.setMtu(link.index, mtu);
+    if (!link.isUp) netlink.setUpWithoutArp(link.index);
+  }
+  const { index } = netlink.link(exit);
+  if (!netlink.addresses(4).some(({ interfaceIndex }) => interfaceIndex === index))
+    netlink.addAddress(index, VETH_ADDRESS);
+  return netlink.link(entry);
+}
+
+function buildSysctls(bridge: string, exposed: readonly Cidr[]): [key: string, value: string][] {
+  const disablesIpv6 = exposed.some(({ address }) => isIpv6(address)) ? '0' : '1';
+  return [
+    // A strict reverse path filter then expects the nodes' addresses on the bridge.
+    [`net/ipv4/conf/${bridge}/src_valid_mark`, '1'],
+    // That filter would reject an ARP request from a node's address, because ARP has no mark.
+    [`net/ipv4/conf/${bridge}/arp_announce`, '2'],
+    // Source NAT has given the packets one of this host's addresses.
+    [`net/ipv4/conf/${NODE_VETH.exit}/accept_local`, '1'],
+    [`net/ipv4/conf/${NODE_VETH.exit}/rp_filter`, '2'],
+    ...Object.values(NODE_VETH).map((name): [string, string] => [
+      `net/ipv6/conf/${name}/disable_ipv6`,
+      disablesIpv6,
+    ]),
+  ];
+}

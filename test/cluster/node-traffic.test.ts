@@ -1,0 +1,230 @@
+/**
+ * Upgrades a dual-stack cluster from the previous release, and checks that nothing a pod sends to
+ * another node is readable on the underlay afterwards. kube-proxy knows the pod range.
+ *
+ *   br0 ┬─ node-1 (iptables, control plane): the pods a and host1
+ *       ├─ node-2 (nftables): b and host2
+ *       └─ node-3 (iptables, FORWARD drops by default): c and host3
+ *
+ * @suite explore
+ * @tools busybox iptables kubernetes openssl tcpdump
+ */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { getAddressBitLength, type Ip } from '../../lib/core/ip.js';
+import { Cluster, manifestText } from '../support/cluster/cluster.js';
+import { buildImages } from '../support/cluster/images.js';
+import type { ClusterNode } from '../support/cluster/node.js';
+import { requirePrograms } from '../support/cluster/programs.js';
+import {
+  inPod,
+  queryWebServer,
+  readyPods,
+  WEB_PORT,
+  webPod,
+  webService,
+} from '../support/cluster/web.js';
+import { Lab } from '../support/lab/lab.js';
+import { requirePreviousRelease } from '../support/lab/previous-release.js';
+import { requireTun } from '../support/requirements.js';
+import { captureReadable, MARKER } from '../support/underlay-capture.js';
+import { projectRoot } from '../support/vectors.js';
+import { waitFor } from '../support/wait.js';
+
+const LIMIT_MS = 90_000;
+const ROLLOUT_LIMIT_MS = 400_000;
+const HOST_NETWORK_PORT = 8081;
+const HOST_PORT = 18_080;
+const ECHO_PORT = 8082;
+const PODS = ['a', 'b', 'c'];
+/** Each Service's number determines its cluster IPs and its node port. */
+const SERVICES = { a: 21, b: 22, c: 23, host1: 24, host2: 25, host3: 26, local: 27 };
+
+type Service = keyof typeof SERVICES;
+const clusterIps = (name: Service): string[] => [
+  `10.96.0.${SERVICES[name]}`,
+  `fd00:10:96::${SERVICES[name]}`,
+];
+const nodePort = (name: Service): number => 30_000 + SERVICES[name];
+
+function service(name: Service): object {
+  const targetPort = name.startsWith('host') ? HOST_NETWORK_PORT : WEB_PORT;
+  return webService(name, {
+    type: 'NodePort',
+    selector: { app: MARKER + (name === 'local' ? 'b' : name) },
+    externalTrafficPolicy: name === 'local' ? 'Local' : 'Cluster',
+    ipFamilyPolicy: 'RequireDualStack',
+    clusterIP: clusterIps(name)[0],
+    clusterIPs: clusterIps(name),
+    ports: [{ port: 80, targetPort, nodePort: nodePort(name) }],
+  });
+}
+
+/** A connection, with the server that must answer, and optionally the source that it must see. */
+type Row = readonly [from: string, to: string, port: number, by: string, client?: Ip];
+
+/** Lists the connections from each pod to the next node, in the family with this index. */
+const listRows = (nodes: readonly ClusterNode[], family: number): Row[] =>
+  PODS.flatMap((from, at): Row[] => {
+    const next = (at + 1) % nodes.length;
+    const [own, to] = [at, next].map((index) => nodes[index]?.addresses[family]) as [Ip, Ip];
+    const host = `host${next + 1}` as Service;
+    return [
+      [from, to, HOST_NETWORK_PORT, host, own],
+      [from, clusterIps(host)[family] ?? '', 80, host, own],
+      [from, own, nodePort(host), host, own],
+      [from, to, HOST_PORT, PODS[next] ?? '', own],
+      ...(['a', 'b', 'c', 'host1', 'host2', 'host3'] as const).map(
+        (name): Row => [from, to, nodePort(name), name],
+      ),
+      next === 1 ? [from, to, nodePort('local'), 'b', own] : [from, to, nodePort('local'), ''],
+    ];
+  });
+
+test("after an upgrade, pods' connections to other nodes are encrypted", async (t) => {
+  const programs = requirePrograms(t);
+  if (programs === null || !requireTun(t)) return;
+  const previous = await requirePreviousRelease(t);
+  if (previous === null) return;
+  const lab = Lab.forTest(t);
+  await lab.withLogsOnFailure(t, async () => {
+    const former: { buildImages: typeof buildImages } = await import(
+      join(previous.dist, 'test/support/cluster/images.js')
+    );
+    const cluster = await Cluster.start(lab, programs, {
+      nodes: 3,
+      families: [4, 6],
+      podSubnet: '10.244.0.0/16',
+      nftables: ['node-2'],
+      controlPlaneOnNode: true,
+      productImage: former.buildImages(join(lab.folder, 'former'), programs).at(-1) ?? '',
+    });
+    const { nodes } = cluster;
+    const [first, second, third] = nodes as [ClusterNode, ClusterNode, ClusterNode];
+    await third.exec(['sh', '-c', 'iptables -P FORWARD DROP; ip6tables -P FORWARD DROP']);
+    await cluster.apply(
+      readFileSync(join(previous.dist, '../deploy/kubernetes/base/weave-net.yaml'), 'utf8'),
+    );
+    await cluster.waitRollout('weave-net', ROLLOUT_LIMIT_MS);
+    await cluster.apply([
+      ...nodes.flatMap((node, at) => [
+        webPod(MARKER + PODS[at], node, { hostPort: HOST_PORT }),
+        webPod(`${MARKER}host${at + 1}`, node, { hostNetworkPort: HOST_NETWORK_PORT }),
+      ]),
+      ...(Object.keys(SERVICES) as Service[]).map(service),
+    ]);
+    await readyPods(
+      cluster,
+      [...PODS, 'host1', 'host2', 'host3'].map((name) => MARKER + name),
+    );
+    const check = async ([from, to, port, by, client]: Row): Promise<string[]> => {
+      const answer = await queryWebServer(inPod(cluster, MARKER + from), to, port);
+      const isRight =
+        answer.by.slice(MARKER.length) === by && answer.client === (client ?? answer.client);
+      return isRight ? [] : [`${from} to ${to} port ${port}: ${JSON.stringify(answer)}`];
+    };
+    const expectRows = (rows: readonly Row[]) => {
+      let left = rows;
+      return waitFor('the expected answers', LIMIT_MS, async () => {
+        const wrong: string[][] = [];
+        for (const row of left) wrong.push(await check(row));
+        left = left.filter((_, at) => wrong[at]?.length);
+        assert.deepEqual(wrong.flat(), []);
+        return true;
+      });
+    };
+    const readable = (work: () => Promise<unknown>) =>
+      captureReadable(
+        lab,
+        `${lab.prefix}-gateway`,
+        '198.51.100.255',
+        async () => void (await work()),
+      );
+    const rows = [0, 1].flatMap((family) => listRows(nodes, family));
+    const sample = listRows(nodes, 0).slice(0, 4);
+
+    await t.test('the previous release sends them in plaintext', async () => {
+      assert.ok((await readable(() => expectRows(sample))).includes(`${MARKER}host2`));
+    });
+
+    await t.test('an open connection survives the upgrade', async () => {
+      second.start(['busybox', 'nc', '-ll', '-p', `${ECHO_PORT}`, '-e', 'cat'], 'echo');
+      const client = `for i in $(seq 900); do echo $i; sleep 1; done | nc ${second.address} ${ECHO_PORT} > /tmp/echoed`;
+      const inA = inPod(cluster, `${MARKER}a`);
+      await inA(['sh', '-c', `(sleep 1; ${client}) > /dev/null 2>&1 &`]);
+      const echoed = async (): Promise<number> =>
+        Number((await inA(['tail', '-1', '/tmp/echoed'])).stdout);
+      await waitFor('an echo', LIMIT_MS, async () => (await echoed()) > 0);
+      const image = buildImages(join(lab.folder, 'current'), programs).at(-1) ?? '';
+      for (const node of nodes) {
+        const argv = ['ctr', '-n', 'k8s.io', 'images', 'import', '--local', image];
+        assert.equal((await node.exec(argv, { timeoutMs: LIMIT_MS })).code, 0);
+      }
+      await cluster.apply(manifestText('base/weave-net.yaml'));
+      // Both images have the same name until the version changes.
+      await cluster.kubectlOk('-n', 'kube-system', 'rollout', 'restart', 'ds/weave-net');
+      let isDone = false;
+      const rollout = cluster.waitRollout('weave-net', ROLLOUT_LIMIT_MS).finally(() => {
+        isDone = true;
+      });
+      while (!isDone) await expectRows(sample);
+      await rollout;
+      const before = await echoed();
+      await waitFor('a further echo', LIMIT_MS, async () => (await echoed()) > before);
+    });
+
+    await t.test('no kind of destination is readable, and each sees the same source', async () => {
+      assert.deepEqual(await readable(() => expectRows(rows)), []);
+      t.diagnostic(`${rows.length} connections`);
+    });
+
+    await t.test("a node's own connections stay on the underlay", async () => {
+      const ask = () =>
+        queryWebServer((argv) => first.exec(argv), second.address, HOST_NETWORK_PORT);
+      assert.deepEqual(await readable(ask), ['cgi-bin/who', `${MARKER}host2`]);
+    });
+
+    await t.test("policies see a node port's client as before", async () => {
+      const admit = (node: ClusterNode): Promise<void> => {
+        const from = node.addresses.map((ip) => ({
+          ipBlock: { cidr: `${ip}/${getAddressBitLength(ip)}` },
+        }));
+        const spec = { podSelector: { matchLabels: { app: `${MARKER}b` } }, ingress: [{ from }] };
+        const type = { apiVersion: 'networking.k8s.io/v1', kind: 'NetworkPolicy' };
+        return cluster.apply([{ ...type, metadata: { name: 'b' }, spec }]);
+      };
+      await admit(first);
+      await expectRows(
+        second.addresses.flatMap((to): Row[] => [
+          ['c', to, nodePort('b'), ''],
+          ['a', to, nodePort('b'), 'b'],
+          ['a', to, HOST_PORT, 'b'],
+        ]),
+      );
+      await admit(third);
+      await expectRows([
+        ['a', second.address, nodePort('b'), ''],
+        ['a', third.address, nodePort('b'), 'b'],
+      ]);
+      await cluster.kubectlOk('delete', 'networkpolicy', 'b');
+    });
+
+    await t.test('a deleted veth and rule are restored, and no node has a problem', async () => {
+      await first.exec(['sh', '-c', 'ip link del vethwe-node-tx; ip rule del priority 32747']);
+      await waitFor(
+        'encryption',
+        LIMIT_MS,
+        async () => (await readable(() => expectRows(sample))).length === 0,
+      );
+      for (const node of nodes) {
+        await waitFor(`a healthy ${node.name}`, LIMIT_MS, async () => {
+          const { stdout } = await node.exec([join(projectRoot, 'weave'), 'report']);
+          assert.deepEqual(JSON.parse(stdout).WeaveNet.problems, []);
+          return true;
+        });
+      }
+    });
+  });
+});

@@ -1,0 +1,316 @@
+/**
+ * Tests the rules and routes for pods' connections to other nodes in the kernel, without routers. A
+ * second switch stands in for the overlay, and a few DNAT rules for kube-proxy. The nodes have
+ * strict reverse path filtering. test/cluster/node-traffic.test.ts uses the real programs.
+ *
+ *   pod N ── node N ─┬─ underlay 198.51.100.N, 2001:db8:51::N      N is 1, 2 or 3
+ *                    └─ overlay  10.32.N.1, fd00::a20:N01
+ *
+ * @suite ci
+ * @safety
+ * @tools busybox tcpdump
+ */
+import assert from 'node:assert/strict';
+import { statSync } from 'node:fs';
+import { join } from 'node:path';
+import { buildBridgeTable } from '../../../host/firewall/bridge-rules.js';
+import { buildHostTable } from '../../../host/firewall/host-ruleset.js';
+import { renderTablesScript } from '../../../host/firewall/nft-table-spec.js';
+import {
+  DOCKER_BRIDGES,
+  type HostRulesetInput,
+  NO_ROUTED_LAN_SUBNETS,
+} from '../../../host/firewall/ruleset-input.js';
+import type { HostNetworkContext } from '../../../host/linux/host-deps.js';
+import type { NetnsHandle } from '../../../host/linux/netns-manager.js';
+import { createSysctlFiles } from '../../../host/linux/sysctl-files.js';
+import { NodeRouteManager, type NodeRoutingPlan } from '../../../host/routes/node-route-manager.js';
+import {
+  type Cidr,
+  FAMILIES,
+  type Family,
+  formatCidr,
+  type Ip,
+  parseCidr,
+  parseIp,
+  toHostCidr,
+} from '../../../lib/core/ip.js';
+import { addLan, NETWORKS } from '../../support/cluster/networks.js';
+import { queryWebServer, serveCommand, WEB_PORT } from '../../support/cluster/web.js';
+import { fake } from '../../support/context.js';
+import { e2e } from '../../support/e2e.js';
+import { testEnv } from '../../support/env.js';
+import type { Lab } from '../../support/lab/lab.js';
+import { captureReadable, MARKER } from '../../support/underlay-capture.js';
+import { waitFor } from '../../support/wait.js';
+
+const LIMIT_MS = 20_000;
+const NUMBERS = [1, 2, 3];
+const MTU = 1376;
+/** Node 2 translates these ports. Node 1 translates SERVICE to node 2's address. */
+const PORTS = { ownPod: 30_001, thirdPod: 30_002, thirdNode: 30_003 };
+const SERVICE = { 4: '10.96.0.1', 6: 'fd00:96::1' };
+
+const addressOf = (n: number, family: Family): Ip => NETWORKS[family].host(n);
+const overlayIp = (n: number, last: number, family: Family): Ip =>
+  parseIp(family === 4 ? `10.32.${n}.${last}` : `fd00::a20:${n}0${last}`);
+const overlayCidrs = (n: number, last: number): Cidr[] =>
+  FAMILIES.map((family) => ({
+    address: overlayIp(n, last, family),
+    prefixLength: family === 4 ? 16 : 112,
+  }));
+
+/** Returns the plan of a node that knows the given other nodes. */
+const planFor = (n: number, others = NUMBERS.filter((other) => other !== n)): NodeRoutingPlan => ({
+  sources: FAMILIES.map((family) => addressOf(n, family)),
+  routes: others.flatMap((other) =>
+    FAMILIES.map((family) => ({
+      address: addressOf(other, family),
+      via: overlayIp(other, 1, family),
+    })),
+  ),
+});
+
+function renderProxyRules(n: number): string {
+  const rules = FAMILIES.flatMap((family) => {
+    const ip = family === 4 ? 'ip' : 'ip6';
+    const dnat = (to: Ip): string => `dnat ${ip} to ${family === 4 ? to : `[${to}]`}:${WEB_PORT}`;
+    const own = `${ip} daddr ${addressOf(n, family)} tcp dport`;
+    const masquerade = 'meta mark set meta mark | 0x4000';
+    return [
+      `${ip} daddr ${SERVICE[family]} tcp dport 80 ${dnat(addressOf(2, family))}`,
+      `${own} ${PORTS.ownPod} ${dnat(overlayIp(n, 2, family))}`,
+      `${own} ${PORTS.thirdPod} ${masquerade} ${dnat(overlayIp(3, 2, family))}`,
+      `${own} ${PORTS.thirdNode} ${masquerade} ${dnat(addressOf(3, family))}`,
+    ];
+  });
+  return `table inet proxy {
+    chain in { type nat hook prerouting priority -100; ${rules.join('; ')}; }
+    chain out { type nat hook postrouting priority 100; meta mark & 0x4000 != 0 masquerade; }
+  }`;
+}
+
+class TestNode {
+  readonly netns: string;
+  readonly pod: string;
+  readonly #lab: Lab;
+  readonly #n: number;
+  readonly #context: HostNetworkContext;
+
+  constructor(lab: Lab, n: number, switches: Readonly<Record<'underlay' | 'overlay', string>>) {
+    const [netns, pod] = [lab.addNetns(`node${n}`), lab.addNetns(`pod${n}`)];
+    [this.#lab, this.#n, this.netns, this.pod] = [lab, n, netns, pod];
+    for (const [name, device] of [
+      ['underlay', 'eth0'],
+      ['overlay', 'vethwe-tap'],
+    ] as const) {
+      lab.addVethPair({ netns: switches[name], device: `n${n}` }, { netns, device }, 1500);
+      lab.ip(switches[name], [`link set n${n} master br0`]);
+    }
+    lab.addVethPair({ netns, device: 'vethwepl1' }, { netns: pod, device: 'eth0' }, MTU);
+    lab.ip(netns, [
+      `link add weave address ${this.#mac} type bridge nf_call_iptables 1 nf_call_ip6tables 1`,
+      ...['vethwe-tap master weave', 'vethwepl1 master weave', 'weave up'].map(
+        (text) => `link set ${text}`,
+      ),
+      ...overlayCidrs(n, 1).map((cidr) => `addr add ${formatCidr(cidr)} dev weave`),
+      ...Object.values(NETWORKS).flatMap(({ host, prefixLength, defaultRoute }) => [
+        `addr add ${host(n)}/${prefixLength} dev eth0`,
+        `route add ${defaultRoute} via ${host(100)}`,
+      ]),
+    ]);
+    lab.ip(pod, [
+      ...overlayCidrs(n, 2).map((cidr) => `addr add ${formatCidr(cidr)} dev eth0`),
+      ...FAMILIES.map(
+        (family) => `route add ${NETWORKS[family].defaultRoute} via ${overlayIp(n, 1, family)}`,
+      ),
+    ]);
+    for (const key of ['ipv4/ip_forward', 'ipv6/conf/all/forwarding', 'ipv4/conf/all/rp_filter'])
+      lab.sysctl(netns, `net/${key}`, '1');
+    lab.nft(netns, renderProxyRules(n));
+    for (const [where, name] of [
+      [netns, `node${n}`],
+      [pod, `pod${n}`],
+    ] as const)
+      lab.start(where, ['sh', '-c', serveCommand(MARKER + name, join(lab.folder, name))], {
+        label: name,
+      });
+    const path = `/run/netns/${netns}`;
+    const host = fake<NetnsHandle>({ path, inode: statSync(path).ino });
+    const sysctl = createSysctlFiles('/proc', host, testEnv());
+    this.#context = fake<HostNetworkContext>({
+      config: { bridge: 'weave' },
+      netns: { host },
+      sysctl,
+    });
+  }
+
+  get #mac(): string {
+    return `02:00:00:00:00:0${this.#n}`;
+  }
+
+  /** Installs the routes, and then the rules that a restarted router would derive from them. */
+  configure(plan = planFor(this.#n), more: Partial<HostRulesetInput> = {}): void {
+    const n = this.#n;
+    const bridgeAddresses = overlayCidrs(n, 1);
+    new NodeRouteManager(this.#context).sync(bridgeAddresses, plan);
+    const restarted = new NodeRouteManager(this.#context);
+    restarted.adopt();
+    const input: HostRulesetInput = {
+      ...{ bridge: 'weave', bridgeMac: this.#mac, bridgeAddresses, meshPort: 6783, routerUid: 0 },
+      ...{
+        apiPorts: [],
+        localBridges: [],
+        lanBridgeIndexes: [],
+        neighbours: [],
+        trustedSubnets: [],
+      },
+      ...{ usesNat: true, usesConntrack: true, hasConntrackLabels: true, canUntrackVxlan: false },
+      ...{ dnsPort: null, dnsRedirect: null, hasNetworkPolicies: true, isKubernetesNode: true },
+      enabledForwarding: { globalSwitch: '1', links: [] },
+      exposures: bridgeAddresses.map((cidr) => ({ cidr, masquerade: true, open: false })),
+      otherAddresses: FAMILIES.map((family) => toHostCidr(addressOf(n, family))),
+      containerBridges: DOCKER_BRIDGES,
+      unmasqueradedRanges: FAMILIES.map(
+        (family) => `${overlayIp(n, 1, family)}-${overlayIp(n, 9, family)}`,
+      ),
+      lans: NO_ROUTED_LAN_SUBNETS,
+      nodeSources: restarted.sources,
+      ...more,
+    };
+    this.#lab.nft(
+      this.netns,
+      renderTablesScript([buildHostTable(input), buildBridgeTable(input, [])]),
+    );
+  }
+}
+
+e2e(
+  "a pod's connections to other nodes use the overlay, and keep their source",
+  ['busybox', 'tcpdump'],
+  async (lab, t) => {
+    const switches = { underlay: lab.addNetns('underlay'), overlay: lab.addNetns('overlay') };
+    addLan(lab, switches.underlay, Object.values(NETWORKS));
+    addLan(lab, switches.overlay, []);
+    const nodes = NUMBERS.map((n) => new TestNode(lab, n, switches));
+    const [first, second] = nodes as [TestNode, TestNode];
+    for (const node of nodes) node.configure();
+    /** Returns the server's name and the client's address, or an empty string without an answer. */
+    const ask = async (netns: string, address: string, port = WEB_PORT): Promise<string> => {
+      const { by, client } = await queryWebServer((argv) => lab.exec(netns, argv), address, port);
+      return by === '' ? '' : `${by.slice(MARKER.length)} ${client}`;
+    };
+    const readable = (work: () => Promise<void>) =>
+      captureReadable(lab, switches.underlay, '198.51.100.255', work);
+    for (const n of NUMBERS) {
+      for (const family of FAMILIES)
+        await waitFor(
+          `pod ${n}`,
+          LIMIT_MS,
+          async () => (await ask(second.netns, overlayIp(n, 2, family))) !== '',
+        );
+    }
+    const expectAllPaths = async (sourceOf: (family: Family) => Ip, atPod = sourceOf) => {
+      const seen = await readable(async () => {
+        for (const family of FAMILIES) {
+          const [to, source] = [addressOf(2, family), sourceOf(family)];
+          assert.equal(await ask(first.pod, to), `node2 ${source}`);
+          assert.equal(await ask(first.pod, SERVICE[family], 80), `node2 ${source}`);
+          assert.equal(await ask(first.pod, to, PORTS.ownPod), `pod2 ${atPod(family)}`);
+          assert.equal(await ask(first.pod, to, PORTS.thirdPod), `pod3 ${overlayIp(2, 1, family)}`);
+          assert.equal(await ask(first.pod, to, PORTS.thirdNode), `node3 ${to}`);
+          // The first size needs fragments only on the overlay.
+          for (const size of ['1400', '3000']) {
+            const ping = [
+              'ping',
+              '-c1',
+              '-W5',
+              '-Mdont',
+              '-s',
+              size,
+              '-p',
+              Buffer.from(`${MARKER}ping`).toString('hex'),
+              to,
+            ];
+            assert.equal((await lab.exec(first.pod, ping)).code, 0, `${size} bytes to ${to}`);
+          }
+        }
+      });
+      assert.deepEqual(seen, []);
+    };
+    const expectUnderlay = async (netns: string) => {
+      const seen = await readable(async () =>
+        assert.equal(await ask(netns, addressOf(2, 4)), `node2 ${addressOf(1, 4)}`),
+      );
+      assert.deepEqual(seen, ['cgi-bin/who', `${MARKER}node2`]);
+    };
+
+    await t.test('every kind of destination, in both families', () =>
+      expectAllPaths((family) => addressOf(1, family)),
+    );
+    await t.test("a node's own connections stay on the underlay", () =>
+      expectUnderlay(first.netns),
+    );
+    await t.test('a node without a unique address sends from its bridge address', () => {
+      first.configure({ ...planFor(1), sources: [] }, { hasConntrackLabels: false });
+      return expectAllPaths(
+        (family) => overlayIp(1, 1, family),
+        (family) => overlayIp(2, 1, family),
+      );
+    });
+    await t.test(
+      'a node without a route, or in a trusted subnet, is reached on the underlay',
+      async () => {
+        first.configure(planFor(1, [3]));
+        await expectUnderlay(first.pod);
+        first.configure(planFor(1), { trustedSubnets: [parseCidr('198.51.100.0/24')] });
+        await expectUnderlay(first.pod);
+      },
+    );
+    await t.test(
+      'an address is unreachable if it is refused, or its gateway is unusable',
+      async () => {
+        for (const family of FAMILIES) {
+          const address = addressOf(2, family);
+          const broadcast = parseIp(family === 4 ? '10.32.255.255' : 'fd00::a20:0');
+          for (const via of [null, overlayIp(1, 1, family), broadcast]) {
+            first.configure({ sources: [], routes: [{ address, via }] });
+            const list = [
+              'ip',
+              `-${family}`,
+              'route',
+              'show',
+              'table',
+              'all',
+              'type',
+              'unreachable',
+              address,
+            ];
+            assert.notEqual((await lab.exec(first.netns, list)).stdout, '', `via ${via}`);
+          }
+          const { stdout } = await lab.exec(first.pod, ['ping', '-c1', '-W5', address]);
+          assert.match(stdout, /unreachable/i);
+        }
+      },
+    );
+    await t.test(
+      'a node that does not know the client yet does not reply on the underlay',
+      async () => {
+        first.configure();
+        second.configure(planFor(2, [3]));
+        lab.sysctl(second.netns, 'net/ipv4/conf/all/rp_filter', '0');
+        const ping = await lab.exec(first.pod, ['ping', '-c1', '-W0.3', addressOf(2, 4)]);
+        assert.equal(ping.code, 1);
+        const { stdout } = await lab.exec(second.netns, [
+          'nft',
+          'list',
+          'counter',
+          'inet',
+          'weave',
+          'node-leak',
+        ]);
+        assert.match(stdout, /packets 1 /);
+      },
+    );
+  },
+);
