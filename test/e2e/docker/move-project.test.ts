@@ -256,7 +256,8 @@ networks:
 
   await t.test("explains what stays, and keeps earlier moves and the user's edits", async () => {
     const odd = createProject(host1, 'odd', { 'compose.yml': OBSTACLES });
-    const listWritten = async () => (await odd('cat compose.override.yml')).match(/(?<=")\w+(?=": \{ driver)/g);
+    const listWritten = async () =>
+      (await odd('cat compose.override.yml')).match(/(?<=")\w+(?=": \{ driver)/g);
     await odd('docker network create --label=com.docker.compose.project=odd busy');
     await odd('docker run -d --net=busy --name=guest busybox true');
     assert.match(await odd('! weave compose typo 2>&1'), /networks are busy, default/);

@@ -93,7 +93,8 @@ class Client {
 
 /** Runs each command that the changelog says needs a change, first without and then with it. */
 async function tryScriptSteps(home: WholeHost, server: WholeHost): Promise<void> {
-  const vault = 'echo :1 | socat -t1 - TCP:$(weave dns-lookup vault.weave.local | head -1):8200,connect-timeout=1';
+  const vault =
+    'echo :1 | socat -t1 - TCP:$(weave dns-lookup vault.weave.local | head -1):8200,connect-timeout=1';
   await home.ok('weave allow --remove web vault:8200');
   await server.ok(`! (${vault})`);
   await home.ok('weave allow --remove nobody vault');
