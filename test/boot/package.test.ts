@@ -259,8 +259,11 @@ test('what is installed is what runs', async (t) => {
   });
 
   await t.test('after a removal or a purge, a new installation waits for a launch', async () => {
+    // The only admin of p2 cannot be removed without a question, so it starts a network of its own.
+    assert.match(await p1.ok('! dpkg --remove weave-net 2>&1'), /Weave Net was not removed/);
+    await p1.ok('weave reset --yes && weave launch');
     for (const action of ['remove', 'purge']) {
-      await p1.ok(`dpkg --${action} weave-net; ${install}`);
+      await p1.ok(`dpkg --${action} weave-net && ${install}`);
       assert.equal(await unitState(), 'inactive disabled');
       await p1.ok('weave launch');
       await expectService(VERSION);
