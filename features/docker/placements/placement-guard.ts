@@ -117,8 +117,8 @@ export class PlacementGuard {
   }
 
   /**
-   * Call this periodically. The plugin is not told when a bridge is removed, and the engine may list
-   * a container as running just after it has reported its death.
+   * Call this periodically. The plugin is not told when a bridge is removed, and the engine may
+   * list a container as running just after it has reported its death.
    */
   async recheck(): Promise<void> {
     const isRunning = this.#listMisplaced().some(({ state }) => isAlive(state));
