@@ -110,6 +110,8 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   ...variables({ IPALLOC_RANGE6: 'fd00:bad::/64', KUBE_PEERS: '203.0.113.9' }),
   ...variables({ WEAVE_PASSWORD: 'other', WEAVE_MTU: '9', CONN_LIMIT: 'many' }),
   ...variables({ EXPECT_NPC: 'perhaps', NO_MASQ_LOCAL: 'perhaps', HAIRPIN_MODE: 'perhaps' }),
+  ...variables({ WEAVE_METRICS_ALLOW: 'all', WEAVE_POD_SOURCES: 'gateway' }),
+  ...variables({ WEAVE_MIN_PROTOCOL_VERSION: '9' }),
   // This address belongs to a node.
   ...variables({ WEAVE_EXPOSE_IP: '198.51.100.3/24' }),
   // A non-local address and the kubelet's port. The router keeps running and reports the problem in
