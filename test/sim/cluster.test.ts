@@ -2,6 +2,8 @@
  * Simulates Kubernetes nodes joining and leaving in random order. Another node must reclaim each
  * departed node's addresses, and the ring must stay consistent throughout. A machine that is
  * replaced under the same name must be removed from the mesh, even if it keeps running.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -2,6 +2,8 @@
  * Tests a fleet of ephemeral workers that join, use addresses and names, and lose power. The hosts
  * run the real mesh, membership, expiry, allocator and DNS table together. Two admins restart and
  * are partitioned on the way. `--thorough` runs ten thousand workers.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -2,6 +2,8 @@
  * Tests a malicious member that impersonates other hosts while the mesh is partitioned, grows and
  * restarts. No host may lose an address, a name or connectivity as a result. Set `SIM_SEED` to
  * repeat a run.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Tests that the ranges of revoked hosts are released, and by only one admin. */
+/**
+ * Tests that the ranges of revoked hosts are released, and by only one admin.
+ *
+ * @suite release
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';

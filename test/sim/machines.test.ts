@@ -2,6 +2,8 @@
  * Simulates 500 VMs on 20 hosts. The VMs request addresses by DHCP, migrate and restart while hosts
  * fail. Each VM must keep its address, and no two VMs may share one. Set `SIM_SEED` to repeat a
  * run.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -6,6 +6,8 @@
  *   [h1: relay] ──┬── NAT ═ [h2]
  *                 ├── NAT ═ [h3]
  *                 └── …
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Tests stale hosts, stolen admins and concurrent changes, with the whole mesh. */
+/**
+ * Tests stale hosts, stolen admins and concurrent changes, with the whole mesh.
+ *
+ * @suite release
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../lib/core/bytes.js';

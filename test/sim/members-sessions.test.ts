@@ -1,5 +1,7 @@
 /**
  * Tests how rotations, reinstallations, clones and legacy peers affect sessions between members.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Checks that simulated routers converge on the same topology after joins, crashes, restarts and
  * partitions.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

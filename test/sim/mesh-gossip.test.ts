@@ -1,6 +1,8 @@
 /**
  * Tests gossip between simulated routers: channels, surrogate channels, broadcasts, unicasts and
  * errors.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -4,6 +4,8 @@
  *
  *   [a] ═ NAT ══ [public] ══ NAT ═ [b]
  *          └──── direct link ───┘
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

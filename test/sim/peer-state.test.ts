@@ -1,6 +1,8 @@
 /**
  * Checks that a peer that stops, leaves or is removed is not reported as a failure on other hosts,
  * and that it can rejoin.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

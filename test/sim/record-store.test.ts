@@ -2,6 +2,8 @@
  * Tests record store replication with random event sequences. Hosts publish records, restart, are
  * partitioned and lose 20% of their packets, while a malicious member forges records. All record
  * stores must eventually be identical.
+ *
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,7 +1,7 @@
 /**
  * Tests the data plane thread with real devices and sockets. See overlay-lab.ts for the topology.
  *
- * @suite ci
+ * @suite release
  * @tools aegis
  */
 
