@@ -236,7 +236,15 @@ async function prepareHosts(lab: Lab, faults: string): Promise<[Host, ...Host[]]
   lab.hasDns = true;
   const [h1, h2, ...others] = switchedHosts(lab, 2 + FAULTS.length).hosts as [Host, Host];
   const options = { password: PASSWORD, args: NAMED_ARGS };
-  await h1.startRouter({ ...options, env: prepareFaults(faults) });
+  // Placements need the Docker feature, but no running engine.
+  const args = [
+    ...NAMED_ARGS,
+    '--docker-api',
+    `unix://${faults}/engine.sock`,
+    '--plugin-socket=',
+    '--plugin-mesh-socket=',
+  ];
+  await h1.startRouter({ ...options, args, env: prepareFaults(faults) });
   await h1.weaveOk('attach', '--name', 'db', `${DB}/24`, lab.addNetns('db'));
   await h1.weaveOk('attach', '--name', 'client', `${CLIENT}/24`, lab.addNetns('client'));
   await h1.weaveOk('expose', '--closed');
