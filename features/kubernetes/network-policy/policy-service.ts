@@ -540,6 +540,7 @@ export class PolicyService {
 const policyPort = ({ name, pod, mac, addresses, isClosed }: PodBridgePort): PolicyPort => ({
   name,
   pod,
+  mac,
   isClosed,
   addresses,
   linkLocal: ipFromBytes(deriveLinkLocalAddress(mac)),

@@ -115,6 +115,7 @@ class PortFixture {
         name: port.name,
         pod: port.pod,
         isClosed: false,
+        mac: parseMac(port.mac),
         addresses: [parseIp(port.ip)],
         linkLocal: parseIp(port.ipv6),
       })),
@@ -347,9 +348,8 @@ e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   assert.ok(arrived >= 50 && arrived < 900, `${arrived} broadcasts`);
 });
 
-e2e('a gateway pod sends from its further ranges, but never as another pod', [], async (lab) => {
-  const fixture = await PortFixture.start(lab, true);
-  const [near, gateway, other] = fixture.pods;
+/** Lets one pod send from further ranges. */
+function allowGateway(lab: Lab, fixture: PortFixture, gateway: Pod): void {
   const ports = fixture.pods.map(({ name, mac, ip }) => ({
     name: portOf(name),
     pod: name,
@@ -365,6 +365,36 @@ e2e('a gateway pod sends from its further ranges, but never as another pod', [],
     overlay: ['10.36.0.0/16', 'fd00:36::/96'].map(parseCidr),
   };
   lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, ports, gateways: [allowed] }));
+}
+
+const familyOf = (address: string) => (address.includes(':') ? 'ipv6' : 'ip');
+function datagram(from: string, to: string, mark: number, port = 5): Buffer {
+  const ips = { from, to };
+  const build = familyOf(from) === 'ip' ? ipv4 : ipv6;
+  return build(ips, Protocol.udp, udp(ips, [4, port], marked(mark)));
+}
+
+e2e("a gateway pod's egress policy covers its further ranges", [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true, undefined, {
+    policyTypes: ['Egress'],
+    egress: [{ ports: [{ port: 53, protocol: 'UDP' }] }],
+  });
+  const [near, , gateway] = fixture.pods;
+  allowGateway(lab, fixture, gateway);
+  for (const source of [gateway.ip, '10.8.0.2', 'fd01::2']) {
+    const packets = [53, 54].map((port) => {
+      const mark = fixture.mark();
+      const packet = datagram(source, near[familyOf(source)], mark, port);
+      return { mark, frames: [frameOf(gateway, near, packet)] };
+    });
+    assert.deepEqual(await fixture.arrivals(gateway, near, packets), [true, false], source);
+  }
+});
+
+e2e('a gateway pod sends from its further ranges, but never as another pod', [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true);
+  const [near, gateway, other] = fixture.pods;
+  allowGateway(lab, fixture, gateway);
   // Each source, and whether the gateway may use it.
   const cases = Object.entries({
     '10.8.0.2': true,
@@ -377,15 +407,6 @@ e2e('a gateway pod sends from its further ranges, but never as another pod', [],
     'fd00:36::3': false,
     [other.ipv6]: false,
   });
-  const familyOf = (address: string) => (address.includes(':') ? 'ipv6' : 'ip');
-  const datagram = (from: string, to: string, mark: number): Buffer => {
-    const ips = { from, to };
-    return (familyOf(from) === 'ip' ? ipv4 : ipv6)(
-      ips,
-      Protocol.udp,
-      udp(ips, [4, 5], marked(mark)),
-    );
-  };
   const asSource = (_: Pod, client: string, mark: number): Buffer =>
     datagram(client, near[familyOf(client)], mark);
   const asError = (from: Pod, client: string, mark: number): Buffer => {

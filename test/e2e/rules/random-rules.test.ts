@@ -19,6 +19,7 @@ import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/
 import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
+import { parseMac } from '../../../lib/core/mac.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import { fc } from '../../support/fast-check.js';
@@ -78,6 +79,7 @@ function modelOf(members: readonly Named[], rules: readonly Rule[]) {
     name: `${at}`,
     pod: `${at}`,
     isClosed: false,
+    mac: parseMac(`02:00:00:00:00:${10 + at}`),
     addresses: [ipv4, ipv6] as Ip[],
     linkLocal: linkLocal as Ip,
   }));

@@ -6,6 +6,7 @@
 
 import type { Protocol } from '../../../../host/filter/filter-rule.js';
 import type { Cidr, Ip } from '../../../../lib/core/ip.js';
+import type { Mac } from '../../../../lib/core/mac.js';
 
 export type Labels = ReadonlyMap<string, string>;
 
@@ -23,6 +24,7 @@ export interface PodPort {
    * `NAMESPACE/NAME`. If this is empty, the port is matched to a pod by IP address.
    */
   readonly pod: string;
+  readonly mac: Mac;
   readonly addresses: readonly Ip[];
   /**
    * The pod's IPv6 link-local address. Traffic to and from this address is filtered like the pod's

@@ -13,6 +13,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
 import { getOrInsert, memoise } from '../../../../lib/core/caches.js';
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.js';
+import { formatMac } from '../../../../lib/core/mac.js';
 import {
   isolationAddresses,
   isSubjectToPolicies,
@@ -281,6 +282,7 @@ export class PolicyCompiler {
     const rules = {
       isolated: perDirection(() => new Set<string>()),
       own: perFamily(() => new Set<string>()),
+      egressByMac: new Map<string, string>(),
     };
     for (const podPort of ports) {
       const port = JSON.stringify(podPort.name);
@@ -289,6 +291,8 @@ export class PolicyCompiler {
         const isIsolated = all.some((address) => mayBeDenied(subjects, direction, address));
         if (isIsolated) rules.isolated[direction].add(port);
       }
+      const egressChain = subjects.egress.get(podPort.linkLocal);
+      if (egressChain !== undefined) rules.egressByMac.set(formatMac(podPort.mac), egressChain);
       if (!rules.isolated.ingress.has(port)) continue;
       for (const address of all) rules.own[ipFamily(address)].add(`${port} . ${address}`);
     }

@@ -189,9 +189,14 @@ function buildMainTable(ruleset: Ruleset): NftTableSpec {
   return { ...MAIN_TABLE, sets, chains };
 }
 
-/** Returns the verdict maps from local pod addresses to their chains, each for IPv4 and IPv6. */
-function verdictMaps({ ingress, egress }: Ruleset): NftSets {
-  const maps: Record<string, NftSetSpec> = {};
+/** Returns the verdict maps from local pods' IP and MAC addresses to their chains. */
+function verdictMaps({ ingress, egress, ports }: Ruleset): NftSets {
+  const maps: Record<string, NftSetSpec> = {
+    'egress-macs': {
+      declaration: 'type ether_addr : verdict;',
+      elements: [...(ports?.egressByMac ?? [])].map(([mac, chain]) => `${mac} : jump ${chain}`),
+    },
+  };
   for (const [name, chainByAddress] of Object.entries({ ingress, egress })) {
     for (const family of FAMILIES) {
       maps[`${name}${family}`] = {
@@ -296,6 +301,9 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     'ip saddr vmap @egress4',
     'ip6 saddr vmap @egress6',
     `${IS_ALLOWED} ${CLEAR_MARK} return`,
+    // A gateway pod also sends from addresses that are not its own.
+    'ether saddr vmap @egress-macs',
+    `${IS_ALLOWED} ${CLEAR_MARK}`,
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
   if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);

@@ -87,8 +87,8 @@ export type Chain =
     };
 
 /**
- * The contents of the nftables sets that the bridge table uses to filter frames by bridge
- * port. The interface names in these sets are already quoted for nftables.
+ * The contents of the nftables sets that identify a pod by its bridge port instead of its address.
+ * The interface names in these sets are already quoted for nftables.
  */
 export interface BridgePortFilterSets {
   /** The bridge ports of the isolated local pods, by direction. */
@@ -99,6 +99,8 @@ export interface BridgePortFilterSets {
    * bridge ports.
    */
   readonly own: { readonly [F in Family]: ReadonlySet<string> };
+  /** The egress chain of each isolated pod, by MAC address, for a gateway's further sources. */
+  readonly egressByMac: ReadonlyMap<string, string>;
 }
 
 /**

@@ -9,6 +9,7 @@ import {
 } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import { DuplicateAddressFinder } from '../../../../../features/kubernetes/network-policy/duplicate-addresses.js';
 import { parseIp } from '../../../../../lib/core/ip.js';
+import { parseMac } from '../../../../../lib/core/mac.js';
 
 const ADDRESS = parseIp('10.32.0.1');
 const notReady = { conditions: [{ type: 'Ready', status: 'False' }] };
@@ -34,9 +35,9 @@ function startCluster() {
     cluster.set('pods', parsed.ok ? parsed.value : assert.fail());
   };
   put('a', { spec: { nodeName: 'n1' } });
-  const linkLocal = parseIp('fe80::1');
+  const [linkLocal, mac] = [parseIp('fe80::1'), parseMac('02:00:00:00:00:01')];
   cluster.setPorts([
-    { name: 'veth', pod: 'shop/a', addresses: [ADDRESS], linkLocal, isClosed: false },
+    { name: 'veth', pod: 'shop/a', mac, addresses: [ADDRESS], linkLocal, isClosed: false },
   ]);
   const finder = new DuplicateAddressFinder();
   const scan = (): string[] => {

@@ -16,6 +16,7 @@ import {
 import { renderRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
 import { parsePodIdFromCniArgs } from '../../../../../../lib/api/cni-endpoint.js';
 import { parseIp } from '../../../../../../lib/core/ip.js';
+import { parseMac } from '../../../../../../lib/core/mac.js';
 
 const NODE = 'n1';
 const HASH = '0f1e2d3c4b5a46978877665544332211';
@@ -47,6 +48,7 @@ const port = (name: string, pod: string, address: string, isClosed = false): Pod
   pod,
   addresses: [parseIp(address)],
   isClosed,
+  mac: parseMac(`02:00:00:00:00:0${name.slice(-1)}`),
   linkLocal: parseIp(`fe80::${name.slice(-1)}`),
 });
 
