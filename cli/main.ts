@@ -1,8 +1,9 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
+
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
-import { setPodState } from '../lib/core/node-advice.js';
+import { setPodState } from '../lib/core/pod-advice.js';
 import { createHostActions } from './io/create-host-actions.js';
 import { runCli } from './run.js';
 

@@ -18,7 +18,8 @@ import { deferFirewallError } from '../lib/core/io/commit-barrier.js';
 import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
 import { IPV6_MIN_MTU } from '../lib/core/limits.js';
 import { type Mac, parseMac } from '../lib/core/mac.js';
-import { fixByRunning, type Problem } from '../lib/core/problem.js';
+import { chooseAdvice } from '../lib/core/pod-advice.js';
+import { type Fix, fixByRunning, type Problem } from '../lib/core/problem.js';
 import { PROTECTION_FAILED } from '../lib/core/problems.js';
 import { formatSetMtuCommand } from '../lib/health/problem-list.js';
 import { BootProtector } from './boot/boot-protector.js';
@@ -435,7 +436,10 @@ export class HostNetwork {
     const problems = this.#kernelTableMonitor.problems();
     if (this.hasLostIpv6) {
       const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#checkedMtu}`;
-      const fix = fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU));
+      const fix = chooseAdvice<Fix | string>(
+        fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU)),
+        'raise WEAVE_MTU in the DaemonSet',
+      );
       problems.push(BRIDGE_MISCONFIGURED.create('bridge', text, fix));
     }
     if (this.policyProblem !== null) {

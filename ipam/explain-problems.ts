@@ -9,6 +9,7 @@ import {
   type NumericIpv4Cidr,
 } from '../lib/core/numeric-ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
+import { chooseAdvice, orDeleteNode, orWipeNode } from '../lib/core/pod-advice.js';
 import { formatProblem, type Problem } from '../lib/core/problem.js';
 import { sh } from '../lib/core/shell.js';
 import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
@@ -248,9 +249,11 @@ function adviseOnAbsentOwner(inputs: IpamStatusInputs, peer: PeerName, nowMs: nu
   // The command would be refused until the peer has been absent for long enough.
   if (findReasonToRefusePeerRemoval(peer, view, true, nowMs) !== null) return reconnect;
   const name = formatPeerName(peer);
-  return findReasonToRefusePeerRemoval(peer, view, false, nowMs) === null
-    ? `${reconnect}; if it is permanently gone, run '${sh`weave rmpeer ${name}`}' on an admin`
-    : `${reconnect}; only if you are sure that it is permanently down and not just disconnected, run '${sh`weave rmpeer --force ${name}`}' on an admin`;
+  return orDeleteNode(
+    findReasonToRefusePeerRemoval(peer, view, false, nowMs) === null
+      ? `${reconnect}; if it is permanently gone, run '${sh`weave rmpeer ${name}`}' on an admin`
+      : `${reconnect}; only if you are sure that it is permanently down and not just disconnected, run '${sh`weave rmpeer --force ${name}`}' on an admin`,
+  );
 }
 
 function explainClaims(inputs: IpamStatusInputs, status: IpamStatus): Problem[] {
@@ -302,7 +305,9 @@ function explainRangeConflicts(
     return RANGES_DIFFER.create(
       `addresses/${who}`,
       `unable to synchronise IPAM state with ${who} for ${formatDuration(nowMs - sinceMs)}: ${escapeUnprintable(text)}`,
-      `run 'weave join-token' on the host whose addresses you want to keep (this host or ${who}); then run 'weave reset --force' and the printed command on the other host, and reattach its workloads`,
+      orWipeNode(
+        `run 'weave join-token' on the host whose addresses you want to keep (this host or ${who}); then run 'weave reset --force' and the printed command on the other host, and reattach its workloads`,
+      ),
     );
   });
   return [...disputed, ...rejected];
@@ -323,7 +328,10 @@ function explainAddressConflicts(inputs: IpamStatusInputs, status: IpamStatus): 
     return ADDRESS_CONFLICT.create(
       `addresses/${text}`,
       `${text} is excluded from allocation: the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`,
-      `remove ${text} from that workload, or attach the workload with '${sh`weave attach ${text}/PREFIX WORKLOAD`}'`,
+      chooseAdvice(
+        `remove ${text} from that workload, or attach the workload with '${sh`weave attach ${text}/PREFIX WORKLOAD`}'`,
+        `remove ${text} from that device, or recreate the pod with that address`,
+      ),
     );
   });
   const problems = [...duplicates, ...unmanaged];

@@ -1,4 +1,5 @@
 /** The kinds of problems that the mesh finds. */
+import { orDeletePod } from '../lib/core/pod-advice.js';
 import { defineWarning } from '../lib/core/problem.js';
 
 export const FORCE_TCP_INEFFECTIVE = defineWarning('force-tcp-ineffective', {
@@ -9,6 +10,7 @@ export const FORCE_TCP_INEFFECTIVE = defineWarning('force-tcp-ineffective', {
 export const PEER_NAME_CONFLICT = defineWarning('peer-name-conflict', {
   meaning: "Another host has this host's peer name, for example because a disk was cloned.",
   advice: "let the newer host join again with a token from 'weave join-token'",
+  adviceOnNode: orDeletePod,
 });
 
 export const RECORD_UNREADABLE = defineWarning('record-unreadable', {

@@ -2,6 +2,7 @@
  * The entry point of the `weaver` daemon. It reads the options, starts the router and stops it on a
  * signal.
  */
+
 import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
@@ -16,8 +17,8 @@ import { readPackageVersion } from '../lib/core/io/package-file.js';
 import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.js';
 import { Scheduler } from '../lib/core/io/scheduler.js';
 import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/log.js';
-import { adaptAdvice, setPodState } from '../lib/core/node-advice.js';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
+import { setPodState } from '../lib/core/pod-advice.js';
 import { Scope } from '../lib/core/scope.js';
 import { isOnlyAdmin, type OtherMember } from '../lib/health/only-admin.js';
 import { disableCoreDumps } from '../lib/sys/core-dumps.js';
@@ -260,10 +261,7 @@ class Daemon {
   async #failToStart(error: unknown): Promise<never> {
     // A start that a shutdown has interrupted is not a failure. That shutdown exits first.
     if (this.#scope.isStopping) await this.#scope.stop();
-    const text = describeStartFailure(error, this.#first.config).replace(
-      /run 'weave .*/,
-      adaptAdvice,
-    );
+    const text = describeStartFailure(error, this.#first.config);
     this.#log.error('failed to start the router', { code: errorCode(error), error: text });
     this.#exit(text);
   }

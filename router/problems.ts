@@ -1,4 +1,5 @@
 /** The kinds of problems with the router's installation, settings, stored state and data plane. */
+import { adviseOnPod } from '../lib/core/pod-advice.js';
 import { defineFault, defineWarning } from '../lib/core/problem.js';
 
 export const NOT_AT_BOOT = defineWarning('not-at-boot', {
@@ -27,6 +28,7 @@ export const SETTING_NOT_APPLIED = defineWarning('setting-not-applied', {
   meaning:
     'A setting in `weave.yaml` is not in effect: it needs a restart, another source overrides it, or the reload failed.',
   advice: "correct the settings, test them with 'weaver --check-config', and reload the router",
+  adviceOnNode: adviseOnPod,
 });
 
 export const STATE_DAMAGED = defineWarning('state-damaged', {

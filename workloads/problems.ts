@@ -5,6 +5,7 @@ export const RANGE_IGNORED = defineWarning('range-ignored', {
   meaning: 'A changed allocation range is ignored, because workloads still use the previous one.',
   advice:
     "restore the previous setting; if the range must change, run 'weave reset' on all hosts, create the network and its access rules again, and reattach the workloads",
+  adviceOnNode: () => 'if allocation fails, uninstall and reinstall Weave Net',
 });
 
 export const NO_HOST_ADDRESS = defineWarning('no-host-address', {

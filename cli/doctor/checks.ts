@@ -19,6 +19,7 @@ import {
   parseTargetHost,
   replaceTargetPort,
 } from '../../lib/core/peer-target-address.js';
+import { adviseOnPod, chooseAdvice } from '../../lib/core/pod-advice.js';
 import {
   areaOf,
   createPassedCheck,
@@ -77,7 +78,10 @@ const explainHungRouter = ({ message }: RouterUnreachableError, port: number): P
   SELF_TEST_FAILED.create(
     'router',
     `the router is running, but does not respond: ${message}`,
-    `if this persists, find its process with '${sh`ss -lntup sport = :${port}`}', kill it, and run 'weave launch' unless systemd restarts it`,
+    chooseAdvice(
+      `if this persists, find its process with '${sh`ss -lntup sport = :${port}`}', kill it, and run 'weave launch' unless systemd restarts it`,
+      adviseOnPod(),
+    ),
   );
 
 /** Explains why no router is running. */
@@ -88,12 +92,15 @@ function explainMissingRouter(sources: DoctorDataSources, isConfigInvalid: boole
     return NO_ROUTER.create(
       'router',
       `${text}, and another program is using port ${port}`,
-      `find the process with '${sh`ss -lntup sport = :${port}`}' and stop it, or run 'weave launch --port PORT' on all hosts`,
+      chooseAdvice(
+        `find the process with '${sh`ss -lntup sport = :${port}`}' and stop it, or run 'weave launch --port PORT' on all hosts`,
+        adviseOnPod(),
+      ),
     );
   }
   const last = sources.lastExitReason();
   if (last === null && !isConfigInvalid)
-    return NO_ROUTER.create('router', text, fixByCommand('weave launch'));
+    return NO_ROUTER.create('router', text, chooseAdvice(fixByCommand('weave launch'), undefined));
   const message = last === null ? text : `${text}; the last router exited because: ${last}`;
   return NO_ROUTER.create('router', message);
 }

@@ -1,9 +1,11 @@
 /** The kinds of problems that only the probes of `weave doctor` find. */
+import { adviseOnPod } from '../../lib/core/pod-advice.js';
 import { defineFault, defineWarning } from '../../lib/core/problem.js';
 
 export const NO_ROUTER = defineFault('no-router', {
   meaning: 'No router is running on this host, or none can start.',
   advice: "remove the cause, if there is one, and run 'weave launch'",
+  adviceOnNode: adviseOnPod,
 });
 
 export const SELF_TEST_FAILED = defineFault('self-test-failed', {

@@ -3,6 +3,7 @@
  * member needs, so a worker runs without a password. On an admin, the store also keeps the password
  * file up to date.
  */
+
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
@@ -37,6 +38,7 @@ import { DurableFile } from '../../lib/core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
+import { orWipeNode } from '../../lib/core/pod-advice.js';
 import type { Problem } from '../../lib/core/problem.js';
 import type {
   MembershipOptions,
@@ -353,9 +355,12 @@ export class MembershipStore {
   #create(options: MembershipOptions): NetworkMembership {
     if (!options.password && !options.state && !options.grant) {
       const resetCommand = this.#options.resetCommand?.() ?? 'weave reset --force';
+      const advice = orWipeNode(
+        `run 'weave join-token' on an admin, then run the printed command on this host. To leave the network instead, run '${resetCommand}'`,
+      );
       throw new WeaveError(
         'membership-lost',
-        `this host belongs to an encrypted network, but ${this.#file.path} is missing or corrupt; run 'weave join-token' on an admin, then run the printed command on this host. To leave the network instead, run '${resetCommand}'`,
+        `this host belongs to an encrypted network, but ${this.#file.path} is missing or corrupt; ${advice}`,
       );
     }
     const { random, clock } = this.#env;

@@ -1,4 +1,5 @@
 /** The kinds of problems with the network's members and its password. */
+import { orDeletePod } from '../../lib/core/pod-advice.js';
 import { defineFault, defineWarning } from '../../lib/core/problem.js';
 
 export const HOST_ISOLATED = defineFault('host-isolated', {
@@ -21,6 +22,7 @@ export const REMOVAL_INCOMPLETE = defineWarning('removal-incomplete', {
 export const PASSWORD_FORKED = defineWarning('password-forked', {
   meaning: 'Two passwords are in use, for example because two admins changed it at the same time.',
   advice: "if you trust the other side, merge the two with 'weave join-token --admin'",
+  adviceOnNode: orDeletePod,
 });
 
 export const PASSWORD_OUTDATED = defineWarning('password-outdated', {

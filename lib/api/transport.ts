@@ -1,8 +1,9 @@
 /**
  * How clients reach the router: the transport interface, its errors and its limits.
  */
+
 import { WeaveError } from '../core/errors.js';
-import { adaptAdvice } from '../core/node-advice.js';
+import { adviseOnPod, chooseAdvice } from '../core/pod-advice.js';
 
 export type KeyValuePairs = readonly (readonly [string, string])[];
 
@@ -48,7 +49,7 @@ export type RequestFailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
 
 const describeMissingRouter = (listener: string) => (where: string) =>
   `Weave Net is not running: ${listener} is listening on ${where}. ` +
-  adaptAdvice("Have you launched it with 'weave launch'?");
+  chooseAdvice("Have you launched it with 'weave launch'?", adviseOnPod());
 
 const FAILURE_MESSAGES: Readonly<Record<RequestFailureReason, (where: string) => string>> = {
   refused: describeMissingRouter('nothing'),

@@ -3,7 +3,7 @@
  * dashboard and the metrics all show these records.
  */
 
-import { adaptAdvice } from './node-advice.js';
+import { chooseAdvice } from './pod-advice.js';
 
 /**
  * The severities, from best to worst. `ok` marks a check of `weave doctor` that passed, and
@@ -36,11 +36,7 @@ export interface Fix {
   readonly command: string | null;
 }
 
-/** The command is dropped if it does not apply where this process runs. */
-export const fixByCommand = (command: string, text = command): Fix => ({
-  text: adaptAdvice(text),
-  command: adaptAdvice(text) === text ? command : null,
-});
+export const fixByCommand = (command: string, text = command): Fix => ({ text, command });
 
 /** Returns a fix whose advice is a clause that quotes the command. */
 export const fixByRunning = (command: string): Fix => fixByCommand(command, `run '${command}'`);
@@ -64,14 +60,20 @@ export interface ProblemKind {
   create(subject: string, message: string, fix?: Fix | string): Problem;
 }
 
+interface KindDefinition extends Pick<ProblemKind, 'meaning' | 'advice'> {
+  /** Builds the general advice in the Kubernetes pod, if `advice` does not work there. */
+  readonly adviceOnNode?: (advice: string) => string;
+}
+
 const defineKind =
   (severity: ProblemKind['severity']) =>
-  (code: string, { meaning, advice }: Pick<ProblemKind, 'meaning' | 'advice'>): ProblemKind => ({
+  (code: string, { meaning, advice, adviceOnNode }: KindDefinition): ProblemKind => ({
     code,
     severity,
     meaning,
     advice,
-    create: (subject, message, fix = advice) => withSeverity(severity)(code, subject, message, fix),
+    create: (subject, message, fix = chooseAdvice(advice, adviceOnNode?.(advice) ?? advice)) =>
+      withSeverity(severity)(code, subject, message, fix),
   });
 
 /** Declares a kind of problem that means that something is broken. */
@@ -87,7 +89,7 @@ const withSeverity =
     severity,
     subject,
     message,
-    fix: typeof fix === 'string' ? { text: adaptAdvice(fix), command: null } : fix,
+    fix: typeof fix === 'string' ? { text: fix, command: null } : fix,
   });
 
 export const createPassedCheck = (subject: string, message: string, fix?: Fix | string): Problem =>

@@ -1,4 +1,5 @@
 /** The kinds of problems that any part of the router can have. */
+import { adviseOnPod } from './pod-advice.js';
 import { defineFault, defineWarning } from './problem.js';
 
 /**
@@ -28,6 +29,7 @@ export const FIREWALL_RESTRICTS = defineWarning('firewall-restricts', {
 export const CONFIG_INVALID = defineFault('config-invalid', {
   meaning: 'The settings are invalid, so the next start of the router will fail.',
   advice: "correct weave.yaml, and test it with 'weaver --check-config'",
+  adviceOnNode: adviseOnPod,
 });
 
 export const LISTENER_FAILED = defineWarning('listener-failed', {

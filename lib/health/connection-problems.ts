@@ -4,6 +4,7 @@ import type { ConnectionStatusReport, MembershipReport } from '../api/status-rep
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
 import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
+import { orDeletePod, orWipeNode } from '../core/pod-advice.js';
 import type { Problem, ProblemKind } from '../core/problem.js';
 import { sh } from '../core/shell.js';
 
@@ -50,7 +51,7 @@ interface ConnectionErrorExplanation {
  * Builds the advice for making a remote host rejoin the network. The advice starts with "if",
  * because an administrator may have removed that host on purpose.
  */
-const rejoinRemoteHost = ({ host }: Pick<FixParameters, 'host'>): string =>
+const describeRejoining = (host: string): string =>
   `if ${host} belongs to this network, run 'weave join-token' on an admin; then run 'weave stop' and the printed command on ${host}`;
 
 /**
@@ -58,14 +59,16 @@ const rejoinRemoteHost = ({ host }: Pick<FixParameters, 'host'>): string =>
  * them was reinstalled.
  */
 const mergeNetworks = ({ host, membership }: Omit<FixParameters, 'port'>): string =>
-  ({
-    new:
-      `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
-      `If both hosts are new and this one should be the admin, do it the other way round. ` +
-      `If ${host} runs Weave Net 2, run 'weave stop' and '${sh`weave launch --password=PASSWORD ${formatTargetArgument(host)}`}' here instead`,
-    'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
-    connected: `${rejoinRemoteHost({ host })}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
-  })[membership];
+  orDeletePod(
+    {
+      new:
+        `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
+        `If both hosts are new and this one should be the admin, do it the other way round. ` +
+        `If ${host} runs Weave Net 2, run 'weave stop' and '${sh`weave launch --password=PASSWORD ${formatTargetArgument(host)}`}' here instead`,
+      'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
+      connected: `${describeRejoining(host)}. If ${host} runs Weave Net 2, relaunch it with this network's password instead`,
+    }[membership],
+  );
 
 /** The peer name and role under which this host may be a member with a key that it has lost. */
 type FormerMember = Pick<MembershipReport['hosts'][number], 'peer' | 'role'>;
@@ -83,8 +86,8 @@ function adviseRejoining(isEphemeral: boolean, former?: FormerMember): string {
   if (former?.role === 'admin') words.push('--admin');
   if (former) words.push('--replace', former.peer);
   const advice = sh`run 'weave ${words}' on an admin; then run 'weave stop' and the printed command on this host`;
-  if (!former) return advice;
-  return `${advice}. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
+  const ifNew = `. If this host has never been that member, omit ${isEphemeral ? 'the --replace option' : 'the options'}`;
+  return orDeletePod(former ? advice + ifNew : advice);
 }
 
 const rejoinThisHost = (): string => adviseRejoining(false);
@@ -105,7 +108,9 @@ export const adviseOnBlockedUdp = ({ port }: Pick<FixParameters, 'port'>): strin
   `${NO_DATAGRAMS.advice}; if neither blocks it, open UDP port ${port} between the two hosts`;
 
 export const adviseMergingSides = (hosts: string): string =>
-  `if you trust ${hosts}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`;
+  orDeletePod(
+    `if you trust ${hosts}, merge the two sides: run 'weave join-token --admin' on an admin of this side, and the printed command on an admin of the other side`,
+  );
 
 /**
  * The explanations, keyed by the connection's error code. That is not the code of the problem. A
@@ -177,7 +182,7 @@ export const CONNECTION_ERRORS = {
   'password-only-local': {
     kind: MEMBERSHIP_MISMATCH,
     message: 'the peer has no password, but this host has one',
-    fix: rejoinRemoteHost,
+    fix: ({ host }) => orDeletePod(describeRejoining(host)),
   },
   // Any host that has the pre-shared key can cause the following refusals, even a removed host.
   // Their texts therefore attribute the claim to the peer, and their advice is conditional.
@@ -237,7 +242,9 @@ export const CONNECTION_ERRORS = {
     message:
       'the peer runs Weave Net 2 and has the same peer name as another host, probably because of a cloned disk',
     fix: () =>
-      "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is a unique peer name such as 82:00:00:00:00:01",
+      orWipeNode(
+        "on that host, run 'weave reset' and 'weave launch --name NAME', where NAME is a unique peer name such as 82:00:00:00:00:01",
+      ),
   },
   'no-common-cipher': {
     kind: PEER_INCOMPATIBLE,

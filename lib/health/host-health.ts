@@ -14,6 +14,7 @@ import type {
 import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
 import { formatDuration } from '../core/duration.js';
 import { parseTargetHost } from '../core/peer-target-address.js';
+import { orDeletePod } from '../core/pod-advice.js';
 import type { Problem } from '../core/problem.js';
 import { sh } from '../core/shell.js';
 import { joinLabels } from '../core/untrusted-text.js';
@@ -265,7 +266,9 @@ function assessUnreachable(
   const note = needsRelay ? '; if it is behind NAT, a new path to it needs a public host' : '';
   const stopped = needsRelay && connections.find(({ errorCode }) => errorCode === 'peer-stopped');
   const fix = stopped
-    ? `run 'weave launch' on ${stopped.nickname || stopped.address}, whose router was stopped`
+    ? orDeletePod(
+        `run 'weave launch' on ${stopped.nickname || stopped.address}, whose router was stopped`,
+      )
     : undefined;
   if (direct?.problem?.severity !== 'fault')
     return { state: 'unreachable', problem: HOST_UNREACHABLE.create(subject, text + note, fix) };

@@ -1,4 +1,5 @@
 /** The kinds of problems that follow from the router's report. */
+import { orDeletePod } from '../core/pod-advice.js';
 import { defineFault, defineWarning } from '../core/problem.js';
 
 /**
@@ -16,6 +17,7 @@ export const ROUTER_STOPPED = defineFault('router-stopped', {
   meaning: "A host refuses TCP connections to the router's port.",
   advice:
     "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
+  adviceOnNode: orDeletePod,
 });
 
 export const HOST_NOT_FOUND = defineFault('host-not-found', {
@@ -69,6 +71,7 @@ export const NOT_A_MEMBER = defineFault('not-a-member', {
   meaning: 'The network rejects this host, for example because it was removed or has expired.',
   advice:
     "if this host belongs to the network, run 'weave join-token' on an admin, and the printed command here",
+  adviceOnNode: orDeletePod,
 });
 
 export const NOT_READY = defineFault('not-ready', {

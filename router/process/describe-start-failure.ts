@@ -1,6 +1,8 @@
 /** Turns startup errors into messages for the user. */
+
 import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
 import { describeBindError } from '../../lib/core/listen-address.js';
+import { chooseAdvice } from '../../lib/core/pod-advice.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { formatResetCommand } from '../state/format-reset-command.js';
 
@@ -16,7 +18,11 @@ export function describeStartFailure(error: unknown, config: RouterConfig): stri
   }
   if (!(error instanceof WeaveError)) return errorText(error);
   if (error.code === 'state-newer') {
-    return `${error.message}: install that version again, or run '${formatResetCommand(config.dbPrefix)}' to discard it`;
+    const discard = chooseAdvice(
+      `run '${formatResetCommand(config.dbPrefix)}'`,
+      'drain the node, delete its /var/lib/weave and reboot it',
+    );
+    return `${error.message}: install that version again, or ${discard} to discard it`;
   }
   const inUse = ['tcp-eaddrinuse', 'udp-port-in-use'].includes(error.code);
   if (!inUse) return error.message;

@@ -2,10 +2,12 @@
  * Detects that Weave Net 2 has run on this host since the migration. Its database is imported only
  * once, so this router knows nothing of the addresses that were allocated during a rollback.
  */
+
 import { createHash } from 'node:crypto';
 import { createReadStream, statSync } from 'node:fs';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { errorText } from '../../../lib/core/errors.js';
+import { orWipeNode } from '../../../lib/core/pod-advice.js';
 import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
 import { sh } from '../../../lib/core/shell.js';
 import { LEGACY_DATABASE_NEWER } from '../../problems.js';
@@ -47,6 +49,8 @@ export async function checkLegacyDatabase(
   return LEGACY_DATABASE_NEWER.create(
     'migration',
     `Weave Net 2 has changed ${path} since this router's state was created, so the addresses and peers that it added are unknown here`,
-    sh`to import it again, which discards this host's routes and other saved state, run 'weave stop && rm -f ${files.map((name) => dbPrefix + name)} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,
+    orWipeNode(
+      sh`to import it again, which discards this host's routes and other saved state, run 'weave stop && rm -f ${files.map((name) => dbPrefix + name)} && weave launch'; to ignore it, run 'mv ${path} ${path}.old'`,
+    ),
   );
 }

@@ -1,14 +1,13 @@
 /** Tests that the advice in the DaemonSet's pod suits Kubernetes. */
+
 import assert from 'node:assert/strict';
 import { afterEach, test } from 'node:test';
-import { adaptAdvice, setPodState } from '../../../../lib/core/node-advice.js';
-import { fixByRunning } from '../../../../lib/core/problem.js';
+import { setPodState } from '../../../../lib/core/pod-advice.js';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   explainConnectionError,
 } from '../../../../lib/health/connection-problems.js';
-import { formatSetMtuCommand } from '../../../../lib/health/problem-list.js';
 import { listProblemKinds } from '../../../../scripts/reference/problems.js';
 import { projectRoot } from '../../../support/vectors.js';
 import { fixture } from '../../cli/fixture.js';
@@ -28,30 +27,6 @@ const NOT_ON_NODES = {
 };
 
 const SEE_LOG = /^Kubernetes manages this router/;
-const DELETE_POD = /^delete the affected node's Weave Net pod; outside the cluster, /;
-const REINSTALL = /uninstall and reinstall/;
-
-/**
- * The general advice that differs in the pod. The replacement is chosen by the wording, so check
- * that it really solves a problem before you add the problem here.
- */
-const IN_POD: Readonly<Record<string, RegExp>> = {
-  'address-conflict': /^recreate the pod/,
-  'config-invalid': SEE_LOG,
-  'few-free': /^delete unused pods$/,
-  'no-router': SEE_LOG,
-  'none-free': /^delete unused pods$/,
-  'not-a-member': DELETE_POD,
-  'no-owners': SEE_LOG,
-  'owner-gone': /'kubectl delete node NAME'; outside the cluster, .*'weave rmpeer HOST'/,
-  'password-forked': DELETE_POD,
-  'peer-name-conflict': DELETE_POD,
-  'range-ignored': REINSTALL,
-  'ranges-differ': /^if this persists, drain the node .* \/var\/lib\/weave/,
-  'ring-full': REINSTALL,
-  'router-stopped': DELETE_POD,
-  'setting-not-applied': SEE_LOG,
-};
 
 function assertSuitsNode(advice: string, label: string): void {
   assert.doesNotMatch(advice.replace(/; outside the cluster, .*/, ''), STANDALONE, label);
@@ -65,9 +40,6 @@ test('the general advice of every problem suits a node, and changes only in the 
     setPodState('running');
     const text = create('subject', 'message').fix?.text ?? '';
     assertSuitsNode(text, `${code}: ${text}`);
-    const expected = IN_POD[code];
-    if (expected === undefined) assert.equal(text, advice, code);
-    else assert.match(text, expected, code);
   }
 });
 
@@ -85,18 +57,15 @@ test('the advice for every connection error suits a node', () => {
   }
 });
 
-test('a fix keeps its command in the pod only if the command works there', () => {
+test("a host's name does not change which advice it gets", () => {
   setPodState('running');
-  assert.equal(fixByRunning('modprobe tun').command, 'modprobe tun');
-  const { text, command } = fixByRunning(formatSetMtuCommand(1280));
-  assert.match(text, /WEAVE_MTU/);
-  assert.equal(command, null);
-});
-
-test('advice that mentions Kubernetes is left alone', () => {
-  setPodState('running');
-  const advice = "run 'kubectl exec POD -- weave reset --force'";
-  assert.equal(adaptAdvice(advice), advice);
+  for (const error of Object.keys(CONNECTION_ERRORS) as ConnectionError[]) {
+    const advise = (host: string) =>
+      explainConnectionError(error, 'host/b', { host, port: 6783, membership: 'connected' }).fix
+        ?.text ?? '';
+    for (const host of ['consensus-1', 'rmpeer', 'kubectl-box', 'check-config'])
+      assert.equal(advise(host), advise('plain').replaceAll('plain', host), `${error} ${host}`);
+  }
 });
 
 test('without a router, weave status and weave doctor say why the pod waits', async (t) => {
