@@ -2,6 +2,7 @@
  * The entry point of the host network feature, which manages the bridge, the firewall and the
  * host's overlay addresses.
  */
+
 import type { BaseContext } from '../lib/api/router-context.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import type { ContainerEngines } from '../lib/core/containers.js';
@@ -11,13 +12,13 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import { HostChangeMonitor } from '../lib/sys/netlink/route-change-monitor.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import type { HostContext } from './context.js';
+import { ALL_TABLES } from './firewall/layout.js';
 import { findUnknownTables } from './firewall/unknown-tables.js';
 import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import { createHostDeps } from './linux/host-deps.js';
 import { runInsideNetns } from './linux/netns-manager.js';
 import type { HostConfig } from './options.js';
-import { KNOWN_TABLES } from './removable-resources.js';
 import type { StoredHostState } from './state.js';
 
 export { readBridgeMac } from './bridge/bridge.js';
@@ -92,7 +93,7 @@ export function startHostRepairs(
   scheduler.every(1000, 'IP forwarding check', () => host.checkForwarding());
   let hasUnknownTables = false;
   const scanTables = () => {
-    const problems = findUnknownTables(hostDeps.nft.listChains(hostDeps.netns.host), KNOWN_TABLES);
+    const problems = findUnknownTables(hostDeps.nft.listChains(hostDeps.netns.host), ALL_TABLES);
     hasUnknownTables = problems.length > 0;
     return problems;
   };

@@ -9,23 +9,15 @@
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import {
-  ALLOW_RULES_NFT_TABLE,
-  BRIDGE_PORT_NFT_TABLE,
   BUNDLED_LIBC_DIRECTORY,
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
-  DOCKER_NFT_TABLE,
   DOCKER_PLUGIN_SOCKET_PATHS,
-  DOCKER_PORT_NFT_TABLE,
   EXIT_NFT_TABLE,
-  FIREWALL_PROBE_NFT_TABLE,
   isWeaveRouterUnit,
   LEGACY_CNI_CONFIG_FILE,
-  NFT_TABLE,
-  NPC_NFT_TABLE,
-  PUBLICATION_NFT_TABLE,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../lib/api/host-resource-names.js';
@@ -44,13 +36,12 @@ import {
   resolveHostPath,
 } from '../lib/core/io/netns-resolv-conf.js';
 import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
-import type { NftChainInfo, NftTableName } from '../lib/core/nftables-types.js';
+import type { NftChainInfo } from '../lib/core/nftables-types.js';
 import { BOOT_TABLE } from './boot/boot-rules.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
-import { CANARY_TABLES } from './firewall/flush-guard.js';
 import { hasGlobalSwitchMarker, listMarkedIndexes } from './firewall/forwarding-rules.js';
-import { FORMER_TABLES } from './firewall/host-firewall.js';
+import { ALL_TABLES } from './firewall/layout.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
@@ -92,34 +83,6 @@ export function listRemovableHostResources(
   ];
 }
 
-/** All nftables tables that this version or an earlier one leaves on a host. */
-export const KNOWN_TABLES: readonly NftTableName[] = [
-  { family: 'inet', name: NFT_TABLE },
-  { family: 'bridge', name: NFT_TABLE },
-  { family: 'arp', name: NFT_TABLE },
-  ...FORMER_TABLES,
-  ...CANARY_TABLES,
-  BOOT_TABLE,
-  { family: 'ip', name: EXIT_NFT_TABLE },
-  { family: 'ip6', name: EXIT_NFT_TABLE },
-  { family: 'ip', name: PUBLICATION_NFT_TABLE },
-  { family: 'ip6', name: PUBLICATION_NFT_TABLE },
-  // The firewall probe tables are left behind if the router is killed during `weave trace`.
-  { family: 'ip', name: FIREWALL_PROBE_NFT_TABLE },
-  { family: 'ip6', name: FIREWALL_PROBE_NFT_TABLE },
-  { family: 'inet', name: FIREWALL_PROBE_NFT_TABLE },
-  { family: 'bridge', name: FIREWALL_PROBE_NFT_TABLE },
-  { family: 'inet', name: NPC_NFT_TABLE },
-  { family: 'bridge', name: NPC_NFT_TABLE },
-  { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE },
-  { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
-  { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
-  { family: 'bridge', name: DOCKER_NFT_TABLE },
-  { family: 'ip', name: DOCKER_NFT_TABLE },
-  { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
-  { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
-];
-
 /**
  * Deletes the tables that a saved ruleset has restored at boot, which the router would otherwise
  * trust as those of its previous run. Without the bridge and its ports, they protect nothing.
@@ -135,7 +98,7 @@ export async function removeStaleTables({
   // Keep the tables that block traffic during the boot.
   const usesExitNode = existsSync(`${dbPrefix}${StateFileName.exitNodeMarker}`);
   const kept = [BOOT_TABLE.name, ...(usesExitNode ? [EXIT_NFT_TABLE] : [])];
-  const stale = KNOWN_TABLES.filter(
+  const stale = ALL_TABLES.filter(
     (table) => !kept.includes(table.name) && nft.fingerprint(host, [table]) !== '',
   );
   if (stale.length > 0) await nft.apply(host, renderDeleteTablesScript(stale));
@@ -178,7 +141,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
   const chains = (): readonly NftChainInfo[] => nft.listChains(host);
   const isManaged = ({ name }: NftChainInfo): boolean =>
     name.startsWith(getAcceptChainPrefix(bridge));
-  const tables = () => KNOWN_TABLES.filter((table) => nft.fingerprint(host, [table]) !== '');
+  const tables = () => ALL_TABLES.filter((table) => nft.fingerprint(host, [table]) !== '');
   return [
     {
       description: 'rules in other firewalls',

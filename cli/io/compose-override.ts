@@ -67,7 +67,7 @@ export interface Uplink {
 export interface Override {
   /** The keys of the networks that are on Weave Net. */
   readonly moved: readonly string[];
-  /** Those of them that the router creates. */
+  /** The networks that the router creates. */
   readonly held: ReadonlyMap<string, HeldNetwork>;
   readonly uplinks: readonly Uplink[];
   readonly split: Split | null;
@@ -76,9 +76,6 @@ export interface Override {
 const HEADER = "# Written by 'weave compose'.\n";
 /** Matches our YAML document at the end of a file. An editor may have added a byte-order mark. */
 const OUR_DOCUMENT = /^(?:(.*\n)---\r?\n|\xef\xbb\xbf|)(# Written by 'weave compose'\.\r?\n.*)/s;
-/** Overrides of 3.0.0-rc.3 have no checksum. */
-const UNCHECKED =
-  /^.*\nnetworks:\n( {2}"[\w.-]+": \{ driver: weavemesh, ipam: \{ driver: weavemesh \} \}\n)+$/;
 /**
  * The settings of a service that runs elsewhere. The profile hides it from `up`, `pull` and `logs`,
  * and spares its old container. The scale applies if the user names the service or every profile.
@@ -139,13 +136,12 @@ function write(path: string, text: string, keptBytes?: number): void {
 const withChecksum = (text: string): string =>
   `${text}# Checksum: ${createHash('sha256').update(text).digest('hex').slice(0, 16)}\n`;
 
-/** Splits a file into the user's part and ours. An edited part of ours counts as the user's. */
+/** Splits a file into the user's part and ours. Our part counts as the user's once it is edited. */
 export function splitOverride(file: string): { own: string; ours: string } {
   const text = read(file);
   const [, own = '', found = ''] = OUR_DOCUMENT.exec(text) ?? [];
   const ours = found.replaceAll('\r\n', '\n');
-  const isIntact =
-    ours === withChecksum(ours.replace(/# Checksum: \w+\n$/, '')) || UNCHECKED.test(ours);
+  const isIntact = ours === withChecksum(ours.replace(/# Checksum: \w+\n$/, ''));
   return isIntact && isWritable(file) ? { own, ours } : { own: text, ours: '' };
 }
 

@@ -1,11 +1,13 @@
 /** Turns the publications of which this host is an end into nftables rules and policy routes. */
+
 import type { BootProtection } from '../../host/boot/boot-rules.js';
+import { MARKS, stage, TABLES } from '../../host/firewall/layout.js';
 import {
   dynamicSet,
   type NftChains,
   type NftTableSpec,
 } from '../../host/firewall/nft-table-spec.js';
-import { drop, hook } from '../../host/firewall/rule-syntax.js';
+import { drop } from '../../host/firewall/rule-syntax.js';
 import { NON_PUBLIC_NETWORKS, PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
 import {
   ANY_ADDRESS,
@@ -13,10 +15,7 @@ import {
   POLICY_ROUTING,
   type PolicyRoutingSpec,
 } from '../../host/linux/policy-routing.js';
-import {
-  PUBLICATION_NFT_TABLE,
-  PUBLICATION_ROUTING_TABLES,
-} from '../../lib/api/host-resource-names.js';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { type Cidr, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -29,13 +28,7 @@ import {
   parsePorts,
 } from './publication.js';
 
-export const PUBLICATION_TABLE = { family: 'ip', name: PUBLICATION_NFT_TABLE } as const;
-export const PUBLICATION_TABLE6 = { ...PUBLICATION_TABLE, family: 'ip6' } as const;
-/**
- * The packet mark for the first server of a target, and the next ones count up from it. It has none
- * of the bits that Kubernetes, Tailscale and the other features test.
- */
-const FIRST_MARK = 0x5700_1000;
+export const [PUBLICATION_TABLE, PUBLICATION_TABLE6] = TABLES.publications;
 
 export interface PublicationPlan {
   readonly bridge: { readonly name: string; readonly index: number };
@@ -112,7 +105,9 @@ function buildUnicastChain({ received, bridge }: PublicationPlan): NftChains {
     const match = `iifname "${bridge.name}" udp dport ${formatPortRange(target.ports)}`;
     return `${match} fib daddr type != local ${drop('member-denied')}`;
   });
-  return rules.length === 0 ? {} : { 'unicast-only': { hook: hook('input', 149), rules } };
+  return rules.length === 0
+    ? {}
+    : { 'unicast-only': { hook: stage('ip.input.publication-unicast'), rules } };
 }
 
 function buildServerChains(plan: PublicationPlan): NftChains {
@@ -123,9 +118,8 @@ function buildServerChains(plan: PublicationPlan): NftChains {
       render(`ct status dnat ct reply ip saddr ${to} ${matchConnections(ports)}`, ports),
     );
   return {
-    // This runs before Docker's chain, so that a container cannot take the port over.
     translate: {
-      hook: hook('prerouting', -110, 'nat'),
+      hook: stage('ip.prerouting.publications'),
       rules: [
         `iifname "${bridge.name}" return`,
         `ip saddr ${toSet(listNonClientNetworks(plan.internalNetworks))} return`,
@@ -143,13 +137,13 @@ function buildServerChains(plan: PublicationPlan): NftChains {
     },
     // This SNAT leaves the address unchanged, but makes the kernel skip later source NAT chains.
     'keep-client': {
-      hook: hook('postrouting', -10, 'nat'),
+      hook: stage('ip.postrouting.publication-clients'),
       rules: perConnection((match, ports) => [
         `${match} ${count(ports, 'forwarded')} snat to ip saddr`,
       ]),
     },
     count: {
-      hook: hook('forward', 200),
+      hook: stage('ip.forward.publications'),
       rules: perConnection((match, ports) => [
         `${match} ct direction original ${count(ports, 'received')}`,
         `${match} ct direction reply ${count(ports, 'sent')}`,
@@ -168,7 +162,7 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
   if (received.length === 0 || own.length === 0) return {};
   const toThisHost = `ct original ip daddr { ${own.join(', ')} }`;
   const fromClient = `ct original ip saddr != ${toSet(listNonClientNetworks(internalNetworks))}`;
-  const isMarked = `meta mark ${FIRST_MARK}-${FIRST_MARK + servers.length}`;
+  const isMarked = `meta mark ${MARKS.firstPublicationServer}-${MARKS.firstPublicationServer + servers.length}`;
   const countDelivered = (kind: CounterKind): string[] =>
     received.map(
       ({ target: { ports } }) =>
@@ -178,7 +172,7 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
   const [request, reply] = ['ip saddr . udp sport . udp dport', 'ip daddr . udp dport . udp sport'];
   return {
     input: {
-      hook: hook('input', 150),
+      hook: stage('ip.input.publications'),
       rules: [
         ...countDelivered('program'),
         ...plan.proxiedPorts.map(
@@ -197,34 +191,34 @@ function buildTargetChains(plan: PublicationPlan): NftChains {
     // the source before conntrack would take the reply for a new flow.
     ...(hasUdp && {
       'udp-source': {
-        hook: hook('output', -350),
+        hook: stage('ip.output.publication-udp-source'),
         rules: [
           `${reply} @udp-clients update @udp-clients { ${reply} } ip saddr set ${plan.address}`,
         ],
       },
     }),
-    // Requests are marked too, for the strict reverse path filter. The priority follows the chains
-    // that add bits to the mark.
+    // Requests are marked too, for the strict reverse path filter.
     prerouting: {
-      hook: hook('prerouting', 150),
+      hook: stage('ip.prerouting.publication-marks'),
       rules: [
         `${toThisHost} ${fromClient} jump mark-client`,
         `${toThisHost} iifname "${bridge.name}" ct state new ip saddr != ${toSet(internalNetworks)} ${drop('member-denied')}`,
       ],
     },
     output: {
-      hook: hook('output', 150, 'route'),
+      hook: stage('ip.output.publication-marks'),
       rules: [`${toThisHost} ct direction reply ${fromClient} jump mark-client`],
     },
     'mark-client': {
       rules: received.map(({ server, target }) => {
-        const mark = FIRST_MARK + servers.findIndex(({ host }) => host === server.host);
+        const mark =
+          MARKS.firstPublicationServer + servers.findIndex(({ host }) => host === server.host);
         return `${matchConnections(target.ports)} meta mark set ${mark} accept`;
       }),
     },
     // Another program's routing rule could send a reply to the uplink, and so reveal this host.
     postrouting: {
-      hook: hook('postrouting', 150),
+      hook: stage('ip.postrouting.publication-leaks'),
       rules: [
         `${isMarked} ct direction reply oifname != "${bridge.name}" ${drop('exit-leak')}`,
         ...countDelivered('container'),
@@ -263,7 +257,7 @@ export function compileRouting({ servers, bridge }: PublicationPlan): PolicyRout
     families: [4],
     routes: Object.fromEntries(routes),
     rules: tables.map((table, index) =>
-      createRoutingRule(4, { priority, table, mark: FIRST_MARK + index }),
+      createRoutingRule(4, { priority, table, mark: MARKS.firstPublicationServer + index }),
     ),
   };
 }

@@ -22,7 +22,13 @@ import {
   type Rule,
   renderRule,
 } from '../../host/filter/filter-rule.js';
-import { CANARY_BIT } from '../../host/firewall/flush-guard.js';
+import {
+  CANARY_BIT,
+  CONNECTION_FLAGS,
+  PRIORITY_TAGS,
+  stage,
+  TABLES,
+} from '../../host/firewall/layout.js';
 import {
   HAS_STACKED_PRIORITY_TAG,
   IIF,
@@ -35,7 +41,6 @@ import {
 import { drop, fromLocalBridge } from '../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../host/linux/interface-names.js';
 import {
-  ALLOW_RULES_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
@@ -58,10 +63,6 @@ import {
   type RuleEvaluator,
 } from './rule-evaluator.js';
 
-export const ALLOW_RULE_NFT_TABLE_REFS = [
-  { family: 'inet', name: ALLOW_RULES_NFT_TABLE },
-  { family: 'bridge', name: ALLOW_RULES_NFT_TABLE },
-] as const;
 /** The log prefix for packets with a spoofed source address. */
 export const SPOOFED_LOG_PREFIX = 'forged';
 
@@ -105,32 +106,12 @@ export interface AllowRuleCompilerInput {
   readonly hasConntrackLabels: boolean;
 }
 
-/**
- * Tags that one nftables chain stores in a packet's priority field (`meta priority`) for a later
- * chain to read. VERIFIED means that the packet's source address is not spoofed. REPLY means that
- * the packet is a reply within a tracked connection. The kernel never sets these values itself, so
- * a sender cannot forge them through the TOS field.
- */
-const VERIFIED = '574e:4e60';
-const REPLY = '574e:4e70';
+const { verified: VERIFIED, reply: REPLY } = PRIORITY_TAGS;
 /** The priority without the flush guard's bit, which stays set after a router has been killed. */
 const PRIORITY = `meta priority & ${(~CANARY_BIT >>> 16).toString(16)}:ffff ==`;
-/**
- * The conntrack label of a connection whose source address was verified not to be spoofed. Labels
- * are set one bit at a time, whereas other software often overwrites the whole conntrack mark, for
- * example with `CONNMARK --save-mark`.
- */
-const VERIFIED_LABEL = 119;
-/**
- * A conntrack label that is set on every reply, to find out whether the connection can hold labels.
- * The kernel reserves no space for labels in connections that predate the first rule.
- */
-const PROBE_LABEL = 118;
-/**
- * The conntrack mark bit that replaces VERIFIED_LABEL in connections that cannot hold labels. This
- * bit was chosen because kube-proxy, CNI plugins and Tailscale don't use it.
- */
-const VERIFIED_MARK = '0x1000';
+const { label: VERIFIED_LABEL, mark: VERIFIED_MARK } = CONNECTION_FLAGS.verified;
+/** Every reply sets this label, to find out whether its connection needs the mark instead. */
+const PROBE_LABEL = CONNECTION_FLAGS.holdsLabels.label;
 const hasLabel = (label: number): string => `ct label & ${label} == ${label}`;
 
 /** Returns the matches for replies and ICMP errors, which bypass the rules. */
@@ -235,8 +216,8 @@ export function compileAllowTables(
   const chains = sharedChains(evaluator, state.routes);
   const routed = compileLanAntiSpoofingRules(state.routes, evaluator, sourceAddresses);
   return [
-    { ...ALLOW_RULE_NFT_TABLE_REFS[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
-    { ...ALLOW_RULE_NFT_TABLE_REFS[1], ...portTable(evaluator, state, portSets, chains, routed) },
+    { ...TABLES.access[0], ...hostTable(evaluator, state, hostSets, chains, routed) },
+    { ...TABLES.access[1], ...portTable(evaluator, state, portSets, chains, routed) },
   ];
 }
 
@@ -403,9 +384,10 @@ function hostTable(
   );
   const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
   const tagReplies = isReply.map((match) => `${match} meta priority set ${REPLY}`);
-  const hook = (name: string, priority: number, rules: readonly string[]) => ({
-    [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
-  });
+  const hook = (
+    name: 'prerouting' | 'input' | 'forward' | 'output' | 'postrouting',
+    rules: readonly string[],
+  ) => ({ [name]: { hook: stage(`ip.${name}.access`), rules } });
   const dropSpoofedLans = routed.matches.map(
     (match) => `${match} fib saddr . iif oif missing goto spoofed`,
   );
@@ -464,24 +446,24 @@ function hostTable(
       // Filter before DNAT, so that allow rules match the port that is published on the host rather
       // than the container's port. The filter covers all of the host's addresses, because a
       // workload can also reach the host through the address of a physical NIC.
-      ...hook('prerouting', -160, [
+      ...hook('prerouting', [
         ...probeLabels,
         `${PRIORITY} ${VERIFIED} ${from} jump mark-verified`,
         ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
         ...(isClosed ? perFamily((ip, f) => `${ip} daddr @self${f} goto outside-to-host`) : []),
       ]),
-      ...hook('input', -5, [
+      ...hook('input', [
         `${from} fib daddr type != local goto ${isClosed ? 'host' : 'by-address'}`,
         ...(isClosed ? [] : [`${from} goto by-address`]),
       ]),
-      ...hook('forward', -5, [
+      ...hook('forward', [
         `${from} ${notTo} goto by-address`,
         `${notTo} ${'between-lans' in betweenLans ? 'goto between-lans' : 'accept'}`,
         `${notFrom} jump routed-in`,
         ...tagReplies,
       ]),
-      ...hook('output', -5, [
+      ...hook('output', [
         `${notTo} accept`,
         ...probeLabels,
         // Check packets that this host generates for spoofed source addresses too. Linux lets any
@@ -501,7 +483,7 @@ function hostTable(
       'routed-source': {
         rules: [...routed.fromOwnLans, `iif != 0 ${notFrom} ct direction original goto spoofed`],
       },
-      ...(afterSnat.length > 0 && hook('postrouting', 110, afterSnat)),
+      ...(afterSnat.length > 0 && hook('postrouting', afterSnat)),
     },
   };
 }
@@ -587,9 +569,7 @@ function portTable(
         rules: [...routed.fromGateways, `${isOtherBridge} accept`, 'goto spoofed'],
       },
       enter: {
-        // The priority places this chain after the `weave-ports` table. That table must see each
-        // packet first, because it records which addresses each bridge port uses.
-        hook: 'type filter hook prerouting priority -240;',
+        hook: stage('bridge.prerouting.access'),
         rules: [
           ...routed.matches.map((match) => `${match} goto routed-source`),
           `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
@@ -610,7 +590,7 @@ function portTable(
         ],
       },
       leave: {
-        hook: 'type filter hook postrouting priority -240;',
+        hook: stage('bridge.postrouting.access'),
         rules: [
           `${OIF} vmap @ports`,
           `oifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,

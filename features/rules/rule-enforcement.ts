@@ -4,6 +4,7 @@
  */
 
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
+import { TABLES } from '../../host/firewall/layout.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import type { LinkState } from '../../host/linux/link-state.js';
 import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
@@ -13,7 +14,6 @@ import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
 import { BlockedFlowHistory } from './blocked-flow-history.js';
 import { recordLostVmNames, updateLostVmNames } from './bridge-port-tracker.js';
-import { ALLOW_RULE_NFT_TABLE_REFS } from './compile-nft-tables.js';
 import { type EnforcementContext, hasDns, type RulesContext } from './context.js';
 import { DenialCounter } from './metrics.js';
 import {
@@ -128,11 +128,10 @@ export class RuleEnforcement implements WorkloadRules, Committable {
   async start(): Promise<void> {
     const { store, hostDeps } = this.#context;
     const { nft, netns } = hostDeps;
-    const isRuleTable = ({ table }: { table: string }): boolean =>
-      table === ALLOW_RULE_NFT_TABLE_REFS[0].name;
+    const isRuleTable = ({ table }: { table: string }): boolean => table === TABLES.access[0].name;
     // Without rules there is no enforcer, but `nft -f` can still restore the tables of old rules.
     // The periodic check then deletes them.
-    this.#stopWatch = nft.watch(netns.host, ALLOW_RULE_NFT_TABLE_REFS, () => {
+    this.#stopWatch = nft.watch(netns.host, TABLES.access, () => {
       if (this.#enforcer === null) this.#hasTables = true;
     });
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
@@ -278,7 +277,7 @@ export class RuleEnforcement implements WorkloadRules, Committable {
         await last?.stop();
         this.handleProtected([], true);
         this.names.clear();
-        await host.nftTables.apply(renderDeleteTablesScript(ALLOW_RULE_NFT_TABLE_REFS));
+        await host.nftTables.apply(renderDeleteTablesScript(TABLES.access));
         const filter = { setBridge: config.bridge, filtersPackets: false };
         if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;

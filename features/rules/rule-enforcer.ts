@@ -12,6 +12,7 @@ import { ConntrackFlusher } from '../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../host/filter/dropped-packet-reader.js';
 import { DROP_NFLOG_GROUP } from '../../host/filter/filter-rule.js';
 import { NFLOG_CAPTURE_BYTES } from '../../host/filter/parse-flow.js';
+import { TABLES } from '../../host/firewall/layout.js';
 import { listLanBridges } from '../../host/firewall/link-roles.js';
 import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
@@ -26,7 +27,6 @@ import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import type { BlockedFlowHistory } from './blocked-flow-history.js';
 import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.js';
 import {
-  ALLOW_RULE_NFT_TABLE_REFS,
   type AllowRuleCompilerInput,
   type BridgePort,
   compileAllowTables,
@@ -116,7 +116,7 @@ export class AllowRuleEnforcer {
     });
     this.#dropReader.poll();
     this.#managedTables = host.nftTables.manage({
-      tables: ALLOW_RULE_NFT_TABLE_REFS,
+      tables: TABLES.access,
       debounceMs: DEBOUNCE_MS,
       rules: {
         compile: () => {

@@ -12,11 +12,11 @@
  */
 
 import type { HostContext } from '../../host/context.js';
+import { PROBE_CHAIN_PRIORITIES } from '../../host/firewall/layout.js';
 import { renderDeleteTablesScript } from '../../host/firewall/nft-table-spec.js';
 import {
   buildFirewallProbePacket,
   buildProbeFrame,
-  PROBE_CHAIN_PRIORITIES,
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../host/firewall/probe-packet.js';

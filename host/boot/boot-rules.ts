@@ -5,15 +5,16 @@
  *
  * The table stays if the router never starts, so it must not cut the host off from its underlay.
  */
-import { BOOT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
+
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { stage, TABLES } from '../firewall/layout.js';
 import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.js';
-import { drop, hook, ipKeyword, matchOverlaySubnets } from '../firewall/rule-syntax.js';
+import { drop, ipKeyword, matchOverlaySubnets } from '../firewall/rule-syntax.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
 
-export const BOOT_TABLE = { family: 'inet', name: BOOT_NFT_TABLE } as const;
+export const [BOOT_TABLE] = TABLES.boot;
 
 /** What one feature needs to have closed at boot. */
 export interface BootProtection {
@@ -48,13 +49,12 @@ export function buildBootTable(input: BootRulesInput): NftTableSpec {
     sets: { 'next-hops': dynamicSet('ipv4_addr', '1s') },
     chains: {
       underlay: { rules: renderUnderlayRules(input, networks) },
-      // This runs before DNAT, after which the hook would still report the former interface.
-      output: { hook: hook('output', -160), rules: refuse },
-      forward: { hook: hook('forward', -160), rules: refuse },
+      output: { hook: stage('ip.output.boot'), rules: refuse },
+      forward: { hook: stage('ip.forward.boot'), rules: refuse },
       // This catches the packets that DNAT has redirected. The hook does not support `reject`.
-      postrouting: { hook: hook('postrouting', -160), rules: filter(drop('exit-leak')) },
+      postrouting: { hook: stage('ip.postrouting.boot'), rules: filter(drop('exit-leak')) },
       // This runs before DNAT, so that a container cannot get the clients either.
-      prerouting: { hook: hook('prerouting', -160), rules: renderPublishedPortRules(input) },
+      prerouting: { hook: stage('ip.prerouting.boot'), rules: renderPublishedPortRules(input) },
     },
   };
 }

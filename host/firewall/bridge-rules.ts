@@ -9,13 +9,15 @@
  * covers VMs and a container's second interface, and leaves floating addresses their rights. A
  * workload that masquerades on purpose changes the source, so its packets count as its own.
  */
+
 import {
   NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
-import { MEMBER_MARK, matchServedZones, ON_LINK_NETWORKS } from './member-rules.js';
+import { MARKS, stage } from './layout.js';
+import { matchServedZones, ON_LINK_NETWORKS } from './member-rules.js';
 import {
   dynamicSet,
   HAS_STACKED_PRIORITY_TAG,
@@ -23,7 +25,7 @@ import {
   type NftTableSpec,
   toIndexKey,
 } from './nft-table-spec.js';
-import { drop, hook, matchAddresses } from './rule-syntax.js';
+import { drop, matchAddresses } from './rule-syntax.js';
 import type { HostRulesetInput } from './ruleset-input.js';
 import { isAllowed } from './zones.js';
 
@@ -48,9 +50,7 @@ export function buildBridgeTable(
   };
   const chains = {
     prerouting: {
-      // Run before br_netfilter (priority 0), which invokes the IP prerouting hook, and after the
-      // table of 3.0.0-rc.3 (-100), which would overwrite the mark.
-      hook: hook('prerouting', -99),
+      hook: stage('bridge.prerouting.members'),
       rules: [
         ...renderAttachedMarkRules(host.lans.attachedPorts ?? [], host.lans.remoteLans ?? []),
         ...served.map((match) => `${match} accept`),
@@ -61,7 +61,7 @@ export function buildBridgeTable(
         // of the bridge's. Drop these frames, because the forward chain would mistake them for
         // bridged traffic and accept them.
         `ether daddr != ${host.bridgeMac} ${drop('unfiltered')}`,
-        `meta mark set ${MEMBER_MARK} comment "from a member; see record-member in inet ${NFT_TABLE}"`,
+        `meta mark set ${MARKS.member} comment "from a member; see record-member in inet ${NFT_TABLE}"`,
       ],
     },
     'record-member-flow': {
@@ -94,7 +94,7 @@ export function buildBridgeTable(
     // Linux answers ARP for all of its addresses, and `weave ping` takes an answer for success.
     ...(!isAllowed(host, 'member', 'host-address') && {
       input: {
-        hook: hook('input', 0),
+        hook: stage('bridge.input.host-arp'),
         rules: [
           ...served
             .filter((match) => match.startsWith('ip '))

@@ -1,10 +1,7 @@
-/**
- * Stores a flag with a tracked connection. The flag is a conntrack label if possible, because
- * `CONNMARK --save-mark` overwrites the whole mark.
- */
+/** Stores one of layout.ts's `CONNECTION_FLAGS` with a tracked connection. */
 import type { HostRulesetInput } from './ruleset-input.js';
 
-export interface ConnectionFlag {
+interface ConnectionFlag {
   /** The label's bit number. */
   readonly label: number;
   /** The bit of the conntrack mark, for a kernel without labels. */

@@ -16,6 +16,7 @@
  * use different table names, and traffic passes only if neither of them has seen a flush.
  * Source: `nft_flush` in net/netfilter/nf_tables_api.c.
  */
+
 import {
   BRIDGE_PORT_NFT_TABLE,
   CANARY_NFT_TABLE,
@@ -40,6 +41,7 @@ import {
 } from '../../lib/sys/netlink/nftables-batch.js';
 import type { HostDeps } from '../linux/host-deps.js';
 import type { NftSocket } from '../linux/nft-tool.js';
+import { CANARY_BIT, locateStage } from './layout.js';
 
 /**
  * The table names for each of the two routers in a take-over, and the offset of its chains' hook
@@ -58,17 +60,6 @@ type TableNames = (typeof TABLE_NAMES)[number];
 const FAMILIES = ['inet', 'bridge'] as const;
 type GuardedFamily = (typeof FAMILIES)[number];
 
-/** The canary tables that a killed router leaves behind. 3.0.0-rc.3 used `ip` and `ip6`. */
-export const CANARY_TABLES = TABLE_NAMES.flatMap(({ canary }) =>
-  ([...FAMILIES, 'ip', 'ip6'] as const).map((family) => ({ family, name: canary })),
-);
-
-/**
- * A bit of the packet's priority. Every bit of the packet's mark is used by some other program. The
- * canary of a killed router leaves it set, so a later hook must ignore it in comparisons.
- */
-export const CANARY_BIT = 0x2000_0000;
-
 /**
  * The chain in which the canaries set the bit. They reach it through a map, because a flush
  * unhooks chains one by one, so a canary would briefly outlive the filters. Map elements vanish
@@ -81,12 +72,11 @@ const VOUCH_CHAIN = 'vouch ';
 
 /** The guard runs after the filters, so that it also catches packets in flight during the flush. */
 const HOOKS = {
-  // This is before br_netfilter (priority 0), and before the bridge learns a forged MAC address.
-  prerouting: { hook: 0, priority: -28 },
-  input: { hook: 1, priority: 902 },
-  forward: { hook: 2, priority: 902 },
-  postrouting: { hook: 4, priority: 902 },
-} as const;
+  prerouting: locateStage('bridge.prerouting.flush-guard'),
+  input: locateStage('ip.input.flush-guard'),
+  forward: locateStage('ip.forward.flush-guard'),
+  postrouting: locateStage('ip.postrouting.flush-guard'),
+};
 type Hook = keyof typeof HOOKS;
 
 /** The bridge tables that decide as a frame enters, and so need no guard where it leaves. */

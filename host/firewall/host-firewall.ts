@@ -4,6 +4,7 @@
  * calls them through its queue.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
+
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../../lib/core/errors.js';
@@ -21,14 +22,11 @@ import type { NodeRouteManager } from '../routes/node-route-manager.js';
 import { buildBridgeTable } from './bridge-rules.js';
 import { buildHostGuardRules } from './host-guard-rules.js';
 import { buildHostTable } from './host-ruleset.js';
+import { TABLES } from './layout.js';
 import { listContainerBridges, listLanBridges, listUnattachedPorts } from './link-roles.js';
 import { listRedirectedAddresses } from './nat-rules.js';
 import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
-import {
-  NFT_TABLE_RENDERER,
-  type NftTableSpec,
-  renderDeleteTablesScript,
-} from './nft-table-spec.js';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './nft-table-spec.js';
 import { buildArpTable } from './port-input-rules.js';
 import {
   type DnsRedirect,
@@ -40,13 +38,6 @@ import {
   type RoutedLanSubnets,
 } from './ruleset-input.js';
 import { ThirdPartyChainManager } from './third-party-chain-manager.js';
-
-/** The tables of 3.0.0-rc.3 that `inet weave` and `bridge weave` replace. */
-export const FORMER_TABLES = [
-  { family: 'ip', name: NFT_TABLE },
-  { family: 'ip6', name: NFT_TABLE },
-  ...(['bridge', 'ip', 'ip6'] as const).map((family) => ({ family, name: 'weave-transit' })),
-] as const;
 
 /**
  * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
@@ -100,6 +91,7 @@ export class HostFirewall {
   /** @param onRepaired Called after another program's change to the tables has been reverted. */
   constructor(context: FirewallContext, onRepaired: () => void) {
     const { nftTables } = context;
+    const [inetTable, bridgeTable, arpTable] = TABLES.host;
     this.#context = context;
     this.#thirdPartyChains = new ThirdPartyChainManager(context);
     const compile = (): NftTableSpec[] => {
@@ -109,7 +101,7 @@ export class HostFirewall {
       return [buildHostTable(this.#rulesetInput)];
     };
     this.#managedTables = nftTables.manage({
-      tables: [{ family: 'inet', name: NFT_TABLE }],
+      tables: [inetTable],
       debounceMs: 0,
       rules: {
         compile,
@@ -126,12 +118,12 @@ export class HostFirewall {
     });
     this.#managedTables.handleSynced();
     this.#arpTable = nftTables.manage({
-      tables: [{ family: 'arp', name: NFT_TABLE }],
+      tables: [arpTable],
       rules: { compile: () => [this.#compileArpTable()], ...NFT_TABLE_RENDERER },
     });
     this.#arpTable.handleSynced();
     this.#bridgeTable = nftTables.manage({
-      tables: [{ family: 'bridge', name: NFT_TABLE }],
+      tables: [bridgeTable],
       debounceMs: 0,
       rules: { compile: () => this.#compileBridgeTable(), ...NFT_TABLE_RENDERER },
     });
@@ -152,18 +144,7 @@ export class HostFirewall {
         error: errorText(error),
       });
     });
-    await this.#removeFormerTables();
     await this.#context.nftTables.flushGuard.start();
-  }
-
-  /**
-   * Deletes the former tables only after their successors are in force, which leaves no gap. A
-   * saved ruleset can bring them back.
-   */
-  async #removeFormerTables(): Promise<void> {
-    const { nft, netns } = this.#context;
-    if (this.#bridgeTable.lastError === null && nft.fingerprint(netns.host, FORMER_TABLES) !== '')
-      await nft.apply(netns.host, renderDeleteTablesScript(FORMER_TABLES));
   }
 
   /**
@@ -175,7 +156,6 @@ export class HostFirewall {
       this.#dnsRedirectError = null;
     await this.#managedTables.settle();
     await this.applyTransitRules();
-    await this.#removeFormerTables();
     return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
   }
 

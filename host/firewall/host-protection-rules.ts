@@ -2,12 +2,13 @@
  * Builds the rules that protect the routers: from workloads that connect to the mesh ports, from
  * forged ICMP errors, and from local users who impersonate the router.
  */
-import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
+
 import { ipBytes, isIpv6 } from '../../lib/core/ip.js';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
 import { matchReply } from './isolation-rules.js';
+import { PRIORITY_TAGS, stage } from './layout.js';
 import type { NftChains } from './nft-table-spec.js';
-import { drop, hook, matchNetworks } from './rule-syntax.js';
+import { drop, matchNetworks } from './rule-syntax.js';
 import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 
 /**
@@ -122,14 +123,14 @@ export function buildTrustedSubnetChains(host: HostRulesetInput): NftChains {
   return {
     'router-only': {
       rules: [
-        `meta priority ${(VXLAN_SKB_PRIORITY >>> 16).toString(16)}:0 return`,
+        `meta priority ${PRIORITY_TAGS.vxlan} return`,
         ...[...new Set([0, routerUid])].map((uid) => `meta skuid ${uid} return`),
         ...(host.usesNat ? ['ct direction reply return', `ct status snat ${denied}`] : []),
         `meta skuid != 0 ${denied}`,
       ],
     },
     'to-trusted-hosts': {
-      hook: hook('postrouting', 110),
+      hook: stage('ip.postrouting.trusted-hosts'),
       rules: matchNetworks('daddr', trustedSubnets).map(
         (to) => `udp dport ${meshPort}-${meshPort + 1} ${to} goto router-only`,
       ),

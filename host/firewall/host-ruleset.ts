@@ -28,7 +28,8 @@ import {
   buildSubnetChains,
   renderRoutedLanForgeryRules,
 } from './isolation-rules.js';
-import { buildMemberChains, MEMBER_MARK, MEMBER_SETS } from './member-rules.js';
+import { MARKS, stage } from './layout.js';
+import { buildMemberChains, MEMBER_SETS } from './member-rules.js';
 import {
   BRIDGED_PAIRS_SETS,
   buildNatChains,
@@ -38,7 +39,7 @@ import {
 import type { NftChains, NftTableSpec } from './nft-table-spec.js';
 import { buildNodeTrafficChains, renderNodeVethRules } from './node-traffic-rules.js';
 import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
-import { drop, fromLocalBridge, hook, matchAddresses } from './rule-syntax.js';
+import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.js';
 import { DOCKER_GATEWAY_BRIDGE, type HostRulesetInput } from './ruleset-input.js';
 import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.js';
 
@@ -98,7 +99,7 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
     // A reassembled packet has the Ethernet header of its first fragment and the interface of the
     // fragment that arrived last. DNAT would also hide the original destination.
     'before-defrag': {
-      hook: hook('prerouting', -450),
+      hook: stage('ip.prerouting.before-defrag'),
       rules: [
         RESERVED_ADDRESS_RULE,
         classify(host, 'goto no-loopback', 'jump from-container'),
@@ -120,10 +121,10 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
         .map((match) => `${match} ${drop('loopback')}`),
     },
     'after-defrag': {
-      hook: hook('prerouting', -390),
-      rules: [`meta mark ${MEMBER_MARK} goto record-member`, ...untrackVxlan('saddr')],
+      hook: stage('ip.prerouting.after-defrag'),
+      rules: [`meta mark ${MARKS.member} goto record-member`, ...untrackVxlan('saddr')],
     },
-    ...(output.length > 0 && { output: { hook: hook('output', -300), rules: output } }),
+    ...(output.length > 0 && { output: { hook: stage('ip.output.host'), rules: output } }),
   };
 }
 
@@ -134,15 +135,14 @@ function buildAfterDnatChain(host: HostRulesetInput, checksOverlay: boolean): Nf
     `iifname "${host.bridge}" ${checksOverlay ? 'goto overlay-after-dnat' : 'accept'}`,
     `ct state new ${fromLocalBridge(host)} goto flag-container-source`,
   ];
-  return { 'after-dnat': { hook: hook('prerouting', 200), rules } };
+  return { 'after-dnat': { hook: stage('ip.prerouting.after-dnat'), rules } };
 }
 
 function buildInputChains(host: HostRulesetInput, dnsPort: number | null): NftChains {
   const forgedIcmp = renderForgedIcmpRules(host);
   return {
-    // This runs after NAT (priority 100) has restored the source address of replies.
     input: {
-      hook: hook('input', 110),
+      hook: stage('ip.input.host'),
       rules: [
         // The kernel accepts external packets for 127.0.0.0/8 if `route_localnet` is enabled, as
         // kube-proxy does. IPv6 has no such setting.
@@ -177,7 +177,7 @@ function buildForwardChains(host: HostRulesetInput, optional: NftChains): NftCha
   const { isSuspectReply } = renderForeignSource(host, 'overlay');
   return {
     forward: {
-      hook: hook('forward', -10),
+      hook: stage('ip.forward.host'),
       rules: [
         `iifname ${bridge} goto from-overlay`,
         ...renderNodeVethRules(host).forward,

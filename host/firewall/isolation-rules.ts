@@ -8,9 +8,11 @@
  * router is stopped. Only the exemptions from these rules require the router to have detected an
  * interface.
  */
+
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import type { Cidr } from '../../lib/core/ip.js';
 import { renderForeignSource } from './foreign-source-flags.js';
+import { MARK_BITS } from './layout.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import {
   drop,
@@ -27,14 +29,6 @@ import {
 } from './ruleset-input.js';
 import { matchServedLans } from './unmasqueraded-lan-rules.js';
 import { allow } from './zones.js';
-
-/** The packet mark bit that identifies traffic from an attached container to a remote LAN. */
-const ATTACHED_MARK = 0x20;
-/**
- * The packet mark bit that identifies a DNS query that this host redirects to its exit node. Unlike
- * other DNAT rules, the redirect does not publish its destination.
- */
-export const REDIRECTED_DNS_MARK = 0x40;
 
 const cidrsOf = (addresses: readonly ExposedHostAddress[]): Cidr[] =>
   addresses.map(({ cidr }) => cidr);
@@ -149,7 +143,7 @@ function renderToOverlayRules(host: HostRulesetInput, subnets: readonly string[]
     ...allow(host, 'attached-container', {
       'remote-lan': matchNetworks('daddr', lans.remoteLans ?? []).map(
         (to) =>
-          `${to} meta mark & ${ATTACHED_MARK} != 0 meta mark set meta mark ^ ${ATTACHED_MARK}`,
+          `${to} meta mark & ${MARK_BITS.attached} != 0 meta mark set meta mark ^ ${MARK_BITS.attached}`,
       ),
     }),
     ...dropOverlaySources(host, masqueraded),
@@ -162,7 +156,7 @@ function renderToOverlayRules(host: HostRulesetInput, subnets: readonly string[]
     ...allow(host, 'underlay', {
       'published-port': ifTracked(
         host,
-        `ct status dnat ct direction original meta mark & ${REDIRECTED_DNS_MARK} == 0`,
+        `ct status dnat ct direction original meta mark & ${MARK_BITS.redirectedDns} == 0`,
         'ct status dnat ct direction original th dport != 53',
       ),
     }),
@@ -240,6 +234,6 @@ export function renderAttachedMarkRules(
   if (ports.length === 0) return [];
   return formatUniqueSubnets(remoteLans).map(
     (lan) =>
-      `meta pkttype 0 ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${ATTACHED_MARK}`,
+      `meta pkttype 0 ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${MARK_BITS.attached}`,
   );
 }

@@ -17,8 +17,6 @@ import { drop, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule
 import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import { allow, isAllowed } from './zones.js';
 
-/** It differs from the mark of 3.0.0-rc.3, whose tables a saved ruleset can bring back. */
-export const MEMBER_MARK = '0x574e4d42';
 export const MEMBER_SETS = { members: dynamicSet('ether_addr', '2s') };
 /** The destinations that belong to the bridge itself, whichever subnets it has. */
 export const ON_LINK_NETWORKS = [MULTICAST_NETWORK, '255.255.255.255', 'ff00::/8', 'fe80::/10'];

@@ -2,10 +2,12 @@
  * Builds the host's address translation, and the rules that keep other programs from translating.
  * Source: docs/weave-net-2/host-network.md 6, 7.
  */
+
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { isIpv6 } from '../../lib/core/ip.js';
+import { stage } from './layout.js';
 import { dynamicSet, type NftChains } from './nft-table-spec.js';
-import { hook, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
+import { ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
 import { type DnsRedirect, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import {
   buildLocalTransitChains,
@@ -37,7 +39,7 @@ export const buildNatChains = (host: HostRulesetInput): NftChains => ({
   'record-bridged': { rules: perFamily((pair, ip) => `update @bridged-${ip} { ${pair} }`) },
   // This SNAT leaves the address unchanged, but makes the kernel skip all later source NAT chains.
   'keep-bridged-source': {
-    hook: hook('postrouting', 0, 'nat'),
+    hook: stage('ip.postrouting.bridged-source'),
     rules: perFamily((pair, ip) => `${pair} @bridged-${ip} snat ${ip} to ${ip} saddr`),
   },
   ...buildDnsRedirectChains(host.dnsRedirect),
@@ -63,8 +65,8 @@ function buildDnsRedirectChains(server: DnsRedirect | null): NftChains {
   });
   if (rules.length === 0) return {};
   return {
-    'redirect-dns': { hook: hook('prerouting', -150, 'nat'), rules },
-    'redirect-own-dns': { hook: hook('output', -150, 'nat'), rules },
+    'redirect-dns': { hook: stage('ip.prerouting.redirect-dns'), rules },
+    'redirect-own-dns': { hook: stage('ip.output.redirect-dns'), rules },
   };
 }
 
@@ -139,7 +141,7 @@ function buildLanChains(host: HostRulesetInput): NftChains {
       rules: renderNoMasqueradeRules(bridge, clients, unmasqueraded, offeredLans),
     },
     lans: {
-      hook: hook('postrouting', 10, 'nat'),
+      hook: stage('ip.postrouting.lan-source'),
       rules: [
         'jump keep-lan-source',
         ...matchNetworks('daddr', reachedLans).map(
@@ -168,7 +170,7 @@ function buildMasqueradeChain(host: HostRulesetInput): NftChains {
   const local = matchAddresses('daddr', host.unmasqueradedRanges ?? []);
   return {
     postrouting: {
-      hook: hook('postrouting', 100, 'nat'),
+      hook: stage('ip.postrouting.masquerade'),
       rules: [...local.map((to) => `${to} return`), ...rules],
     },
   };

@@ -13,6 +13,7 @@
  * frame back through the port on which it came. A node port could then not lead to a third node.
  * Source: `br_nf_pre_routing_finish` in net/bridge/br_netfilter_hooks.c.
  */
+
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import {
   cidrContains,
@@ -24,18 +25,11 @@ import {
   networkOf,
 } from '../../lib/core/ip.js';
 import { NODE_VETH } from '../linux/interface-names.js';
-import { NODE_MARKS } from '../linux/policy-routing.js';
-import { type ConnectionFlag, renderConnectionFlag } from './connection-flags.js';
+import { renderConnectionFlag } from './connection-flags.js';
+import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.js';
 import type { NftChains } from './nft-table-spec.js';
-import { drop, hook, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
+import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
 import type { HostRulesetInput } from './ruleset-input.js';
-
-/** The connection leads from a pod to another node, whichever end this host is. */
-const NODE_TRAFFIC: ConnectionFlag = { label: 115, mark: 0x200 };
-/** The connection has arrived from another host. */
-const INBOUND: ConnectionFlag = { label: 114, mark: 0x400 };
-/** Source: kube-proxy, `--iptables-masquerade-bit`. */
-const KUBE_MASQUERADE_MARK = 0x4000;
 
 const { direct, detour } = NODE_MARKS;
 const addMark = ({ value }: { readonly value: number }): string =>
@@ -57,12 +51,12 @@ export function renderNodeVethRules({ bridge, nodeSources }: HostRulesetInput) {
 export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
   const { bridge, bridgeMac, nodeSources, exposures } = host;
   if (nodeSources === null || exposures.length === 0) return {};
-  const node = renderConnectionFlag(host, NODE_TRAFFIC);
-  const inbound = renderConnectionFlag(host, INBOUND);
+  const node = renderConnectionFlag(host, CONNECTION_FLAGS.nodeTraffic);
+  const inbound = renderConnectionFlag(host, CONNECTION_FLAGS.fromOtherNode);
   return {
     // This runs after DNAT, so a Service's address has become that of its backend.
     'find-node-traffic': {
-      hook: hook('prerouting', -90),
+      hook: stage('ip.prerouting.node-traffic'),
       rules: [
         `${node.isSet} goto mark-node-traffic`,
         `ct status & confirmed == 0 iifname "${bridge}" ether daddr ${bridgeMac} goto new-node-traffic`,
@@ -78,7 +72,7 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
       ],
     },
     'reply-to-other-node': {
-      hook: hook('output', -150, 'route'),
+      hook: stage('ip.output.node-traffic'),
       rules: [
         `${node.isSet} ${addMark(direct)}`,
         // After DNAT in br_netfilter, Linux takes an IPv6 packet's output interface for its input
@@ -86,20 +80,19 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
         `icmpv6 type nd-redirect ${drop('icmp-redirect')}`,
       ],
     },
-    // This runs before the masquerade rules, which would find no address on the node veth.
     'node-source': {
-      hook: hook('postrouting', 2, 'nat'),
+      hook: stage('ip.postrouting.node-source'),
       rules: [
         `oifname != "${NODE_VETH.entry}" accept`,
         ...FAMILIES.flatMap((family) => renderSourceRules(host, family, nodeSources)),
       ],
     },
     'after-node-routing': {
-      hook: hook('postrouting', 105),
+      hook: stage('ip.postrouting.node-traffic'),
       rules: [
         `meta mark & ${direct.mask} != ${direct.value} accept`,
         `oifname "${NODE_VETH.entry}" ${node.set} accept`,
-        // The client's node is not known yet, or no longer. Its address may be a stranger's here.
+        // The client's node is not known yet, or no longer. Another machine here may have its address.
         `oifname != "${bridge}" ct direction reply ${drop('node-leak')}`,
         // A VXLAN packet inherits the mark, and would be routed back into the overlay.
         `meta mark set meta mark & ${~detour.mask}`,
@@ -153,7 +146,7 @@ function renderSourceRules(host: HostRulesetInput, family: Family, sources: read
     ...exposures.flatMap(({ cidr, masquerade }) => {
       const subnet = formatCidr(networkOf(cidr));
       const toSubnet = `${ip} daddr ${subnet}`;
-      const mayKeepSource = `meta mark & ${KUBE_MASQUERADE_MARK} == 0 ${ip} saddr != ${subnet}`;
+      const mayKeepSource = `meta mark & ${MARK_BITS.kubeMasquerade} == 0 ${ip} saddr != ${subnet}`;
       return [
         ...(masquerade ? local : [toSubnet]).map((to) => `${mayKeepSource} ${to} accept`),
         `${toSubnet} snat ${ip} to ${cidr.address}`,

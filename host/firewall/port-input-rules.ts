@@ -13,11 +13,13 @@
  * frames that return from the IFB device of a bandwidth limit.
  * Source: `br_handle_frame` in net/bridge/br_input.c; IEEE 802.1Q 8.6.3.
  */
+
 import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
 import type { Ip } from '../../lib/core/ip.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
+import { stage } from './layout.js';
 import type { NftTableSpec } from './nft-table-spec.js';
-import { drop, hook } from './rule-syntax.js';
+import { drop } from './rule-syntax.js';
 
 /** Compares the packet type (2 is multicast) first, because that is faster. */
 export const RESERVED_ADDRESS_RULE = `meta pkttype 2 ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00 ${drop('unfiltered')} comment "skips the bridge"`;
@@ -38,7 +40,7 @@ export const buildArpTable = (bridge: string, hidden: readonly Ip[]): NftTableSp
   sets: {},
   chains: {
     input: {
-      hook: hook('input', -450),
+      hook: stage('arp.input.closed-addresses'),
       rules: [
         RESERVED_ADDRESS_RULE,
         ...DETACHED_PORT_RULES,

@@ -23,6 +23,7 @@
  * every packet, so they are only attached to netfilter hooks while at least one port is closed.
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
+
 import {
   BRIDGE_PORT_NFT_TABLE,
   DHCP_NFLOG_GROUP,
@@ -37,6 +38,7 @@ import type {
   NftSetElementUpdate,
 } from '../../lib/core/nftables-types.js';
 import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
+import { locateStage, stage } from './layout.js';
 import {
   IIF,
   type NftChainSpec,
@@ -390,17 +392,17 @@ const buildChains = (
 });
 
 /** Base chains that are installed only while at least one bridge port is closed (blocked). */
-const CLOSED_HOOKS: readonly NftBaseChainSpec[] = [
-  { name: 'closed-in', hook: 0, priority: -249, gotoChain: 'from-closed' },
-  { name: 'closed-out', hook: 4, priority: -250, gotoChain: 'to-closed' },
-].map((hook) => ({ table: BRIDGE_PORT_NFT_TABLE, ...hook }));
-const HOOK_NAMES: Readonly<Record<number, string>> = { 0: 'prerouting', 4: 'postrouting' };
-
-/**
- * The nftables hook for frames that enter the bridge. Priority -250 makes these rules run before
- * br_netfilter, which has priority 0.
- */
-const INGRESS_HOOK = 'type filter hook prerouting priority -250; policy accept;';
+const CLOSED_CHAINS = [
+  { name: 'closed-in', at: 'bridge.prerouting.closed-ports', gotoChain: 'from-closed' },
+  { name: 'closed-out', at: 'bridge.postrouting.closed-ports', gotoChain: 'to-closed' },
+] as const;
+const CLOSED_HOOKS = CLOSED_CHAINS.map(
+  ({ at, ...chain }): NftBaseChainSpec => ({
+    table: BRIDGE_PORT_NFT_TABLE,
+    ...chain,
+    ...locateStage(at),
+  }),
+);
 
 const SETS: Readonly<Record<string, string>> = {
   pods: 'type ifname;',
@@ -520,15 +522,12 @@ function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits):
   const rulesByChain = { ...buildChains(limits, state), ...(isOldNft && OLD_CHAINS) };
   const chains: Record<string, NftChainSpec> = {};
   for (const [name, rules] of Object.entries(rulesByChain)) {
-    chains[name] = name === 'enter' ? { hook: INGRESS_HOOK, rules } : { rules };
+    chains[name] =
+      name === 'enter' ? { hook: stage('bridge.prerouting.port-security'), rules } : { rules };
   }
   if (hasClosedPorts) {
-    for (const { name, hook, priority, gotoChain } of CLOSED_HOOKS) {
-      chains[name] = {
-        hook: `type filter hook ${HOOK_NAMES[hook]} priority ${priority}; policy accept;`,
-        rules: [`goto ${gotoChain}`],
-      };
-    }
+    for (const { name, at, gotoChain } of CLOSED_CHAINS)
+      chains[name] = { hook: stage(at), rules: [`goto ${gotoChain}`] };
   }
   return { family: 'bridge', name: BRIDGE_PORT_NFT_TABLE, sets, chains };
 }

@@ -10,6 +10,7 @@ import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/
 import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
+import { PROBE_CHAIN_PRIORITIES } from './layout.js';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
@@ -27,8 +28,6 @@ const TTL = 2;
 export const PROBE_PLACEHOLDER_MAC = '02:57:4e:00:00:01';
 /** A destination MAC address that no interface has, so that the bridge floods the probe. */
 export const PROBE_FLOODED_MAC = '02:57:4e:00:00:02';
-/** The nftables hook priorities that place the probe's chains before and after all other chains. */
-export const PROBE_CHAIN_PRIORITIES = { first: -2_000_000_000, last: 2_000_000_000 } as const;
 const { first: FIRST, last: LAST } = PROBE_CHAIN_PRIORITIES;
 const ETHERNET_HEADER_BYTES = 14;
 

@@ -72,7 +72,3 @@ export const fromLocalBridge = (host: { readonly lanBridgeIndexes: readonly numb
     'meta iifkind "bridge"',
     ...host.lanBridgeIndexes.map((index) => `${IIF} != ${toIndexKey(index)}`),
   ].join(' ');
-
-/** Returns the declaration of a base chain. */
-export const hook = (name: string, priority: number, type = 'filter'): string =>
-  `type ${type} hook ${name} priority ${priority}; policy accept;`;

@@ -4,16 +4,17 @@
  * isolation-rules.ts admits the LAN's machines to the overlay, and
  * features/rules/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
  */
+
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
+import { MARK_BITS, stage } from './layout.js';
 import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.js';
 import type { UnmasqueradedLan } from './ruleset-input.js';
 
 /**
- * The packet mark bit for a LAN's traffic that this host forwards without using the overlay. Other
- * programs' default-drop chains accept it. They cannot select this traffic themselves, because
- * iptables cannot list a native conntrack match.
+ * Other programs' default-drop chains accept this mark. They cannot select the traffic themselves,
+ * because iptables cannot list a native conntrack match.
  */
-const LOCAL_TRANSIT_MARK = 0x10;
+const LOCAL_TRANSIT_MARK = MARK_BITS.localTransit;
 
 /**
  * The set of the LAN addresses that have just sent a packet into the overlay through this host. It
@@ -51,7 +52,7 @@ export function buildLocalTransitChains(
   const mark = `meta mark set meta mark | ${LOCAL_TRANSIT_MARK}`;
   return {
     'local-transit': {
-      hook: 'type filter hook forward priority -200; policy accept;',
+      hook: stage('ip.forward.local-transit'),
       rules: [
         ...served.flatMap(({ from, to }) => [
           // Leave traffic within a LAN to the other program, as Docker's `icc=false` requires.

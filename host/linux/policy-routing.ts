@@ -54,16 +54,6 @@ export const POLICY_ROUTING = {
   overlay: { priority: 32_761, tables: [OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE] },
 } as const;
 
-/**
- * The packet marks for the purpose `nodes`. They occupy the top byte, and leave kube-proxy's bits
- * alone. `direct` selects the routes over the bridge, and `detour`, which includes it, those over
- * the node veth.
- */
-export const NODE_MARKS = {
-  direct: { value: 0x4e00_0000, mask: 0xfe00_0000 },
-  detour: { value: 0x4f00_0000, mask: 0xff00_0000 },
-} as const;
-
 type RoutingPurpose = keyof typeof POLICY_ROUTING;
 const PURPOSES = Object.keys(POLICY_ROUTING) as RoutingPurpose[];
 

@@ -7,6 +7,7 @@
  *
  * Both tables also have the overlay's subnets. Any other destination is left to the later rules.
  */
+
 import {
   NODE_DETOUR_ROUTING_TABLE,
   NODE_ROUTING_TABLE,
@@ -25,15 +26,11 @@ import {
 } from '../../lib/core/ip.js';
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { NODE_MARKS } from '../firewall/layout.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { NODE_VETH } from '../linux/interface-names.js';
 import { withNetlink } from '../linux/netns-manager.js';
-import {
-  createRoutingRule,
-  NODE_MARKS,
-  POLICY_ROUTING,
-  syncPolicyRouting,
-} from '../linux/policy-routing.js';
+import { createRoutingRule, POLICY_ROUTING, syncPolicyRouting } from '../linux/policy-routing.js';
 
 export interface NodeRoute {
   readonly address: Ip;

@@ -3,7 +3,7 @@
  *
  *   br0 ┬─ node-1 198.51.100.1                       the control plane
  *       ├─ NAT ─┬─ node-2 192.168.1.2                metrics-server
- *       │       └─ a stranger at 192.168.1.3
+ *       │       └─ another machine at 192.168.1.3
  *       ├─ NAT ─── node-3 192.168.1.3
  *       └─ NAT ─── node-4 192.168.1.3                joins last
  *
@@ -49,7 +49,7 @@ const inPodOn =
     return node.exec(['sh', '-c', script, 'sh', ...argv]);
   };
 
-test('pods reach the nodes behind another NAT, and never a stranger', async (t) => {
+test('pods reach the nodes behind another NAT, and never another machine', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
   buildExtras('metrics-server');
@@ -71,12 +71,12 @@ test('pods reach the nodes behind another NAT, and never a stranger', async (t) 
     });
     const nodes = [...cluster.nodes, ...cluster.spares];
     const [, two, three, four] = nodes as [ClusterNode, ClusterNode, ClusterNode, ClusterNode];
-    const [home, stranger] = [`${lab.prefix}-nat-2`, lab.addNetns('stranger')];
-    lab.addVethPair({ netns: home, device: 'stranger' }, { netns: stranger, device: 'eth0' }, 1500);
-    lab.ip(home, ['link set stranger master br0']);
-    lab.ip(stranger, [`addr add ${three.address}/24 dev eth0`]);
-    const serve = serveCommand('stranger', join(lab.folder, 'stranger'), HOST_PORT);
-    lab.start(stranger, ['sh', '-c', serve], { label: 'stranger' });
+    const [home, outsider] = [`${lab.prefix}-nat-2`, lab.addNetns('outsider')];
+    lab.addVethPair({ netns: home, device: 'outsider' }, { netns: outsider, device: 'eth0' }, 1500);
+    lab.ip(home, ['link set outsider master br0']);
+    lab.ip(outsider, [`addr add ${three.address}/24 dev eth0`]);
+    const serve = serveCommand('outsider', join(lab.folder, 'outsider'), HOST_PORT);
+    lab.start(outsider, ['sh', '-c', serve], { label: 'outsider' });
     await cluster.apply(manifestText('base/weave-net.yaml'));
     await cluster.waitRollout('weave-net', LIMIT_MS);
     const nameOf = ({ name }: ClusterNode): string => MARKER + name.replace('-', '');
@@ -95,7 +95,7 @@ test('pods reach the nodes behind another NAT, and never a stranger', async (t) 
 
     await t.test("each pod reaches each other node's host port, encrypted", async () => {
       const fromNode = await queryWebServer((argv) => two.exec(argv), three.address, HOST_PORT);
-      assert.equal(fromNode.by, 'stranger');
+      assert.equal(fromNode.by, 'outsider');
       const seen = await captureReadable(lab, gateway, '198.51.100.255', async () => {
         for (const from of cluster.nodes)
           for (const to of cluster.nodes.filter((node) => node !== from))

@@ -16,26 +16,20 @@
  */
 
 import { hashForNftName } from '../../../host/filter/filter-rule.js';
+import { MARKS, stage, TABLES } from '../../../host/firewall/layout.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { drop } from '../../../host/firewall/rule-syntax.js';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   OVERLAY_INTERFACE_GROUP,
 } from '../../../host/linux/interface-names.js';
-import {
-  DOCKER_NFT_TABLE,
-  OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../../lib/api/host-resource-names.js';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../../lib/api/host-resource-names.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
 import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from '../container-macs.js';
 import type { NetworkKind } from '../network-entry.js';
 import { AUTOMATIC_RANGES } from './automatic-subnets.js';
 
-const ISOLATION_TABLE = { family: 'bridge', name: DOCKER_NFT_TABLE } as const;
-export const ISOLATION_TABLES = [
-  ISOLATION_TABLE,
-  { family: 'ip', name: DOCKER_NFT_TABLE },
-] as const;
+const [ISOLATION_TABLE] = TABLES.dockerNetworks;
 
 const AUTOMATIC: NetworkIdentity = { kind: 'automatic', network: null };
 
@@ -99,17 +93,21 @@ function buildCommonChains(access: HostAccess | null): NftChains {
     `${port}name != "${OVERLAY_INTERFACE_NAME_PREFIX}*" goto outside`,
   ];
   return {
-    // This runs after port security, and before br_netfilter can translate an address.
-    enter: { hook: hook('prerouting', -245), rules: dispatch('iif', 'from-ports') },
-    // This runs after the access rules, so that `weave doctor` can test those on their own.
-    leave: { hook: hook('postrouting', -235), rules: dispatch('oif', 'to-ports') },
+    enter: {
+      hook: stage('bridge.prerouting.docker-networks'),
+      rules: dispatch('iif', 'from-ports'),
+    },
+    leave: {
+      hook: stage('bridge.postrouting.docker-networks'),
+      rules: dispatch('oif', 'to-ports'),
+    },
     host: {
-      hook: hook('input', -245),
+      hook: stage('bridge.input.docker-networks'),
       rules: ['ether type arp accept', ...replies, 'goto outside'],
     },
     ...(access !== null && {
       'from-host': {
-        hook: hook('output', -245),
+        hook: stage('bridge.output.docker-networks'),
         rules: [
           // A VM or another host could answer the host's ARP request for a container.
           'oifname . ip daddr @owners accept',
@@ -202,7 +200,7 @@ export interface HostAccess {
  * The packet mark of translated traffic. The source address would not identify the host's own
  * packets, because the host masquerades those that it forwards.
  */
-const HOST_MARK = '0x57000100';
+const HOST_MARK = MARKS.dockerHostAccess;
 
 const translateFromHost = (subnet: Cidr): string[] => [
   `meta mark ${HOST_MARK} ip daddr ${formatCidr(subnet)} ip saddr set ${subnet.address} accept`,
@@ -217,19 +215,18 @@ const translateToHost = ({ address }: Cidr, host: Ip): string[] => [
 
 /** Returns the table that limits the translation to connections that the host itself opens. */
 export function buildHostAccessTable(access: HostAccess | null): NftTableSpec {
-  if (access === null) return { ...ISOLATION_TABLES[1], sets: {}, chains: {} };
+  if (access === null) return { ...TABLES.dockerNetworks[1], sets: {}, chains: {} };
   const isOwn = `ct original ip saddr ${access.host}`;
   return {
-    ...ISOLATION_TABLES[1],
+    ...TABLES.dockerNetworks[1],
     sets: { containers: { declaration: 'type ipv4_addr;', elements: access.containers } },
     chains: {
       requests: {
-        hook: hook('output', 300),
+        hook: stage('ip.output.docker-host-access'),
         rules: [`ip daddr @containers ${isOwn} meta mark set ${HOST_MARK}`],
       },
-      // This runs after conntrack, and before DNAT and other programs' rules for marks.
       replies: {
-        hook: hook('prerouting', -190),
+        hook: stage('ip.prerouting.docker-host-access'),
         rules: [
           `meta mark != ${HOST_MARK} accept`,
           `ct direction reply ${isOwn} meta mark set 0 accept`,
@@ -239,6 +236,3 @@ export function buildHostAccessTable(access: HostAccess | null): NftTableSpec {
     },
   };
 }
-
-export const hook = (name: string, priority: number): string =>
-  `type filter hook ${name} priority ${priority}; policy accept;`;

@@ -10,6 +10,7 @@ import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { toReverseLookupName } from '../../../dns/record-data.js';
 import type { BootProtection } from '../../../host/boot/boot-rules.js';
+import { TABLES } from '../../../host/firewall/layout.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
@@ -36,12 +37,7 @@ import type { NetworkEntry } from '../network-entry.js';
 import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
 import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
-import {
-  buildHostAccessTable,
-  buildIsolationTable,
-  type HostAccess,
-  ISOLATION_TABLES,
-} from './isolation-rules.js';
+import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './isolation-rules.js';
 
 const SYNC_POLL_MS = 50;
 /** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */
@@ -88,7 +84,7 @@ export class NetworkCoordinator {
       this.updateRules();
     });
     this.#table = context.host.nftTables.manage({
-      tables: ISOLATION_TABLES,
+      tables: TABLES.dockerNetworks,
       rules: { compile: () => this.#buildTables(), ...NFT_TABLE_RENDERER },
     });
     context.scope.add('Docker isolation rules', () => {

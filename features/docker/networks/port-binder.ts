@@ -7,6 +7,7 @@
  */
 
 import { basename } from 'node:path/posix';
+import { TABLES } from '../../../host/firewall/layout.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/ruleset-input.js';
@@ -30,7 +31,6 @@ import { type DockerContext, isOpen } from '../context.js';
 import type { DockerNetwork } from '../engine-client.js';
 import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
 import {
-  BINDING_TABLES,
   buildBindingTables,
   type GatewayBridge,
   type PortAddresses,
@@ -75,7 +75,7 @@ export class PortBinder {
   constructor(context: DockerContext) {
     this.#context = context;
     this.#tables = context.host.nftTables.manage({
-      tables: BINDING_TABLES,
+      tables: TABLES.dockerPorts,
       rules: { compile: () => this.#compile(), ...NFT_TABLE_RENDERER },
     });
     context.scope.add('Docker port rules', () => {
@@ -246,7 +246,7 @@ export class PortBinder {
   #compile(): NftTableSpec[] {
     const { leases, hostDeps } = this.#context;
     if (!this.#hasContainers)
-      return BINDING_TABLES.map((table) => ({ ...table, sets: {}, chains: {} }));
+      return TABLES.dockerPorts.map((table) => ({ ...table, sets: {}, chains: {} }));
     const endpoints = new Map<string, PortAddresses>();
     for (const lease of leases.list()) {
       const { endpoint, cidr } = lease;

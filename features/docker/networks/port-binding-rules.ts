@@ -9,11 +9,11 @@
  * cannot send ARP from the bridge's subnet.
  */
 
+import { stage, TABLES } from '../../../host/firewall/layout.js';
 import type { NftChainSpec, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
 import { drop } from '../../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
-import { DOCKER_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
 import {
   type Cidr,
   formatCidr,
@@ -23,12 +23,6 @@ import {
   networkOf,
 } from '../../../lib/core/ip.js';
 import { formatMac, type Mac } from '../../../lib/core/mac.js';
-import { hook } from './isolation-rules.js';
-
-export const BINDING_TABLES = [
-  { family: 'bridge', name: DOCKER_PORT_NFT_TABLE },
-  { family: 'inet', name: DOCKER_PORT_NFT_TABLE },
-] as const;
 
 export interface PortAddresses {
   readonly mac: Mac;
@@ -66,9 +60,8 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
   const all = [...endpoints, ...bindings];
   const subnets = address === null ? [] : [formatCidr(networkOf(address))];
   const chains: Record<string, NftChainSpec> = {
-    // This runs after port security, which counts floods, and before the bridge learns the source.
     enter: {
-      hook: hook('prerouting', -246),
+      hook: stage('bridge.prerouting.docker-ports'),
       rules: [
         `meta iifgroup ${OVERLAY_INTERFACE_GROUP} accept`,
         'iifname vmap @from-ports',
@@ -85,7 +78,7 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
       ],
     },
     between: {
-      hook: hook('forward', -246),
+      hook: stage('bridge.forward.docker-ports'),
       rules: [
         `iifname @gateway-ports ${drop('gateway-container')}`,
         `oifname @gateway-ports ${drop('gateway-container')}`,
@@ -93,7 +86,7 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
     },
     // The bridge floods the host's frames if it has not learnt their destination.
     'from-host': {
-      hook: hook('output', -246),
+      hook: stage('bridge.output.docker-ports'),
       rules: [
         'oifname . ether daddr @destinations accept',
         `${matchDockerVeth('oifname')} ether daddr @bound-macs ${drop('gateway-container')}`,
@@ -134,17 +127,16 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
       foreign.map(({ mac, ipv4 }) => `${formatMac(mac)} . ${ipv4}`),
     ),
   };
-  return { ...BINDING_TABLES[0], sets, chains };
+  return { ...TABLES.dockerPorts[0], sets, chains };
 }
 
 function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpec {
   const elements = [...bindings.values(), ...foreign].map(({ mac }) => formatMac(mac));
   const rules = [`iifname "${name}" ether saddr != @macs ${drop('forged')}`];
   return {
-    ...BINDING_TABLES[1],
+    ...TABLES.dockerPorts[1],
     sets: { macs: { declaration: 'type ether_addr;', elements } },
-    // This runs before conntrack reassembles fragments.
-    chains: { enter: { hook: hook('prerouting', -440), rules } },
+    chains: { enter: { hook: stage('ip.prerouting.docker-ports'), rules } },
   };
 }
 

@@ -5,7 +5,7 @@
  */
 
 import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
-import { REDIRECTED_DNS_MARK } from '../../../host/firewall/isolation-rules.js';
+import { CONNECTION_FLAGS, MARK_BITS, stage } from '../../../host/firewall/layout.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { drop } from '../../../host/firewall/rule-syntax.js';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
@@ -22,7 +22,6 @@ import {
   parseCidr,
 } from '../../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
-import type { NftTableName } from '../../../lib/core/nftables-types.js';
 import {
   matchDestination,
   matchDestinationPort,
@@ -43,14 +42,8 @@ export const EXIT_NODE_BYPASS_NETWORKS: readonly Cidr[] = [
   ...['169.254.0.0/16', '224.0.0.0/4', '255.255.255.255/32', 'fc00::/7', 'fe80::/10', 'ff00::/8'],
 ].map(parseCidr);
 
-/**
- * The mark bit that identifies inbound connections. A packet that has this bit in its fwmark skips
- * the exit node's routing tables. A connection that has this bit in its conntrack mark was opened
- * by an inbound SYN.
- */
-export const INBOUND_MARK = 0x800;
-/** The fwmark of the router's DNS queries for its peers, which may use the uplink. */
-export const PEER_LOOKUP_MARK = INBOUND_MARK | 0x100;
+/** The mark of the router's DNS queries for its peers, which may use the uplink. */
+export const PEER_LOOKUP_MARK = MARK_BITS.exitInbound | MARK_BITS.peerLookup;
 
 /** The traffic that uses the exit node. Both the routes and the nftables rules follow from it. */
 export interface ExitPlan {
@@ -76,11 +69,6 @@ export interface ExitPlan {
   /** The IPv4 addresses that the exit node has published as its own. */
   readonly exitAddresses: readonly Ip[];
 }
-
-export const EXIT_TABLES: readonly NftTableName[] = [
-  { family: 'ip', name: EXIT_NFT_TABLE },
-  { family: 'ip6', name: EXIT_NFT_TABLE },
-];
 
 const KEYWORDS = { 4: 'ip', 6: 'ip6' } as const;
 const TCP = 6;
@@ -156,7 +144,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
   return {
     // This chain runs after source NAT. Locally generated packets have no input interface.
     leaks: {
-      hook: 'type filter hook postrouting priority 120; policy accept;',
+      hook: stage('ip.postrouting.exit-leaks'),
       rules: [
         ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
@@ -172,7 +160,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
         // A TCP packet from this host counts as a reply only if its source is a server port, or if
         // its connection was opened by an inbound SYN.
         `meta iif 0 tcp sport { ${serverPorts} } tcp flags & (syn | ack) != syn accept`,
-        `meta iif 0 meta l4proto 6 ct mark & ${INBOUND_MARK} == 0 ${drop('exit-leak')}`,
+        `meta iif 0 meta l4proto 6 ct mark & ${CONNECTION_FLAGS.exitInbound.mark} == 0 ${drop('exit-leak')}`,
         'ct direction reply accept',
         // Allow DHCP renewals and IPv6 neighbour discovery, which may be sent to public addresses.
         `meta iif 0 ${family === 4 ? 'udp sport 68 udp dport 67' : 'icmpv6 type 133-136'} accept`,
@@ -200,13 +188,13 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
  * bypasses the exit node anyway, so that the mark does not change their route.
  */
 function inboundChain(family: Family, { bridge, internalNetworks }: ExitPlan): NftChains {
-  const mark = `meta mark set meta mark | ${INBOUND_MARK}`;
+  const mark = `meta mark set meta mark | ${MARK_BITS.exitInbound}`;
   const markPublished = `ct status dnat iifname != "${bridge.name}" ${mark}`;
   return {
     inbound: {
-      hook: 'type filter hook prerouting priority -90; policy accept;',
+      hook: stage('ip.prerouting.exit-inbound'),
       rules: [
-        `tcp flags & (syn | ack) == syn ct state new ct mark set ct mark | ${INBOUND_MARK}`,
+        `tcp flags & (syn | ack) == syn ct state new ct mark set ct mark | ${CONNECTION_FLAGS.exitInbound.mark}`,
         `ct direction reply ct status dnat ${mark}`,
         ...(family === 6
           ? [`iifname != "${bridge.name}" fib daddr type local ${mark}`]
@@ -224,7 +212,7 @@ function inboundChain(family: Family, { bridge, internalNetworks }: ExitPlan): N
 function natChains(plan: ExitPlan): NftChains {
   const { via, bridge, internalNetworks, attachedNetworks, routedNetworks, exitAddresses } = plan;
   const isDns = `${TCP_OR_UDP} th dport 53`;
-  const mark = `meta mark set meta mark | ${REDIRECTED_DNS_MARK}`;
+  const mark = `meta mark set meta mark | ${MARK_BITS.redirectedDns}`;
   const nearby = [...EXIT_NODE_BYPASS_NETWORKS, ...attachedNetworks];
   return {
     // The exit node cannot reach a resolver on this host's LAN, so redirect queries for such
@@ -237,20 +225,19 @@ function natChains(plan: ExitPlan): NftChains {
       ],
     },
     'host-dns': {
-      hook: 'type nat hook output priority -80; policy accept;',
+      hook: stage('ip.output.exit-dns'),
       rules: [`${matchPeerLookup(plan)} return`, `${isDns} goto redirect-dns`],
     },
     'workload-dns': {
-      hook: 'type nat hook prerouting priority -80; policy accept;',
+      hook: stage('ip.prerouting.exit-dns'),
       rules: [
         // With br_netfilter, bridged frames also traverse this hook.
         `iifname "${bridge.name}" ether daddr != ${bridge.mac} return`,
         `${isDns} goto redirect-dns`,
       ],
     },
-    // This chain must run before `keep-lan-source`, whose no-op SNAT skips all later NAT chains.
     postrouting: {
-      hook: 'type nat hook postrouting priority 4; policy accept;',
+      hook: stage('ip.postrouting.exit-source'),
       rules: [
         `oifname != "${bridge.name}" return`,
         ...(via === null ? [] : [`ip daddr ${via} ${isDns} ct status dnat masquerade`]),
@@ -268,7 +255,7 @@ function natChains(plan: ExitPlan): NftChains {
     },
     // An ICMP redirect would make a workload keep using a host that is no longer the exit node.
     'no-redirects': {
-      hook: 'type filter hook output priority 0; policy accept;',
+      hook: stage('ip.output.exit-redirects'),
       rules: [`icmp type redirect oifname "${bridge.name}" ${drop('icmp-redirect')}`],
     },
   };

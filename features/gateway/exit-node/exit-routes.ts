@@ -8,6 +8,7 @@
  *   unreachable default              remains if the kernel deletes the routes through the bridge
  */
 
+import { MARK_BITS, TABLES } from '../../../host/firewall/layout.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import {
   NFT_TABLE_RENDERER,
@@ -49,9 +50,7 @@ import {
   buildExitGuardRules,
   buildExitTables,
   EXIT_NODE_BYPASS_NETWORKS,
-  EXIT_TABLES,
   type ExitPlan,
-  INBOUND_MARK,
 } from './exit-nft-tables.js';
 
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
@@ -74,7 +73,7 @@ export class ExitNodeRouteInstaller {
   constructor(context: GatewayContext) {
     this.#context = context;
     this.#tables = context.host.nftTables.manage({
-      tables: EXIT_TABLES,
+      tables: TABLES.exitNode,
       debounceMs: 0,
       rules: { compile: () => this.#desiredTables, ...NFT_TABLE_RENDERER },
     });
@@ -82,7 +81,7 @@ export class ExitNodeRouteInstaller {
 
   hasTables(): boolean {
     const { nft, netns } = this.#context.hostDeps;
-    return nft.fingerprint(netns.host, EXIT_TABLES) !== '';
+    return nft.fingerprint(netns.host, TABLES.exitNode) !== '';
   }
 
   /**
@@ -136,7 +135,7 @@ export class ExitNodeRouteInstaller {
     removePolicyRouting(hostDeps.netns.host, ['exit']);
     host.routes.check();
     host.nftTables.flushGuard.setRules(this, []);
-    const tables = EXIT_TABLES.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6);
+    const tables = TABLES.exitNode.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6);
     this.#setTables(tables.map((table) => ({ ...table, sets: {}, chains: {} })));
     await this.#tables.settle();
   }
@@ -217,7 +216,7 @@ function routesFor(
 }
 
 function rulesFor(family: Family): RoutingRule[] {
-  const common = { priority: POLICY_ROUTING.exit.priority, withoutMarkBits: INBOUND_MARK };
+  const common = { priority: POLICY_ROUTING.exit.priority, withoutMarkBits: MARK_BITS.exitInbound };
   const destinationPorts = { first: 53, last: 53 };
   return [
     createRoutingRule(family, { ...common, table: EXIT_ROUTING_TABLE }),
@@ -241,7 +240,7 @@ function readListeningPorts(): number[] {
  * Finds the uplinks on which strict reverse path filtering drops connections to published ports.
  *
  * With an exit node, the route back to a public client leads into the overlay, unless the packet
- * has `INBOUND_MARK`. The filter considers marks only if `src_valid_mark` is set. The router leaves
+ * has `MARK_BITS.exitInbound`. The filter considers marks only if `src_valid_mark` is set. The router leaves
  * that to the operator, because it also affects other programs' marks, such as those of TPROXY.
  * Source: ip-sysctl, net/ipv4/fib_frontend.c.
  */

@@ -2,6 +2,7 @@
  * Resolves peers' hostnames over the host's own uplink. Ordinary DNS queries go through the exit
  * node, so without this a host could never find an exit node whose address has changed.
  */
+
 import { randomInt } from 'node:crypto';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { queryUpstream } from '../../../dns/io/query-upstream.js';

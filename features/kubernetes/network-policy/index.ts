@@ -2,9 +2,9 @@
  * The entry point of Kubernetes network policies. The implementation is imported on demand, so a
  * host that doesn't enforce policies doesn't spend memory on it.
  */
+import { TABLES } from '../../../host/firewall/layout.js';
 import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { NETWORK_POLICY_TABLES } from './compiler/render-ruleset.js';
 import type { PolicyContext, PolicyService } from './policy-service.js';
 
 export { createPolicyRoutes } from './http-routes.js';
@@ -33,7 +33,7 @@ export async function createNetworkPolicies(context: PolicyContext): Promise<Pol
 async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const chains = nft.listChains(netns.host);
   // Naming a table of a family that the kernel lacks would fail the whole transaction.
-  const tables = NETWORK_POLICY_TABLES.filter(({ family, name }) =>
+  const tables = TABLES.networkPolicies.filter(({ family, name }) =>
     chains.some((chain) => chain.table === name && chain.family === FAMILY_NUMBERS[family]),
   );
   if (tables.length > 0) await nft.apply(netns.host, renderDeleteTablesScript(tables));

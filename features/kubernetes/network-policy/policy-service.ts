@@ -15,6 +15,7 @@ import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.js';
 import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.js';
 import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.js';
 import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.js';
+import { TABLES } from '../../../host/firewall/layout.js';
 import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
 import {
   deriveLinkLocalAddress,
@@ -42,7 +43,6 @@ import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.j
 import { PolicyCompiler } from './compiler/compiler.js';
 import {
   DELETE_BRIDGE_TABLE_SCRIPT,
-  NETWORK_POLICY_TABLES,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
@@ -214,7 +214,7 @@ export class PolicyService {
     await this.#checkIpvs();
     this.#podAddresses.start();
     this.#managedTables = host.nftTables.manage<Ruleset>({
-      tables: NETWORK_POLICY_TABLES,
+      tables: TABLES.networkPolicies,
       rules: {
         start: () =>
           buildStartupRuleset({

@@ -93,7 +93,7 @@ export interface NodeState {
   /** The node's InternalIP addresses. Empty if unknown. */
   readonly internalIps: readonly Ip[];
   readonly externalIps: readonly Ip[];
-  /** Those of the addresses at which the node's router accepts pods' connections over the overlay. */
+  /** The addresses at which the node's router accepts pods' connections over the overlay. */
   readonly announcedIps: readonly Ip[];
   /** Whether the node's Ready condition is true. */
   readonly isReady: boolean;

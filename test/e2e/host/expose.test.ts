@@ -417,29 +417,6 @@ test("the host's nftables rules are restored after being deleted or modified", a
   }
 });
 
-test("the previous release's tables are removed only after the new ones are in force", async (t) => {
-  if (!ready(t)) return;
-  const rig = await HostFixture.create(t);
-  const former = ['ip weave', 'ip6 weave', 'ip weave-transit', 'bridge weave-transit'];
-  for (const table of former) await rig.inside(rig.host, 'nft', `add table ${table}`);
-  const listTables = () => rig.inside(rig.host, 'nft', 'list', 'tables');
-  let atRemoval = '';
-  const network = rig.network({}, [], (deps) => ({
-    ...deps,
-    nft: {
-      ...deps.nft,
-      apply: async (netns, script) => {
-        if (script.includes('delete table ip weave\n')) atRemoval = await listTables();
-        await deps.nft.apply(netns, script);
-      },
-    },
-  }));
-  await network.setUp();
-  assert.match(atRemoval, /^table inet weave$/m);
-  assert.match(atRemoval, /^table bridge weave$/m);
-  assert.doesNotMatch(await listTables(), /table ip6? weave|weave-transit/);
-});
-
 test('repeating a firewall setting fails for as long as the kernel rejects the rules', async (t) => {
   if (!ready(t)) return;
   const rig = await HostFixture.create(t);

@@ -99,9 +99,8 @@ test("a section follows the user's own override, however that was saved", async 
   }
 });
 
-test('an override is still ours after rc.3 wrote it, or after an editor saved it', async (t) => {
-  const old = `# Written by 'weave compose'.\nnetworks:\n  "default": { driver: weavemesh, ipam: { driver: weavemesh } }\n`;
-  const first = await attack(t, PLAIN, `cat >compose.override.yaml <<'E'\n${old}E`);
+test('an override is still ours after an editor saved it', async (t) => {
+  const first = await attack(t, PLAIN);
   const written = readFileSync(first.pathOf('compose.override.yaml'), 'utf8');
   assert.match(written, /^# Written.*\n# Checksum: \w+\n$/s);
   assert.doesNotMatch(written, /---/);

@@ -3,11 +3,13 @@
  * Injection is impossible, because every string is generated here or validated by parse-objects.ts,
  * and Kubernetes object names never appear in the script.
  */
+
 import {
   type Direction,
   DROP_NFLOG_GROUP,
   renderRule,
 } from '../../../../host/filter/filter-rule.js';
+import { PRIORITY_TAGS, stage, TABLES } from '../../../../host/firewall/layout.js';
 import {
   type NftChainSpec,
   type NftChains,
@@ -49,7 +51,7 @@ import type {
 // Well-formed ARP and neighbour discovery always pass. IGMP and MLD reports may reach only the
 // Weave Net router. The rules match IPv4 first, because nearly all frames are IPv4.
 
-const BRIDGE_FILTER_TABLE = { family: 'bridge', name: 'weave-npc' } as const;
+const [MAIN_TABLE, BRIDGE_FILTER_TABLE] = TABLES.networkPolicies;
 
 const ARP =
   'arp htype 1 arp ptype ip arp hlen 6 arp plen 4 arp operation { request, reply } ' +
@@ -67,12 +69,6 @@ const MULTICAST_REPORT_MATCHES = {
 
 /** An nft script that deletes the bridge table, and succeeds even if it does not exist. */
 export const DELETE_BRIDGE_TABLE_SCRIPT = renderDeleteTablesScript([BRIDGE_FILTER_TABLE]);
-
-/**
- * The hook declaration of the bridge table's `forward` chain. Priority 10 makes the chain run after
- * br_netfilter (priority 0), which passes bridged packets through the `inet` table.
- */
-const FORWARD = 'type filter hook forward priority 10; policy accept;';
 
 function frameChains(allowMulticast: boolean): NftChains {
   return {
@@ -114,7 +110,7 @@ function frameChains(allowMulticast: boolean): NftChains {
       ],
     },
     forward: {
-      hook: FORWARD,
+      hook: stage('bridge.forward.network-policies'),
       rules: [
         // Match on `ether type` to exclude VLAN-tagged frames. An `ip` match on its own would also
         // accept IPv4 packets inside tagged frames.
@@ -149,9 +145,6 @@ function buildBridgeFilterTable(
     chains: frameChains(allowMulticast),
   };
 }
-
-const MAIN_TABLE = { family: 'inet', name: NPC_NFT_TABLE } as const;
-export const NETWORK_POLICY_TABLES = [MAIN_TABLE, BRIDGE_FILTER_TABLE] as const;
 
 /** Renders a script that replaces the tables completely. */
 export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(tablesOf(ruleset));
@@ -232,18 +225,6 @@ function hairpinSets({ ingress, egress }: Ruleset): NftSets {
 }
 
 /**
- * The netfilter priority of the network policy chains. They run after the DNAT for Kubernetes
- * Services (-100), and before ordinary filter chains (0).
- */
-export const HOOK_PRIORITY = -5;
-
-/**
- * The priority of the `input` chain. It runs after IPVS (99) has taken the packets for Services,
- * which would otherwise look like connections to the node.
- */
-const INPUT_HOOK_PRIORITY = 110;
-
-/**
  * Reports whether the network policy chains must be attached to netfilter hooks. They are attached
  * only during startup, or while a policy isolates a local pod.
  *
@@ -258,10 +239,9 @@ const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
  * not attached. Each base chain is named after its hook.
  */
 function hookOf(chain: string, ruleset: Ruleset): string | undefined {
-  const hook = (priority: number): string =>
-    `type filter hook ${chain} priority ${priority}; policy accept;`;
-  if (chain === 'input' && ruleset.egress.size > 0) return hook(INPUT_HOOK_PRIORITY);
-  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset)) return hook(HOOK_PRIORITY);
+  if (chain === 'input' && ruleset.egress.size > 0) return stage('ip.input.network-policies');
+  if ((chain === 'forward' || chain === 'output') && isHooked(ruleset))
+    return stage(`ip.${chain}.network-policies`);
   return undefined;
 }
 
@@ -334,20 +314,13 @@ const OWN_PACKETS: { readonly [O in LocalTrafficMatchMethod]: string } = {
  */
 export const NFT_FIB_SUPPORT_TEST_SCRIPT = [
   `add table inet ${NPC_NFT_TABLE}-test`,
-  `add chain inet ${NPC_NFT_TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
+  `add chain inet ${NPC_NFT_TABLE}-test output { ${stage('ip.output.network-policies')} }`,
   `add rule inet ${NPC_NFT_TABLE}-test output ${OWN_PACKETS.addresses}`,
   `delete table inet ${NPC_NFT_TABLE}-test\n`,
 ].join('\n');
 
-/**
- * The value that an egress policy writes to a packet's priority field to mark the packet as
- * allowed. A pod cannot forge this value. The kernel never maps a TOS field to this value, and it
- * resets the priority when a packet crosses a veth pair.
- */
-const ALLOWED = '574e:4e50';
+const { egressAllowed: ALLOWED, policyPassed: PASSED } = PRIORITY_TAGS;
 const IS_ALLOWED = `meta priority ${ALLOWED}`;
-/** The value that a Pass rule writes to the priority field to skip the rest of the Admin tier. */
-const PASSED = '574e:4e51';
 const CLEAR_MARK = 'meta priority set none';
 const ALLOW: { readonly [D in Direction]: string } = {
   egress: `meta priority set ${ALLOWED} return`,

@@ -3,13 +3,14 @@
  * the bridges of one or two nodes. To scale to many pods, one namespace can hold several pod
  * addresses.
  */
+
 import assert from 'node:assert/strict';
 import {
-  NETWORK_POLICY_TABLES,
   renderRuleset,
   renderRulesetChange,
 } from '../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
 import type { Ruleset } from '../../../../features/kubernetes/network-policy/compiler/ruleset.js';
+import { TABLES } from '../../../../host/firewall/layout.js';
 import type { Lab } from '../../lab/lab.js';
 import { runSync } from '../../shell.js';
 import { generousTimeoutMs, holdFor } from '../../wait.js';
@@ -200,7 +201,7 @@ export class PolicyBridges {
 function listChainsAndSets(netns: string): ReadonlySet<string> {
   const listing = runSync(['ip', 'netns', 'exec', netns, 'nft', '-s', 'list', 'ruleset']);
   const tables = listing.split(/^(?=table )/m).filter((text) => {
-    return NETWORK_POLICY_TABLES.some(({ family, name }) =>
+    return TABLES.networkPolicies.some(({ family, name }) =>
       text.startsWith(`table ${family} ${name} {`),
     );
   });

@@ -5,10 +5,7 @@ import { test } from 'node:test';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameTable } from '../../../../dns/name-table.js';
 import { BlockedFlowHistory } from '../../../../features/rules/blocked-flow-history.js';
-import {
-  ALLOW_RULE_NFT_TABLE_REFS,
-  SPOOFED_LOG_PREFIX,
-} from '../../../../features/rules/compile-nft-tables.js';
+import { SPOOFED_LOG_PREFIX } from '../../../../features/rules/compile-nft-tables.js';
 import type { RulesContext } from '../../../../features/rules/context.js';
 import { KnownTargets } from '../../../../features/rules/known-targets.js';
 import type { LocalNameHolders } from '../../../../features/rules/local-name-tracker.js';
@@ -19,6 +16,7 @@ import { RuleEnforcement } from '../../../../features/rules/rule-enforcement.js'
 import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
 import { allowRulesStateSchema, EMPTY_RULE_NAMES } from '../../../../features/rules/state.js';
 import { findUnmatchedRules, isTargetMatched } from '../../../../features/rules/unmatched-rules.js';
+import { TABLES } from '../../../../host/firewall/layout.js';
 import { nameSuffixOf } from '../../../../lib/core/domain-name.js';
 import type { Ip } from '../../../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
@@ -276,7 +274,7 @@ test('the preview of a removal says that a host that enforces no rules cannot li
 
 test("a router that starts without saved rules keeps the previous router's tables", async () => {
   const scripts: string[] = [];
-  const listChains = () => [{ table: ALLOW_RULE_NFT_TABLE_REFS[0].name }];
+  const listChains = () => [{ table: TABLES.access[0].name }];
   const ip = { change: () => {}, links: () => [] };
   const hostDeps = { nft: { watch: () => async () => {}, listChains }, ip, netns: {} };
   const host = { nftTables: { apply: async (script: string) => void scripts.push(script) } };

@@ -1,8 +1,9 @@
 /** Tests which nftables tables are reported as left behind by another version. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { ALL_TABLES } from '../../../../host/firewall/layout.js';
 import { findUnknownTables } from '../../../../host/firewall/unknown-tables.js';
-import { KNOWN_TABLES } from '../../../../host/removable-resources.js';
 import { NFT_FAMILIES } from '../../../../lib/sys/netlink/nftables-attributes.js';
 
 const hook = { number: 0, type: 'filter', dropsByDefault: false };
@@ -15,7 +16,7 @@ const chainIn = (family: keyof typeof NFT_FAMILIES, table: string) => ({
 
 test('only an unknown table that is named like ours and sees packets is reported, once', () => {
   const chains = [
-    ...KNOWN_TABLES.map(({ family, name }) => chainIn(family, name)),
+    ...ALL_TABLES.map(({ family, name }) => chainIn(family, name)),
     ...['weave-guard ', 'weave-guard2 ', 'weaver', 'filter'].map((name) => chainIn('inet', name)),
     { ...chainIn('inet', 'weave-idle'), hook: null },
     ...[
@@ -25,7 +26,7 @@ test('only an unknown table that is named like ours and sees packets is reported
     ],
   ];
   assert.deepEqual(
-    findUnknownTables(chains, KNOWN_TABLES).map(({ fix }) => fix?.text.split("'")[1]),
+    findUnknownTables(chains, ALL_TABLES).map(({ fix }) => fix?.text.split("'")[1]),
     ['nft delete table inet weave-later', 'nft delete table arp weave-npc'],
   );
 });

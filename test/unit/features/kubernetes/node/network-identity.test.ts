@@ -1,6 +1,6 @@
 /**
  * Tests what a node saves in order to notice later that it has moved to another cluster.
- * sim/cluster-founding.test.ts tests the rest of the identity.
+ * sim/workloads/cluster-founding.test.ts tests the rest of the identity.
  */
 
 import assert from 'node:assert/strict';

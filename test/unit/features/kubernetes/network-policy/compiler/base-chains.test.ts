@@ -14,7 +14,6 @@ import {
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
 import {
   buildStaticChains,
-  HOOK_PRIORITY,
   renderRuleset,
   renderRulesetChange,
 } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
@@ -82,7 +81,9 @@ test('multicast bypasses network policies only when allowMulticast is set', () =
 });
 
 test('network policies are evaluated after Service DNAT and before the standard filter chains', () => {
-  assert.ok(HOOK_PRIORITY > -100 && HOOK_PRIORITY < 0);
+  const script = renderRuleset(buildStartupRuleset({ bridge: 'weave', allowMulticast: false }));
+  const priority = Number(/hook forward priority (-?\d+)/.exec(script)?.[1]);
+  assert.ok(priority > -100 && priority < 0);
 });
 
 test('the network policy netfilter hooks are installed only while at least one pod is isolated', () => {
