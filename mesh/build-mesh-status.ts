@@ -18,7 +18,7 @@ import { selectProtocolVersionRange } from './peer/handshake.js';
 import type { RefusedConnection } from './peer/refused-connection-log.js';
 import type { AdmittedSession } from './peer/session-table.js';
 import type { PeerPresenceTracker } from './records/peer-presence-tracker.js';
-import type { SessionManager } from './session-manager.js';
+import type { SessionLifecycle } from './session-lifecycle.js';
 import { formatLinkAddress, isPunchedLink } from './topology/link-address.js';
 import type { PeerEntry, PeerTable } from './topology/peer-table.js';
 import type { Topology } from './topology/topology.js';
@@ -31,7 +31,7 @@ import type { TransportSelector } from './transport-selector.js';
 export interface MeshStatusSources {
   readonly topology: Topology;
   readonly peers: readonly PeerEntry[];
-  readonly sessions: SessionManager;
+  readonly sessions: SessionLifecycle;
   readonly dialer: Dialer;
   readonly peerStates: PeerPresenceTracker;
   readonly gossip: Gossip;

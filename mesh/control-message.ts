@@ -32,7 +32,7 @@ export const CONTROL_TAG = {
   /** Carries one datagram of a link that has no UDP path (see tcp-fallback-queues.ts). */
   datagram: 11,
   /**
-   * Tells a neighbour whether to remember the sender for redialling (see neighbour-manager.ts). It
+   * Tells a neighbour whether to remember the sender for redialling (see neighbour-selection.ts). It
    * is never sent to Weave Net 2 peers.
    */
   forget: 12,

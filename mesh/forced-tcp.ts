@@ -1,6 +1,6 @@
 /**
  * Implements the host list of `--force-tcp`, and warns about entries that have no effect. The switch
- * to TCP is in session-transport-manager.ts.
+ * to TCP is in data-links.ts.
  * Source: docs/protocol.md 9.8.
  */
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';

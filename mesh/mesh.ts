@@ -23,15 +23,17 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import type { SessionAdmissionMeshView } from './admission-control.js';
 import { buildMeshStatus } from './build-mesh-status.js';
 import { CONTROL_TAG } from './control-message.js';
+import { DataLinks } from './data-links.js';
 import { ForcedTcpList } from './forced-tcp.js';
 import { CatchUpTracker } from './gossip/catch-up-tracker.js';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
 import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
+import { GossipPump } from './gossip-pump.js';
 import { TrustRecordChannel } from './members/trust-record-channel.js';
 import { MeshCounters } from './mesh-counters.js';
 import type { MeshStatus } from './mesh-status-types.js';
 import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.js';
-import { NeighbourManager } from './neighbour-manager.js';
+import { NeighbourSelection } from './neighbour-selection.js';
 import type { DataCipher } from './overlay-transport.js';
 import { HostEndpoints } from './pair/host-endpoints.js';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
@@ -63,9 +65,7 @@ import {
 import { RecordStore } from './records/record-store.js';
 import { selectSavedRecords } from './records/select-saved-records.js';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
-import { SessionGossipAdapter } from './session-gossip-adapter.js';
-import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionManager } from './session-manager.js';
-import { SessionTransportManager } from './session-transport-manager.js';
+import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionLifecycle } from './session-lifecycle.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
 import { TopologyVersionLimits } from './topology/entry-version-limits.js';
 import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.js';
@@ -161,12 +161,12 @@ export class Mesh {
   #hasLostName = false;
   readonly #identityProvenance: LocalIdentityProvenance;
   readonly #nameConflicts: PeerNameConflictResolver;
-  readonly #sessions: SessionManager;
-  readonly #neighbours: NeighbourManager;
+  readonly #sessions: SessionLifecycle;
+  readonly #neighbours: NeighbourSelection;
   readonly #gossip: Gossip;
-  readonly #sessionGossip: SessionGossipAdapter;
+  readonly #sessionGossip: GossipPump;
   readonly #transports: TransportSelector;
-  readonly #sessionTransports: SessionTransportManager;
+  readonly #sessionTransports: DataLinks;
   readonly #forcedTcp: ForcedTcpList;
   readonly #relayedPeers: RelayedPeerManager;
   /** The channel that replicates trust records, or null without a password or protocol 3. */
@@ -269,7 +269,7 @@ export class Mesh {
       onOwnerReply: (uid, kept) => onEvent({ type: 'name-checked', uid, kept }),
       onConflict: (challenge, holder) => this.#stopIfIdentityLost(challenge, holder),
     });
-    const sessions = new SessionManager(this.#options, {
+    const sessions = new SessionLifecycle(this.#options, {
       table: sessionTable,
       meshView: this.#createAdmissionView(),
       nameConflicts: this.#nameConflicts,
@@ -291,7 +291,7 @@ export class Mesh {
     this.#linkAvoidance = linkAvoidance;
     const forcedTcp = new ForcedTcpList(this.#options, peerTable);
     this.#forcedTcp = forcedTcp;
-    this.#sessionTransports = new SessionTransportManager(this.#options, {
+    this.#sessionTransports = new DataLinks(this.#options, {
       endpoints: this.endpoints,
       forcedTcp,
       transports: overlays,
@@ -334,7 +334,7 @@ export class Mesh {
       isRevoked: (peer) => members?.isRevoked(peer) === true,
       onChange: () => onEvent({ type: 'peer-states-changed' }),
     });
-    this.#neighbours = new NeighbourManager(this.#options, {
+    this.#neighbours = new NeighbourSelection(this.#options, {
       random,
       linkSelector,
       sessions,
@@ -358,7 +358,7 @@ export class Mesh {
         this.#sessionGossip.handleInvalidMessage(connId, message, error, nowMs),
     });
     this.#gossip = gossip;
-    this.#sessionGossip = new SessionGossipAdapter({
+    this.#sessionGossip = new GossipPump({
       localPeer: name,
       gossip,
       sessions,

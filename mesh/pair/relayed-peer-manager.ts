@@ -14,7 +14,7 @@ import type { MeshAction, MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
 import { createLocalCloseReason, UNUSED } from '../peer/close-reasons.js';
 import type { AdmittedSession } from '../peer/session-table.js';
-import type { SessionManager } from '../session-manager.js';
+import type { SessionLifecycle } from '../session-lifecycle.js';
 import type { LinkAvoidance } from '../topology/link-avoidance.js';
 import type { TransportSelector } from '../transport-selector.js';
 import { HolePunchManager } from './hole-punch-manager.js';
@@ -31,7 +31,7 @@ const PATH_UNWANTED = createLocalCloseReason(
 export interface RelayedPeerManagerDeps {
   readonly random: Random;
   readonly transports: TransportSelector;
-  readonly sessions: SessionManager;
+  readonly sessions: SessionLifecycle;
   readonly endpoints: HostEndpoints;
   readonly refreshNatMapping: () => void;
   readonly linkAvoidance: LinkAvoidance;

@@ -1,6 +1,6 @@
 /**
  * Simulates a power failure on seven hosts, one of which never returns. Its removal after ten
- * minutes is tested in test/sim/ipam-arrival.test.ts.
+ * minutes is tested in test/sim/ipam/arrival.test.ts.
  *
  *   [h1] ──┐
  *    …     ├── switch

@@ -90,7 +90,7 @@ e2eOnBothPaths(
     const { h1, h2, w1, w2, stream } = await startTraffic(lab);
     lab.start(w2.netns, ['iperf3', '-s'], { label: 'iperf3' });
     // Routers recognise congestion by a queueing delay well above the jitter, so the queue must be
-    // long compared with a busy machine's scheduling delays. sim/link-quality covers a short queue.
+    // long compared with a busy machine's scheduling delays. sim/paths/link-quality covers a short queue.
     const shape = 'tc qdisc add dev eth0 root tbf rate 10mbit burst 16k latency 400ms';
     await lab.exec(h1.netns, shape.split(' '));
     await waitFor('iperf3 to listen', 5_000, async () => {

@@ -27,7 +27,7 @@ test('no file starts after the end, and a long file starts only if it fits', () 
 });
 
 test("a gate's file is explored only if a seed or a Docker engine can change its result", () => {
-  const files = ['structure', 'unit/properties/order', 'sim/ipam-faults', 'e2e/docker/plugin'];
+  const files = ['structure', 'unit/properties/order', 'sim/ipam/faults', 'e2e/docker/plugin'];
   assert.deepEqual(
     files.map((file) => trialsOf(file).length),
     [0, 1, 1, 4],

@@ -1,5 +1,5 @@
 /**
- * Tests the admission checks that the full-mesh tests (`sim/mesh-*`, `hostile-peer`) do not cover.
+ * Tests the admission checks that the full-mesh tests (`sim/mesh/`, `hostile-peer`) do not cover.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
