@@ -147,6 +147,7 @@ export const StateFileName = {
    * workloads/registry/workload-store.ts.
    */
   workloads: 'workloads.json',
+  workloadJournal: 'workloads.journal',
   /** A cache of other hosts' signed records. See router/peers/persist-records.ts. */
   records: 'records.json',
   /**

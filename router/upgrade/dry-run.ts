@@ -91,7 +91,12 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
  * workloads, it would take over their real network interfaces. The file with the last exit reason
  * is left out because it describes the real router.
  */
-const NOT_COPIED = [StateFileName.workloads, StateFileName.exitReason, DRY_RUN_DIRECTORY];
+const NOT_COPIED = [
+  StateFileName.workloads,
+  StateFileName.workloadJournal,
+  StateFileName.exitReason,
+  DRY_RUN_DIRECTORY,
+];
 
 function copyState(dbPrefix: string, directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });

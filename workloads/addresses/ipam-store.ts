@@ -9,6 +9,7 @@
  * A new snapshot is written on the first change after startup, when the journal outgrows the
  * snapshot, and after a failed write.
  */
+
 import { randomUUID } from 'node:crypto';
 import { existsSync, linkSync, renameSync, rmSync, statSync } from 'node:fs';
 import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
@@ -17,8 +18,9 @@ import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.js';
 import { DurableFile, readStateFile } from '../../lib/core/io/durable-file.js';
+import type { JournalFile } from '../../lib/core/io/journal-file.js';
 import type { Logger } from '../../lib/core/log.js';
-import { IpamJournal, replayIpamJournal } from './ipam-journal.js';
+import { appendIpamChange, createIpamJournal, replayIpamJournal } from './ipam-journal.js';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
 
 /** The minimum journal size that triggers a new snapshot. */
@@ -29,7 +31,7 @@ export class IpamFileStore implements IpamStore {
   readonly #journalPath: string;
   readonly #log: Logger;
   /** The open journal, or null if the next change must be written as a snapshot. */
-  #journal: IpamJournal | null = null;
+  #journal: JournalFile | null = null;
   /**
    * The state that was loaded at startup by applying the journal to the snapshot. It is null if the
    * journal contained no changes.
@@ -104,7 +106,7 @@ export class IpamFileStore implements IpamStore {
       return await this.#replaceSnapshot(change);
     }
     try {
-      await journal.append(change);
+      await appendIpamChange(journal, change);
     } catch (error) {
       // The failed write may have left a partial line in the journal. Close the journal, so that
       // the next change is written as a complete snapshot.
@@ -149,11 +151,11 @@ export class IpamFileStore implements IpamStore {
     try {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
-      this.#journal = await IpamJournal.create(this.#journalPath, id, previousId);
+      this.#journal = await createIpamJournal(this.#journalPath, id, previousId);
       // The new snapshot already includes this change, but append it to the journal too. If the new
       // snapshot is later corrupted, the state can then be rebuilt from the previous snapshot and
       // the journals.
-      await this.#journal.append(change);
+      await appendIpamChange(this.#journal, change);
     } catch (error) {
       await this.close();
       // The snapshot was saved, so nothing is lost. The next change will also be written as a

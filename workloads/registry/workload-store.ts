@@ -11,7 +11,7 @@ import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/container
 import type { Env } from '../../lib/core/env.js';
 import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
+import { JournalledFile } from '../../lib/core/io/journalled-file.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { storedWorkloadSchema } from './workload-registry.js';
 
@@ -138,7 +138,8 @@ export interface WorkloadStoreOptions {
 export class WorkloadStore {
   /** The file's contents at startup. */
   readonly loaded: StoredWorkloads;
-  readonly #file: DurableFile<Content>;
+  readonly #file: JournalledFile<Content>;
+  readonly #localPeer: PeerName;
   readonly #save: DebouncedSaver;
   /**
    * The callbacks that supply the current value of each key. A key without a callback keeps the
@@ -146,6 +147,7 @@ export class WorkloadStore {
    */
   readonly #providers = new Map<PropertyKey, () => unknown>();
   readonly #sections: readonly WorkloadStoreSectionSpec[];
+  readonly #listeners: (() => void)[] = [];
 
   /**
    * Loads the file.
@@ -159,9 +161,14 @@ export class WorkloadStore {
     const shape: z.ZodRawShape = Object.assign({}, ...sections.map(({ schema }) => schema.shape));
     const empty: Content = Object.assign({}, EMPTY, ...sections.map((section) => section.empty));
     this.#sections = sections;
-    this.#file = new DurableFile(path, z.object({ ...shape, ...content.shape }), { log });
+    this.#file = new JournalledFile(
+      { file: path, journal: `${dbPrefix}${StateFileName.workloadJournal}` },
+      z.object({ ...shape, ...content.shape }),
+      log,
+    );
+    this.#localPeer = localPeer;
     this.#save = new DebouncedSaver('workload names and attachments', {
-      save: () => this.#file.replace(this.#content(localPeer)),
+      save: () => this.#file.write(this.#content()),
       health,
     });
     const { peerName, ...stored } = this.#file.load() ?? empty;
@@ -216,6 +223,12 @@ export class WorkloadStore {
   /** Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. */
   markDirty(): void {
     this.#save.markChanged();
+    for (const listener of this.#listeners) listener();
+  }
+
+  /** Calls `listener` whenever a local workload, VM, name or lease has changed. */
+  subscribe(listener: () => void): void {
+    this.#listeners.push(listener);
   }
 
   /** Writes pending changes now. */
@@ -227,14 +240,15 @@ export class WorkloadStore {
   async close(): Promise<void> {
     await this.#save.flush();
     await this.#save.end();
+    await this.#file.close();
   }
 
-  #content(peerName: PeerName): Content {
+  #content(): Content {
     const current = { ...this.loaded };
     for (const [part, read] of this.#providers) {
       Object.assign(current, { [part]: read() });
     }
-    return { ...(current as Omit<Content, 'peerName'>), peerName };
+    return { ...(current as Omit<Content, 'peerName'>), peerName: this.#localPeer };
   }
 }
 

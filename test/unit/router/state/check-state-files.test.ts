@@ -18,6 +18,8 @@ import { StateFileName } from '../../../../lib/api/host-resource-names.js';
 import { saveJoinHistory, savePendingJoin } from '../../../../lib/api/join/io/join-files.js';
 import { encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { systemClock } from '../../../../lib/core/clock.js';
+import { STATE_VERSION } from '../../../../lib/core/io/durable-file.js';
+import { JournalFile } from '../../../../lib/core/io/journal-file.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { silentLogger as log } from '../../../../lib/core/log.js';
 import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
@@ -103,6 +105,10 @@ async function writeAll(dbPrefix: string): Promise<void> {
       configDirectory: '/none',
     },
   });
+  const journal = await JournalFile.create(dbPrefix + StateFileName.workloadJournal, {
+    schema: STATE_VERSION,
+  });
+  await journal.close();
   await createIdentityFile(dbPrefix, testEnv()).replace({});
   await host.bridgeAddresses.replace([]);
   const podRange = new PodRange(fake({ config: { dbPrefix }, env: testEnv() }), async () => null);

@@ -44,6 +44,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     enabledForwarding: null,
     guardedAddresses: [],
     protectedTargets: [],
+    publications: { caKey: null, entries: [] },
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },
     ruleNames: {

@@ -1,4 +1,5 @@
 /** Tests the IPAM snapshot and journal files, including recovery from crashes and corruption. */
+
 import assert from 'node:assert/strict';
 import {
   copyFileSync,
@@ -15,8 +16,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.js';
+import { JournalFile } from '../../../../lib/core/io/journal-file.js';
 import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { IpamJournal } from '../../../../workloads/addresses/ipam-journal.js';
 import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 import { fc } from '../../../support/fast-check.js';
 
@@ -208,7 +209,7 @@ test('after a failed journal write, the next save writes a full snapshot', async
   const full = async (): Promise<void> => {
     throw new Error('ENOSPC: no space left on device');
   };
-  t.mock.method(IpamJournal.prototype, 'append', full, { times: 1 });
+  t.mock.method(JournalFile.prototype, 'append', full, { times: 1 });
   await assert.rejects(rig.hold('b', 0x0a000002), { code: 'state-unwritable', message: /ENOSPC/ });
   await rig.store.save(rig.change());
   assert.notEqual(readFileSync(rig.snapshotFile, 'utf8'), first);
