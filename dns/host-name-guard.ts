@@ -25,7 +25,7 @@ export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
 export class HostNameGuard {
-  /** Returns whether a record's host may not use its name. It is set by features/grants. */
+  /** Returns whether a record's host may not use its name. It is set by features/access. */
   lacksGrant: (entry: GuardedEntry) => boolean = () => false;
   readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;

@@ -293,8 +293,16 @@ export class DnsNameRegistry {
     return { news, relayed };
   }
 
-  /** Replaces all of a host's entries with the names from its signed records. */
-  replaceEntriesOf(origin: PeerName, entries: readonly DnsNameEntry[]): void {
+  /**
+   * Replaces a host's entries with the names from its signed records. Returns whether all of them
+   * have found room.
+   * @param hostnames Limits the replacement to these canonical names.
+   */
+  replaceEntriesOf(
+    origin: PeerName,
+    entries: readonly DnsNameEntry[],
+    hostnames?: Iterable<string>,
+  ): boolean {
     const wanted = new Map(entries.map((entry) => [computeNameEntryKey(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
       const known = this.table.find(entry);
@@ -306,11 +314,21 @@ export class DnsNameRegistry {
       );
     });
     const tombstone = this.#nowSeconds();
-    const removals = [...this.table.entriesOf(origin)]
-      .filter((known) => isLiveNameEntry(known) && !wanted.has(computeNameEntryKey(known)))
+    const present = hostnames
+      ? [...hostnames].flatMap((name) => [...this.table.lookUpWithHidden(name)])
+      : [...this.table.entriesOf(origin)];
+    const removals = present
+      .filter(
+        (known) =>
+          known.origin === origin &&
+          isLiveNameEntry(known) &&
+          !wanted.has(computeNameEntryKey(known)),
+      )
       .map((known) => ({ ...known, version: known.version + 1, tombstone }));
     // Apply the removals first, because they make room if the host is at its limit.
+    const refusals = this.#counters['names-refused'];
     this.#storeEntries([...removals, ...changes], true);
+    return this.#counters['names-refused'] === refusals;
   }
 
   /** Returns whether the peer is reachable. */

@@ -11,6 +11,7 @@
  * the HEX_ID marker followed by 32 bytes. Weave Net 2 peers publish no signed records, so their
  * names are accepted unsigned (legacy/nameserver-gossip-channel.ts).
  */
+
 import {
   ByteReader,
   ByteWriter,
@@ -19,6 +20,8 @@ import {
   fromHex,
   toHex,
 } from '../lib/core/bytes.js';
+import { memoise } from '../lib/core/caches.js';
+import { canonicalizeDomainName } from '../lib/core/domain-name.js';
 import { DecodeError } from '../lib/core/errors.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
@@ -43,6 +46,8 @@ const HEX_ID_BYTES = 32;
 const VERSION_BITS = 56;
 const AUTOMATIC_FLAG = 1n << BigInt(VERSION_BITS);
 
+type NameRecord = readonly DnsNameEntry[];
+
 export class DnsNameReplicator {
   readonly #store: RecordPubSub;
   /**
@@ -56,14 +61,19 @@ export class DnsNameReplicator {
    * contains it.
    */
   readonly #recordIndexes = new Map<string, number>();
+  /** The decoded records of each host whose names are all in the table. */
+  readonly #stored = new Map<PeerName, ReadonlySet<NameRecord>>();
 
   constructor(names: DnsNameRegistry, records: RecordPubSub) {
     this.#store = records;
     records.subscribe(HOST_RECORD_TYPE.names, {
       decode: (content, { origin }) => decodeDnsNameEntries(content, origin),
       onRecords: (host, entryLists) => {
-        if (names.isKnownPeer(host)) names.replaceEntriesOf(host, entryLists.flat());
-        else names.table.dropPeer(host);
+        const before = names.table.hasEntriesOf(host) ? this.#stored.get(host) : undefined;
+        this.#stored.delete(host);
+        if (!names.isKnownPeer(host)) return names.table.dropPeer(host);
+        const isComplete = storeRecords(names, host, entryLists, before);
+        if (isComplete && entryLists.length > 0) this.#stored.set(host, new Set(entryLists));
       },
     });
     this.publishChanges(names.listLocalEntries());
@@ -101,6 +111,29 @@ export class DnsNameReplicator {
     );
     return number >= 0 ? number : this.#entriesByRecord.push(new Map()) - 1;
   }
+}
+
+const hostnamesOf = memoise((record: NameRecord): readonly string[] => [
+  ...new Set(record.map(({ hostname }) => canonicalizeDomainName(hostname))),
+]);
+
+/** Stores a host's names. If its previous records are known, only the changed ones are compared. */
+function storeRecords(
+  names: DnsNameRegistry,
+  host: PeerName,
+  records: readonly NameRecord[],
+  before: ReadonlySet<NameRecord> | undefined,
+): boolean {
+  if (before === undefined) return names.replaceEntriesOf(host, records.flat());
+  const gone = new Set(before);
+  const added = records.filter((record) => !gone.delete(record));
+  const hostnames = new Set([...added, ...gone].flatMap(hostnamesOf));
+  // A name can move to another record, and the two records can arrive in either order.
+  const entries = records
+    .filter((record) => hostnamesOf(record).some((name) => hostnames.has(name)))
+    .flat()
+    .filter(({ hostname }) => hostnames.has(canonicalizeDomainName(hostname)));
+  return names.replaceEntriesOf(host, entries, hostnames);
 }
 
 /**

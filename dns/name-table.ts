@@ -60,7 +60,7 @@ export interface NameMergeResult {
 }
 
 export class DnsNameTable {
-  readonly #listeners: ((added: DnsNameEntry | null) => void)[] = [];
+  readonly #listeners: ((changed: DnsNameEntry | null) => void)[] = [];
   /**
    * All DNS entries, keyed first by the peer that registered them and then by
    * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
@@ -114,9 +114,10 @@ export class DnsNameTable {
 
   /**
    * Calls `listener` synchronously for every changed entry, possibly in the middle of a larger
-   * update. Its argument is the entry if that is now live, and otherwise null.
+   * update. Its argument is the entry that was added, replaced or removed, or null if any may be,
+   * as when a peer gets its first entry or loses its last.
    */
-  subscribe(listener: (added: DnsNameEntry | null) => void): void {
+  subscribe(listener: (changed: DnsNameEntry | null) => void): void {
     this.#listeners.push(listener);
   }
 
@@ -174,8 +175,8 @@ export class DnsNameTable {
     this.#notify(null);
   }
 
-  #notify(added: DnsNameEntry | null): void {
-    for (const listener of this.#listeners) listener(added);
+  #notify(changed: DnsNameEntry | null): void {
+    for (const listener of this.#listeners) listener(changed);
   }
 
   #filterVisible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
@@ -201,7 +202,11 @@ export class DnsNameTable {
    * with `in-addr.arpa.` or `ip6.arpa.`.
    */
   lookUpReverse(name: string): Iterable<DnsNameEntry> {
-    return this.#filterVisible(listSorted(this.#byReverseName.get(name)));
+    return this.#filterVisible(this.lookUpReverseWithHidden(name));
+  }
+
+  lookUpReverseWithHidden(name: string): Iterable<DnsNameEntry> {
+    return listSorted(this.#byReverseName.get(name));
   }
 
   /**
@@ -316,12 +321,12 @@ export class DnsNameTable {
 
   #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
     if (known !== undefined) this.#removeFromIndexes(identity, known);
-    addTo(this.#byOrigin, entry.origin, identity, entry);
+    const isFirst = addTo(this.#byOrigin, entry.origin, identity, entry);
     this.#size++;
     if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
     else addToCount(this.#tombstoneCountByPeer, entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.#notify(isLiveNameEntry(entry) ? entry : null);
+    this.#notify(isFirst ? null : entry);
   }
 
   #drop(identity: string, entry: DnsNameEntry): void {
@@ -329,10 +334,11 @@ export class DnsNameTable {
     const entries = this.#byOrigin.get(entry.origin);
     entries?.delete(identity);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.#notify(null);
+    if (isLiveNameEntry(entry)) this.#notify(entry);
     if (entries?.size !== 0) return;
     this.#byOrigin.delete(entry.origin);
     this.#revisions.delete(entry.origin);
+    this.#notify(null);
   }
 
   /** Removes an entry from counts and indexes. The caller removes it from #byOrigin. */
