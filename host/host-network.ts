@@ -30,7 +30,6 @@ import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
 import { ExternalPortRestorer } from './bridge/external-port-restorer.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
-import { HostFirewall } from './firewall/host-firewall.js';
 import { NftTableManager } from './firewall/nft-table-manager.js';
 import { PortSecurity } from './firewall/port-security.js';
 import type { BridgeSnapshot } from './firewall/port-security-rules.js';
@@ -41,12 +40,14 @@ import {
   type RoutedLanSubnets,
 } from './firewall/ruleset-input.js';
 import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.js';
+import { HostFirewall } from './host-firewall.js';
 import { JobQueue } from './job-queue.js';
 import type { HostNetworkContext } from './linux/host-deps.js';
 import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
 import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.js';
+import { Reconciler } from './reconciler/reconciler.js';
 import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.js';
 import {
   ExposedAddressManager,
@@ -64,6 +65,8 @@ export class HostNetwork {
   readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
   /** The writer for all of the host's nftables tables. */
   readonly nftTables: NftTableManager;
+  /** Applies the features' plans. */
+  readonly reconciler: Reconciler;
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -123,7 +126,8 @@ export class HostNetwork {
     this.portSecurity = new PortSecurity(context, this.nftTables, () => {
       this.#counters.portRepairs += 1;
     });
-    const { nftTables, routes } = this;
+    const { nftTables, routes, bootProtector } = this;
+    this.reconciler = new Reconciler({ ...context, nftTables, routes, bootProtector });
     const parts = {
       nftTables,
       routes,
@@ -505,6 +509,7 @@ export class HostNetwork {
       this.#isUp = false;
       this.routes.stop();
       await this.bootProtector.stop();
+      await this.reconciler.stop();
       await this.nftTables.stop();
       this.#exposures.forget();
       const leftovers = listRemovableHostResources(this.#context.config.bridge, this.#context);

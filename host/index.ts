@@ -9,7 +9,6 @@ import type { ContainerEngines } from '../lib/core/containers.js';
 import type { Mac } from '../lib/core/mac.js';
 import type { ReportMetrics } from '../lib/core/metrics.js';
 import type { PeerName } from '../lib/core/peer-name.js';
-import { HostChangeMonitor } from '../lib/sys/netlink/route-change-monitor.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import type { HostContext } from './context.js';
 import { ALL_TABLES } from './firewall/layout.js';
@@ -17,7 +16,6 @@ import { findUnknownTables } from './firewall/unknown-tables.js';
 import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
 import { createHostDeps } from './linux/host-deps.js';
-import { runInsideNetns } from './linux/netns-manager.js';
 import type { HostConfig } from './options.js';
 import type { StoredHostState } from './state.js';
 
@@ -38,6 +36,9 @@ export {
   removeStaleTables,
 } from './removable-resources.js';
 export { StateLock } from './state-lock.js';
+
+/** The sweep only guards against a missing event, and it computes every plan. */
+const SWEEP_INTERVAL_MS = 300_000;
 
 /**
  * Returns the context with the host network added. The host is not modified until
@@ -61,7 +62,7 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
     report: () => ({
       ports: host.portSecurity.report(),
       openAddresses: host.exposures().flatMap(({ cidr, open }) => (open ? [cidr] : [])),
-      diagnostics: { Host: host.counters() },
+      diagnostics: { Host: { ...host.counters(), sweepFindings: host.reconciler.sweepFindings } },
     }),
     registerMetrics: registerHostMetrics,
   });
@@ -76,12 +77,9 @@ export function startHostRepairs(
   { env: { scheduler, health }, scope, host, hostDeps }: HostContext,
   onChecked: (hasLegacyContainers: boolean) => void,
 ): void {
-  const changes = runInsideNetns(hostDeps.netns.host, () => new HostChangeMonitor());
-  scheduler.watchHost(() => changes.pollHasChanged());
-  scope.add('host change monitor', () => {
-    scheduler.watchHost(() => false);
-    changes.close();
-  });
+  scheduler.watchHost(() => hostDeps.monitor.changeCount('anything'));
+  scope.add('host monitor', () => scheduler.watchHost(() => 0));
+  scheduler.every(SWEEP_INTERVAL_MS, 'the sweep', () => host.reconciler.sweep());
   const reconcile = async (): Promise<void> => {
     await host.reconcile();
     onChecked(host.hasLegacyContainers);

@@ -32,8 +32,8 @@ export const CONTROL_TAG = {
   /** Carries one datagram of a link that has no UDP path (see tcp-fallback-queues.ts). */
   datagram: 11,
   /**
-   * Tells a neighbour whether to remember the sender for redialling (see neighbour-selection.ts). It
-   * is never sent to Weave Net 2 peers.
+   * Tells a neighbour whether to remember the sender for redialling (see neighbour-selection.ts).
+   * It is never sent to Weave Net 2 peers.
    */
   forget: 12,
   /** Tells a neighbour to send all of its datagrams over this session (see forced-tcp.ts). */

@@ -1,7 +1,7 @@
 /** The steps that come before the router changes the host or replaces a running router. */
 
+import { assertNoSavedRules, findCutConnections } from '../features/access/index.js';
 import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
-import { assertNoSavedRules, findCutConnections } from '../features/rules/index.js';
 import type { HostContext } from '../host/context.js';
 import { addHostNetwork, readBridgeMac } from '../host/index.js';
 import { removeStateFiles } from '../lib/api/io/state-files.js';

@@ -6,11 +6,11 @@
  */
 
 import { resolve } from 'node:path';
+import { Enforcement, startAccess } from '../features/access/index.js';
 import { Dashboard, RttExchange } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
-import { startGrants } from '../features/grants/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
 import {
   createNetworkPolicies,
@@ -18,8 +18,7 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
-import { listPublications, startPublications } from '../features/publications/index.js';
-import { RuleEnforcement, startRules } from '../features/rules/index.js';
+import { loadPublications, startPublications } from '../features/publications/index.js';
 import type { HostContext, MeshContext } from '../host/context.js';
 import { removeStaleTables, startHostRepairs } from '../host/index.js';
 import type { ResetReply } from '../lib/api/router-client.js';
@@ -76,7 +75,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
-  const enforcement = new RuleEnforcement(hostContext);
+  const enforcement = new Enforcement(hostContext);
   const dataPlane = await loadDataPlane(hostContext);
   const preload = async (): Promise<void> => {
     await preloadWorkloadModules(config);
@@ -114,19 +113,13 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const { sleeve } = dataPlane;
   const { lans } = gateway;
   const listLans = () => lans.directory.approvals?.listLans() ?? [];
-  const grants = startGrants({
-    ...context,
-    sleeve,
-    enforcement,
-    listLans,
-    dockerNetworks: docker?.directory ?? null,
-  });
-  const published = () => (context.members ? listPublications(context.members) : []);
-  const rules = startRules(
-    { ...context, sleeve, lans, docker, grants, listPublications: published },
+  const published = loadPublications(context);
+  const listPublications = () => published?.list() ?? [];
+  const { rules, grants } = startAccess(
+    { ...context, sleeve, lans, listLans, docker, listPublications },
     enforcement,
   );
-  const publications = startPublications({ ...context, sleeve, lans, listLans, rules });
+  const publications = startPublications({ ...context, sleeve, lans, listLans, rules }, published);
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {
     rules,
@@ -192,7 +185,7 @@ type Started<Start extends (...args: never[]) => unknown> = Awaited<ReturnType<S
 
 interface StoppedParts {
   readonly dataPlane: Started<typeof loadDataPlane>;
-  readonly enforcement: RuleEnforcement;
+  readonly enforcement: Enforcement;
   readonly gateway: Started<typeof startGateway>;
   readonly publications: Started<typeof startPublications>;
   readonly docker: Started<typeof startDocker>;

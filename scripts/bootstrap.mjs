@@ -167,6 +167,7 @@ const BENCHMARKS = {
   npc: ['bench/npc/enforcement.js', {}],
   'take-over': ['bench/take-over.js', {}],
   lanes: ['bench/lanes.js', {}],
+  growth: ['bench/growth/run.js', { nebula: 'nebula' }],
   limits: ['bench/limits/run.js', {}],
   outages: ['bench/outages.js', { conntrack: 'conntrack', nebula: 'nebula' }],
   paths: ['bench/paths/run.js', { ...PACKAGE_TOOLS, ethtool: 'ethtool', iptables: 'iptables' }],
@@ -186,6 +187,7 @@ const SOAK_TESTS = {
   hosts: 'test/soak/hosts.js',
   homes: 'test/soak/homes.js',
   wire: 'test/soak/wire.js',
+  churn: 'bench/growth/churn.js',
 };
 
 const START_HELP = `npm start [-- OPTION...]

@@ -25,11 +25,6 @@ import {
   joinLines,
 } from '../command-interface.js';
 
-/**
- * How long to wait after a rule or route is changed, so that the other hosts can receive the change
- * and report whether they applied it.
- */
-const PROPAGATION_DELAY_MS = 1200;
 const FLAT_COMMAND = 'weave allow any-worker any-admin';
 const NO_EGRESS_RULES =
   'Rules restrict incoming traffic only. Do not rely on them to limit where a workload connects to.';
@@ -288,33 +283,24 @@ async function applyRuleFile(
   return { changed, text: joinLines(lines), fields };
 }
 
-/** Fetches the report once the other hosts have had time to apply a change, if there was one. */
+/** Fetches the report once the other hosts have applied a change, if there was one. */
 export async function fetchReportAfterChange(
   { changed, isSigned }: { readonly changed: boolean; readonly isSigned: boolean },
-  context: CommandContext,
+  { router, printNote }: CommandContext,
 ): Promise<RouterStatusReport> {
-  const { router, host } = context;
-  let report = await router.report();
-  if (!changed) return report;
-  if (report.peers.length >= 2) {
-    await host.sleep(PROPAGATION_DELAY_MS);
-    report = await router.report();
+  if (!changed) return await router.report();
+  const { count, unconfirmed } = await router.call(AllowRuleEndpoints.confirmations, {});
+  const report = await router.report();
+  if (isSigned && count === 0 && assessHostHealth(report).length >= 2) {
+    printNote(
+      "Warning: no other host has confirmed this change. It will spread when one connects, but is lost if this host's disk fails or the password is rotated elsewhere first.",
+    );
+  } else if (unconfirmed.length > 0) {
+    printNote(
+      `Warning: these hosts have not reported the change as in force, so check 'weave status' there: ${unconfirmed.join(', ')}`,
+    );
   }
-  if (isSigned) await warnIfUnconfirmed(report, context);
   return report;
-}
-
-/** Warns if a signed change exists only on this host, although the network has other members. */
-async function warnIfUnconfirmed(
-  report: RouterStatusReport,
-  context: CommandContext,
-): Promise<void> {
-  if (assessHostHealth(report).length < 2) return;
-  const { count } = await context.router.call(AllowRuleEndpoints.confirmations, {});
-  if (count > 0) return;
-  context.printNote(
-    "Warning: no other host has confirmed this change. It will spread when one connects, but is lost if this host's disk fails or the password is rotated elsewhere first.",
-  );
 }
 
 function enforcementGaps(report: RouterStatusReport): string[] {

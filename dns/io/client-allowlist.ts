@@ -2,11 +2,10 @@
  * Decides which clients may query the DNS server: clients on a directly connected network, as with
  * dnsmasq's `local-service`, and clients listed in `--dns-allow`.
  */
+
 import { BlockList, isIPv4 } from 'node:net';
-import { networkInterfaces } from 'node:os';
-import { isIpv6 } from '../../lib/core/ip.js';
-import { InterfaceChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
-import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
+import { isIpv6, isLinkLocal } from '../../lib/core/ip.js';
+import { ownHostMonitor } from '../../lib/sys/netlink/host-monitor.js';
 
 export interface LocalAddress {
   readonly address: string;
@@ -18,71 +17,40 @@ export interface LocalAddress {
   readonly interfaceName: string;
 }
 
-let known: readonly LocalAddress[] | null = null;
-/** Reports whether `known` is out of date. It is null until the addresses have been read. */
-let changes: InterfaceChangeMonitor | null = null;
+let known: { readonly changes: number; readonly addresses: readonly LocalAddress[] } | null = null;
 
 /**
  * Returns the addresses of all interfaces that are up. If they cannot be read, for example because
- * file descriptors are exhausted, returns the previous result. Reading them takes a millisecond or
- * more, so they are cached until the kernel announces a change.
+ * file descriptors are exhausted, returns the previous result. They are cached until the
+ * kernel announces a change.
  * @throws {Error} If there is no previous result.
  */
 export function listHostInterfaceAddresses(): readonly LocalAddress[] {
   try {
-    if (known !== null && changes?.pollHasChanged() === false) return known;
-    changes ??= new InterfaceChangeMonitor();
-    known = readAddresses();
+    const changes = ownHostMonitor.changeCount('interfaces');
+    if (changes !== known?.changes) known = { changes, addresses: readAddresses() };
   } catch (error) {
-    changes?.close();
-    changes = null;
     if (known === null) throw error;
   }
-  return known;
+  return known.addresses;
 }
 
 function readAddresses(): readonly LocalAddress[] {
-  const running = Object.entries(networkInterfaces()).flatMap(([label, list = []]) =>
-    list.map(({ address, family, internal, cidr }) => ({
+  const { links, addresses } = ownHostMonitor.interfaces();
+  const byIndex = new Map(links.map((link) => [link.index, link]));
+  return addresses.flatMap(({ interfaceIndex, address, prefixLength, isGlobal }) => {
+    const link = byIndex.get(interfaceIndex);
+    // `docker0` has no carrier without containers, but the next one may send queries immediately.
+    if (!link?.isUp || !(link.hasCarrier || isGlobal)) return [];
+    const isIpv4 = !isIpv6(address);
+    return {
       address,
-      prefixLength: Number(cidr?.split('/')[1]),
-      isIpv4: family === 'IPv4',
-      isLinkLocal: family === 'IPv6' && /^fe[89ab]/i.test(address),
-      isInternal: internal,
-      // Secondary addresses may have labels such as `eth0:1`.
-      interfaceName: label.split(':', 1)[0] as string,
-    })),
-  );
-  return [...running, ...addressesWithoutCarrier(new Set(running.map(({ address }) => address)))];
-}
-
-/**
- * Returns the addresses of interfaces that have no carrier. Node's `networkInterfaces` omits these
- * interfaces. `docker0` has no carrier while no container is running, but the next container may
- * send queries immediately.
- * @param known The addresses that Node has already listed.
- */
-function addressesWithoutCarrier(known: ReadonlySet<string>): readonly LocalAddress[] {
-  return withRouteNetlink((netlink) => {
-    const others = netlink
-      .addresses()
-      .filter(({ address, isGlobal }) => isGlobal && !known.has(address));
-    if (others.length === 0) return [];
-    const links = new Map(netlink.links().map((link) => [link.index, link]));
-    return others.flatMap(({ interfaceIndex, address, prefixLength }) => {
-      const link = links.get(interfaceIndex);
-      if (link?.isUp !== true) return [];
-      return [
-        {
-          address,
-          prefixLength,
-          interfaceName: link.name,
-          isIpv4: !isIpv6(address),
-          isLinkLocal: false,
-          isInternal: false,
-        },
-      ];
-    });
+      prefixLength,
+      isIpv4,
+      isLinkLocal: !isIpv4 && isLinkLocal({ address }),
+      isInternal: link.name === 'lo',
+      interfaceName: link.name,
+    };
   });
 }
 

@@ -148,10 +148,7 @@ export class DockerService implements WorkloadListener {
     const outageMonitor = new EngineOutageMonitor(this.#context);
     const every = (intervalMs: number, name: string, run: () => unknown): void =>
       this.#checks.add(name, env.scheduler.every(intervalMs, name, run));
-    every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
-      if (this.#coordinator.isWaiting) this.#coordinator.updateRules();
-      await this.#configurator.setUpPending();
-    });
+    every(CHECK_INTERVAL_MS, 'set up Docker containers', () => this.#configurator.setUpPending());
     every(CHECK_INTERVAL_MS, 'bind Docker ports', () => this.#binder.poll());
     every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () => this.#endpointMonitor.check());
     every(MONITOR_INTERVAL_MS, 'route to Docker containers', () =>

@@ -59,7 +59,7 @@ export type MemberChangeContext = MemberContext & {
   /** Called after hosts have been removed, so that other features forget them immediately. */
   readonly onRemoved?: () => void;
   readonly joinService: JoinService;
-  /** The service of features/grants, or null if grants do not apply. */
+  /** The service of features/access, or null if grants do not apply. */
   readonly grants: { grantOwnWorkloads(): void } | null;
   readonly rules: {
     /** Returns a warning for each name of a rule's target that ends with the given hosts. */

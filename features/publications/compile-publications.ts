@@ -28,7 +28,7 @@ import {
   parsePorts,
 } from './publication.js';
 
-export const [PUBLICATION_TABLE, PUBLICATION_TABLE6] = TABLES.publications;
+export const [PUBLICATION_TABLE] = TABLES.publications;
 
 export interface PublicationPlan {
   readonly bridge: { readonly name: string; readonly index: number };
@@ -93,7 +93,7 @@ export const compileTables = (plan: PublicationPlan): NftTableSpec[] => [
       : {},
     chains: { ...buildServerChains(plan), ...buildTargetChains(plan), ...buildUnicastChain(plan) },
   },
-  { ...PUBLICATION_TABLE6, sets: {}, chains: buildUnicastChain(plan) },
+  { ...TABLES.publications[1], sets: {}, chains: buildUnicastChain(plan) },
 ];
 
 /**

@@ -1,4 +1,5 @@
 /** Implements `weave publish`, which reports what the two hosts have done, not what was signed. */
+
 import { setTimeout as delay } from 'node:timers/promises';
 import type { PublishReply, PublishRequest } from '../../lib/api/allow-and-route-endpoints.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
@@ -22,7 +23,7 @@ import {
   parsePublication,
 } from './publication.js';
 import type { PublicationChecker } from './publication-checker.js';
-import type { PublicationService } from './publication-service.js';
+import type { PublicationList } from './publication-list.js';
 
 /** How often, and how far apart, the ends are asked while a signed change is on its way to them. */
 const SPREAD = { attempts: 10, intervalMs: 300 };
@@ -32,12 +33,12 @@ export const refusal = (problem: string): RequestError =>
 
 export class PublicationCommands {
   readonly #context: MemberContext;
-  readonly #service: PublicationService;
+  readonly #publications: PublicationList;
   readonly #checker: PublicationChecker;
 
-  constructor(context: MemberContext, service: PublicationService, checker: PublicationChecker) {
+  constructor(context: MemberContext, publications: PublicationList, checker: PublicationChecker) {
     this.#context = context;
-    this.#service = service;
+    this.#publications = publications;
     this.#checker = checker;
   }
 
@@ -53,11 +54,13 @@ export class PublicationCommands {
   /** Tests the given publications, or by default those of which this host is an end. */
   check(from?: string): Promise<Problem[]> {
     const { localPeer } = this.#context;
-    const wanted = this.#service.publications.filter((publication) =>
-      from === undefined
-        ? [publication.server.host, publication.target.host].includes(localPeer)
-        : toReport(publication, this.#context).from === from,
-    );
+    const wanted = this.#publications
+      .list()
+      .filter((publication) =>
+        from === undefined
+          ? [publication.server.host, publication.target.host].includes(localPeer)
+          : toReport(publication, this.#context).from === from,
+      );
     return Promise.all(
       wanted.map(async (each) =>
         describeFinding(each, await this.#checker.check(each), this.#context),
@@ -66,7 +69,7 @@ export class PublicationCommands {
   }
 
   async #add(publication: Publication): Promise<PublishReply> {
-    const isNew = !this.#service.publications.some(({ text }) => text === publication.text);
+    const isNew = !this.#publications.list().some(({ text }) => text === publication.text);
     if (isNew) {
       const name = nameOf(this.#context, publication.server.host);
       const state = await this.#checker.ask('server', publication);
@@ -74,34 +77,42 @@ export class PublicationCommands {
       if (state.usedPort !== null)
         throw refusal(`${name} already uses port ${state.usedPort}; choose another port`);
       this.#assertNoConflict(publication);
-      this.#sign([publication.text], true);
     }
+    const isUnsigned = this.#publications
+      .listUnsigned()
+      .some(({ text }) => text === publication.text);
+    if (isNew || isUnsigned) this.#publications.sign([publication.text], true);
     const finding = await repeatWhile(
       () => this.#checker.check(publication),
       (result) => result.endsWith('-not-applied'),
     );
     const isInForce = !/-(not-applied|unreachable)$/.test(finding);
     const result = describeFinding(publication, finding, this.#context, isNew);
-    return { changed: isNew, isInForce, result };
+    return { changed: isNew || isUnsigned, isInForce, result };
   }
 
   async #remove(server: PublicationEnd): Promise<PublishReply> {
     const { members } = this.#context.authority;
     const name = nameOf(this.#context, server.host);
     const from = `${name}:${formatPorts(server.ports)}`;
-    const entries = members.policies('publication').flatMap(({ text, isActive }) => {
-      const publication = parsePublication(text, members);
-      return publication && endsOverlap(publication.server, server)
-        ? { publication, isActive }
-        : [];
-    });
+    const unsigned = this.#publications
+      .listUnsigned()
+      .map(({ text }) => ({ text, isActive: true }));
+    const entries = [...members.policies('publication'), ...unsigned].flatMap(
+      ({ text, isActive }) => {
+        const publication = parsePublication(text, members);
+        return publication && endsOverlap(publication.server, server)
+          ? { publication, isActive }
+          : [];
+      },
+    );
     const exact = entries.filter(
       ({ publication }) => formatPorts(publication.server.ports) === formatPorts(server.ports),
     );
     // A typo must not pass for a removal.
     if (exact.length === 0) throw refusal(`${from} is not published; see 'weave publish'`);
     const texts = exact.flatMap(({ publication, isActive }) => (isActive ? publication.text : []));
-    this.#sign(texts, false);
+    this.#publications.sign(texts, false);
     const states = await repeatWhile(
       () => Promise.all(exact.map(({ publication }) => this.#checker.ask('server', publication))),
       (results) => results.some((state) => state !== null && state.isApplied !== false),
@@ -113,11 +124,6 @@ export class PublicationCommands {
       `check 'weave status' on ${name}, and repeat the command`,
     );
     return { changed: texts.length > 0, isInForce, result: isInForce ? null : result };
-  }
-
-  #sign(texts: readonly string[], isActive: boolean): void {
-    const changes = texts.map((text) => ({ type: 'publication', text, isActive }) as const);
-    this.#context.authority.members.setPolicies(changes);
   }
 
   #parseEnd(text: string, protocol: Ports['protocol']): PublicationEnd {
@@ -145,7 +151,7 @@ export class PublicationCommands {
   }
 
   #assertNoConflict(publication: Publication): void {
-    const { publications } = this.#service;
+    const publications = this.#publications.list();
     const other = publications.find((each) => conflicts(publication, each));
     if (other !== undefined) {
       const { from, to } = toReport(other, this.#context);

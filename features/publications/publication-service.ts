@@ -2,16 +2,20 @@
  * Keeps this host's data plane in step with all publications, and its routes and firewall with those
  * of which it is an end. Stopping the router leaves the routes and rules in the kernel.
  */
+
 import { isDeepStrictEqual } from 'node:util';
+import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
-import type { BootProtection } from '../../host/boot/boot-rules.js';
-import type { ManagedNftTables } from '../../host/firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../host/firewall/nft-table-spec.js';
-import { runInsideNetns, withNetlink } from '../../host/linux/netns-manager.js';
-import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
+import { TABLES } from '../../host/firewall/layout.js';
+import { runInsideNetns } from '../../host/linux/netns-manager.js';
+import {
+  type KernelPlan,
+  lastAppliedPlan,
+  type PlanState,
+} from '../../host/reconciler/kernel-plan.js';
+import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
 import { getOrInsert } from '../../lib/core/caches.js';
-import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
 import {
   type Cidr,
   cidrContains,
@@ -22,7 +26,6 @@ import {
 } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
-import { RouteChangeMonitor } from '../../lib/sys/netlink/route-change-monitor.js';
 import {
   type CounterKind,
   compileBootProtection,
@@ -32,23 +35,23 @@ import {
   listNonClientNetworks,
   listServedPorts,
   PUBLICATION_TABLE,
-  PUBLICATION_TABLE6,
   type PublicationPlan,
 } from './compile-publications.js';
 import type { MemberContext } from './context.js';
 import { listProxiedPorts, type ProxiedPort } from './docker-proxies.js';
-import { IP_PROTOCOLS, listPublications, type Ports, type Publication } from './publication.js';
+import { IP_PROTOCOLS, type Ports, type Publication } from './publication.js';
+import type { PublicationList } from './publication-list.js';
 
-const CHECK_INTERVAL_MS = 500;
 /** A proxy is blocked in time, unless the firewall is flushed this soon after it starts. */
 const PROXY_SCAN_INTERVAL_MS = 10_000;
 
-export class PublicationService implements Committable {
-  readonly medium = 'firewall';
+/** `own` is null if this host is an end of no publication. */
+type Plan = KernelPlan & { readonly own: PublicationPlan | null };
+
+export class PublicationService {
   readonly #context: MemberContext;
-  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
-  readonly #protectAtBoot: (protection: BootProtection) => void;
-  #publications: readonly Publication[] | null = null;
+  readonly #publications: PublicationList;
+  readonly #plan: ReconciledPlan<Plan>;
   /**
    * The overlay addresses of all publications' ends. A host's name disappears while it is
    * unreachable, but its connections should outlast that.
@@ -56,52 +59,41 @@ export class PublicationService implements Committable {
   #addresses: ReadonlyMap<PeerName, Ip> = new Map();
   #guardTable: PublishedPortTable | null = null;
   #proxies: { readonly ports: readonly ProxiedPort[]; readonly scannedMs: number } | null = null;
-  #plan: PublicationPlan | null = null;
-  /** The last plan that the kernel has accepted completely. */
-  #appliedPlan: PublicationPlan | null = null;
-  /** The ports that the previous run served, or null if they have not been read yet. */
-  #formerPorts: readonly Ports[] | null = null;
-  #routeChanges: RouteChangeMonitor | null = null;
-  #running: Promise<void> = Promise.resolve();
-  /** Whether the kernel may have rules, from this run or the previous one. */
-  #isInUse: boolean;
-  /** Whether the previous run has left its rules, which a boot removes. */
-  readonly #hasFormerRules: boolean;
+  /** The ports that the previous run served. */
+  readonly #formerPorts: readonly Ports[];
 
-  constructor(context: MemberContext) {
-    const { authority, host, env, scope } = context;
+  constructor(context: MemberContext, publications: PublicationList) {
+    const { authority, names, host, hostDeps, scope, hasWaitedForPeers } = context;
     this.#context = context;
-    this.#tables = host.nftTables.manage({
-      tables: [PUBLICATION_TABLE, PUBLICATION_TABLE6],
-      debounceMs: 0,
-      rules: {
-        compile: () => (this.#plan === null ? [] : compileTables(this.#plan)),
-        ...NFT_TABLE_RENDERER,
+    this.#publications = publications;
+    this.#plan = host.reconciler.add<Plan>(scope, {
+      name: 'publications',
+      what: 'the published ports',
+      tables: TABLES.publications,
+      routing: 'publications',
+      protectsAtBoot: true,
+      follows: 'paths',
+      // The other ends' addresses must have had time to arrive.
+      isReady: (hasTables) => hasWaitedForPeers() || !(hasTables || this.#listOwn().length > 0),
+      watch: () => this.#watch(),
+      guard: (state) => this.#guardPorts(state),
+      plan: () => (this.#listOwn().length > 0 ? toKernelPlan(this.#readPlan()) : NOTHING),
+      onApplied: async ({ own }, previous) => {
+        const [before, served] = [previous?.own?.served ?? [], own?.served ?? []];
+        if (before.length + served.length > 0)
+          await context.lans.setForwardsForPublications(served.length > 0);
+        this.#forgetConnections(before, served, previous === null ? this.#formerPorts : []);
       },
     });
-    this.#protectAtBoot = host.bootProtector.register('publications');
-    this.#hasFormerRules = this.#tables.tablesExist();
-    this.#isInUse = this.#hasFormerRules;
-    authority.members.subscribe(() => {
-      this.#publications = null;
-      noteChange(this);
-    });
-    env.health.watch(() => this.#tables.findFailure('publications', 'the published ports'));
-    const stopChecks = env.scheduler.every(CHECK_INTERVAL_MS, 'publications', () => this.commit());
-    scope.add('publications', async () => {
-      stopChecks();
-      await this.#running.catch(() => {});
-      this.#routeChanges?.close();
-      await this.#tables.stop();
+    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, PUBLICATION_TABLE);
+    this.#formerPorts = listServedPorts(counters.keys());
+    authority.members.subscribe(() => this.#plan.update());
+    names?.table.subscribe((entry) => {
+      if (this.#guardTable !== null && (entry === null || isHostAddressEntry(entry)))
+        this.#plan.update();
     });
     // The guard must be in place before the first frame arrives.
-    this.#guardPorts();
-  }
-
-  /** All publications in the network. */
-  get publications(): readonly Publication[] {
-    this.#publications ??= listPublications(this.#context.authority.members);
-    return this.#publications;
+    this.#guardPorts(this.#plan.state);
   }
 
   /**
@@ -109,9 +101,9 @@ export class PublicationService implements Committable {
    * unknown, because an update has failed, or because the previous run's rules are still there.
    */
   isApplied(text: string): boolean | null {
-    if (this.#tables.lastError !== null || (this.#isInUse && this.#appliedPlan === null))
-      return null;
-    const { served = [], received = [], servers = [] } = this.#appliedPlan ?? {};
+    const { state } = this.#plan;
+    if (state.kind !== 'applied') return null;
+    const { served = [], received = [], servers = [] } = state.plan.own ?? {};
     const hasRoute = ({ server }: Publication): boolean =>
       servers.some(({ host, address }) => host === server.host && address !== null);
     const applied = [...served, ...received.filter(hasRoute)];
@@ -120,7 +112,7 @@ export class PublicationService implements Committable {
 
   /** The publications that this host's kernel forwards. */
   get served(): readonly Publication[] {
-    return this.#appliedPlan?.served ?? [];
+    return lastAppliedPlan(this.#plan.state)?.own?.served ?? [];
   }
 
   /** Returns those of the ports on which Docker's proxy listens, from a scan that is recent enough. */
@@ -137,69 +129,41 @@ export class PublicationService implements Committable {
   /** Reads the counters, and returns a function that picks one. A missing counter is zero. */
   readCounters(): (ports: Ports, kind: CounterKind) => number {
     const { nft, netns } = this.#context.hostDeps;
-    const counters = this.#isInUse ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
+    const counters =
+      this.#listOwn().length > 0 ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
     return (ports, kind) => {
       const { bytes = 0, packets = 0 } = counters?.get(counterName(ports, kind)) ?? {};
       return kind === 'received' || kind === 'sent' ? bytes : packets;
     };
   }
 
-  /** Resolves once the kernel matches the current publications. It is cheap if there are none. */
+  /** Resolves once the kernel matches the current publications. */
   commit(): Promise<void> {
-    this.#running = this.#running.catch(() => {}).then(() => this.#apply());
-    return this.#running;
+    this.#plan.poll();
+    return this.#plan.commit();
   }
 
-  async #apply(): Promise<void> {
-    const { hostDeps, lans, config, scope, hasWaitedForPeers } = this.#context;
-    const { netns, nft, sysctl } = hostDeps;
-    const hasPublications = this.#ownPublications().length > 0;
-    if (scope.isStopping) return;
-    this.#guardPorts();
-    if (!(hasPublications || this.#isInUse)) return this.#protectAtBoot({});
-    this.#isInUse = true;
-    this.#routeChanges ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
-    const hasHostChanged = this.#routeChanges.pollHasChanged();
-    const plan = this.#readPlan();
-    const before = this.#appliedPlan;
-    const isCurrent = this.#plan === before && isDeepStrictEqual(plan, before);
-    if (isCurrent && !hasHostChanged) return;
-    // The previous run's rules stay until the other ends' addresses have had time to arrive.
-    if (!hasWaitedForPeers()) return;
-    this.#formerPorts ??= listServedPorts(nft.readCounters(netns.host, PUBLICATION_TABLE).keys());
-    this.#plan = plan;
-    if (plan.received.length > 0)
-      sysctl.writeAll(netns.host, [[`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1']]);
-    withNetlink(netns.host, (netlink) => syncPolicyRouting(netlink, compileRouting(plan)));
-    await lans.setForwardsForPublications(plan.served.length > 0);
-    this.#tables.start();
-    this.#tables.handleSynced();
-    await this.#tables.settle();
-    this.#forgetConnections(before?.served ?? [], plan.served);
-    this.#formerPorts = [];
-    this.#appliedPlan = plan;
-    this.#isInUse = hasPublications;
-    this.#protectAtBoot(compileBootProtection(plan));
-    this.#guardPorts();
+  /** The guard lists this host's addresses, even if the host has no tables. */
+  #watch(): unknown {
+    const { hostDeps, listLans, localPeer } = this.#context;
+    const publications = this.#publications.list();
+    if (publications.length === 0) return null;
+    const proxies = this.#listOwn()
+      .filter(({ target }) => target.host === localPeer)
+      .map(({ target }) => this.findProxiedPorts(target.ports, PROXY_SCAN_INTERVAL_MS));
+    return [publications, proxies, listLans(), hostDeps.monitor.changeCount('paths')];
   }
 
-  /** Returns whether the kernel keeps this host's replies to clients off its own uplink. */
-  #routesReplies(text: string): boolean {
-    if (this.#appliedPlan === null) return this.#hasFormerRules;
-    const { address, received } = this.#appliedPlan;
-    return address !== null && received.some((each) => each.text === text);
-  }
-
-  #ownPublications(): Publication[] {
+  #listOwn(): Publication[] {
     const { localPeer } = this.#context;
-    return this.publications.filter(({ server, target }) =>
-      [server.host, target.host].includes(localPeer),
-    );
+    return this.#publications
+      .list()
+      .filter(({ server, target }) => [server.host, target.host].includes(localPeer));
   }
 
   #readPlan(): PublicationPlan {
     const { config, hostDeps, localPeer } = this.#context;
-    const own = this.#ownPublications();
+    const own = this.#listOwn();
     const subnets = this.#listSubnets();
     // An address outside this host's subnets would be routed to the underlay.
     const onLink = new Map(
@@ -252,10 +216,11 @@ export class PublicationService implements Committable {
   }
 
   /** Updates the ends' addresses, and gives the data plane the ports of every target. */
-  #guardPorts(): void {
+  #guardPorts(state: PlanState<Plan>): void {
     const { names, sleeve, localPeer } = this.#context;
-    if (this.publications.length === 0 && this.#guardTable === null) return;
-    const ends = new Set(this.publications.flatMap((each) => [each.server.host, each.target.host]));
+    const publications = this.#publications.list();
+    if (publications.length === 0 && this.#guardTable === null) return;
+    const ends = new Set(publications.flatMap((each) => [each.server.host, each.target.host]));
     const announced = (names?.hosts ?? [])
       .filter(({ peer }) => ends.has(peer))
       .map(({ peer, address }) => [peer, parseIp(address)] as const);
@@ -263,15 +228,14 @@ export class PublicationService implements Committable {
       [...this.#addresses, ...announced].filter(([peer]) => ends.has(peer)),
     );
     const byTarget = new Map<PeerName, Publication[]>();
-    for (const each of this.publications)
-      getOrInsert(byTarget, each.target.host, () => []).push(each);
+    for (const each of publications) getOrInsert(byTarget, each.target.host, () => []).push(each);
     const targets = [...byTarget].map(([host, received]) => ({
       addresses: this.#listAddressesOf(host),
       ports: received.map(({ server, target, text }) => ({
         ...target.ports,
         protocol: IP_PROTOCOLS[target.ports.protocol],
         server: server.host,
-        acceptsClients: host !== localPeer || this.#routesReplies(text),
+        acceptsClients: host !== localPeer || routesReplies(state, text),
       })),
     }));
     const nonClients = listNonClientNetworks(this.#listInternalNetworks());
@@ -297,7 +261,12 @@ export class PublicationService implements Committable {
    * Deletes the conntrack entries that a change has made wrong. Otherwise, a client would keep the
    * former target, or the lack of one, for as long as it keeps sending.
    */
-  #forgetConnections(before: PublicationPlan['served'], after: PublicationPlan['served']): void {
+  #forgetConnections(
+    before: PublicationPlan['served'],
+    after: PublicationPlan['served'],
+    formerPorts: readonly Ports[],
+  ): void {
+    if (before.length + after.length + formerPorts.length === 0) return;
     const { hostDeps, localPeer } = this.#context;
     const { ip, netns } = hostDeps;
     const except = (some: typeof before, others: typeof before) =>
@@ -308,10 +277,10 @@ export class PublicationService implements Committable {
     const subnets = this.#listSubnets();
     const overlay = { has: (address: Ip) => subnets.some((net) => cidrContains(net, address)) };
     // These publications were removed while the router was down, so their targets are unknown.
-    const removed = (this.#formerPorts ?? []).filter((ports) =>
-      this.publications.every(
-        ({ server }) => !isDeepStrictEqual(server, { host: localPeer, ports }),
-      ),
+    const removed = formerPorts.filter((ports) =>
+      this.#publications
+        .list()
+        .every(({ server }) => !isDeepStrictEqual(server, { host: localPeer, ports })),
     );
     const changes = [
       ...except(before, after).map(({ server, to }) => ({
@@ -330,4 +299,22 @@ export class PublicationService implements Committable {
       conntrack.close();
     }
   }
+}
+
+const NOTHING: Plan = { tables: [], own: null };
+
+const toKernelPlan = (own: PublicationPlan): Plan => ({
+  own,
+  tables: compileTables(own),
+  routing: compileRouting(own),
+  sysctls:
+    own.received.length > 0 ? [[`net/ipv4/conf/${own.bridge.name}/src_valid_mark`, '1']] : [],
+  atBoot: compileBootProtection(own),
+});
+
+/** Returns whether the kernel keeps this host's replies to clients off its own uplink. */
+function routesReplies(state: PlanState<Plan>, text: string): boolean {
+  if (state.kind === 'inherited') return state.hasTables;
+  const { address = null, received = [] } = lastAppliedPlan(state)?.own ?? {};
+  return address !== null && received.some((each) => each.text === text);
 }

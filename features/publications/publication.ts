@@ -72,28 +72,36 @@ export function formatPublication(
   return `${from} ${hostHolder(targetKey)} ${target.ports.first}`;
 }
 
-/** Returns null unless the text is in the canonical format, and names two current members. */
-export function parsePublication(text: string, members: NetworkMembership): Publication | null {
+/** Returns the ends that a text names, and their holders' key IDs, or null if it is malformed. */
+export function parseEnds(text: string) {
   const [, serverHolder = '', portsText = '', targetHolder = '', port] = TEXT.exec(text) ?? [];
   const ports = parsePorts(portsText);
   const targetPorts = ports && (isRange(ports) ? ports : parsePorts(`${port}`, ports.protocol));
   if (ports === null || targetPorts === null || serverHolder === targetHolder) return null;
   const nameOf = (holder: string) => Number.parseInt(holder.slice(0, 17).replaceAll(':', ''), 16);
-  const ends = {
+  return {
     server: { host: nameOf(serverHolder) as PeerName, ports },
     target: { host: nameOf(targetHolder) as PeerName, ports: targetPorts },
+    keyIds: [serverHolder, targetHolder].map((holder) => holder.slice(18)),
   };
-  return formatPublication(ends, members) === text ? { text, ...ends } : null;
+}
+
+/** Returns null unless the text is in the canonical format, and names two current members. */
+export function parsePublication(text: string, members: NetworkMembership): Publication | null {
+  const ends = parseEnds(text);
+  if (ends === null || formatPublication(ends, members) !== text) return null;
+  return { text, server: ends.server, target: ends.target };
 }
 
 /**
- * Lists the publications in force. Two admins can sign conflicting ones during a partition, and
- * every host then keeps the one with the lowest text.
+ * Returns the entries that are in force. Two admins can sign conflicting ones during a partition,
+ * and every host then keeps the one with the lowest text.
  */
-export function listPublications(members: NetworkMembership): Publication[] {
-  const texts = members
-    .policies('publication')
-    .flatMap(({ text, isActive, hasUnknownFields }) => (isActive && !hasUnknownFields ? text : []));
+export function selectPublications(
+  entries: readonly { readonly text: string; readonly hasUnknownFields?: true | undefined }[],
+  members: NetworkMembership,
+): Publication[] {
+  const texts = entries.flatMap(({ text, hasUnknownFields }) => (hasUnknownFields ? [] : text));
   const kept: Publication[] = [];
   for (const text of texts.sort()) {
     const publication = parsePublication(text, members);

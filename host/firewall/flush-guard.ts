@@ -95,7 +95,6 @@ export interface FlushGuardRule {
 
 export interface GuardedTables {
   readonly tables: readonly NftTableName[];
-  readonly isRunning: boolean;
   readonly awaitsRepair: boolean;
   readonly lastError: unknown;
 }
@@ -271,7 +270,7 @@ export class FlushGuard {
   /** Guards only the hooks that need it, because each of them costs every packet two chains. */
   #addHooks(rules: readonly FlushGuardRule[]): void {
     const filtersEgress = [...this.#guarded]
-      .flatMap(({ isRunning, tables }) => (isRunning ? tables : []))
+      .flatMap(({ tables }) => tables)
       .some(({ family, name }) => family === 'bridge' && !INGRESS_TABLES.includes(name));
     for (const { family, hook } of rules) {
       if (family === 'bridge' && hook === 'postrouting' && !filtersEgress) continue;

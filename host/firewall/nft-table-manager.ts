@@ -31,13 +31,14 @@ export interface ManagedNftTablesSpec<State> {
 
 export class NftTableManager {
   readonly #deps: HostDeps;
-  readonly #managedTables = new Set<GuardedTables & { stop(): Promise<void> }>();
+  /** The tables that have been started, and not stopped since. */
+  readonly running = new Set<GuardedTables & { stop(): Promise<void> }>();
   /** Blocks traffic after a flush, until every managed table has been restored. */
   readonly flushGuard: FlushGuard;
 
   constructor(deps: HostDeps) {
     this.#deps = deps;
-    this.flushGuard = new FlushGuard(this.#managedTables, deps);
+    this.flushGuard = new FlushGuard(this.running, deps);
   }
 
   /**
@@ -45,15 +46,22 @@ export class NftTableManager {
    * until the caller calls `start` on the returned object.
    */
   manage<State>(tables: ManagedNftTablesSpec<State>): ManagedNftTables<State> {
-    const kept = new ManagedNftTables(tables, this.flushGuard, this.#deps);
-    this.#managedTables.add(kept);
-    return kept;
+    return new ManagedNftTables(tables, this, this.#deps);
   }
 
   isMaintaining(table: string): boolean {
-    return [...this.#managedTables].some(
-      ({ isRunning, tables }) => isRunning && tables.some(({ name }) => name === table),
-    );
+    return [...this.running].some(({ tables }) => tables.some(({ name }) => name === table));
+  }
+
+  /** Reports whether the kernel has any of the tables, which a previous router may have left. */
+  exist(tables: readonly NftTableName[]): boolean {
+    try {
+      return this.#deps.nft.fingerprint(this.#deps.netns.host, tables) !== '';
+    } catch {
+      // If the tables cannot be read, assume that they exist. Otherwise the startup rules could
+      // overwrite complete rules from the previous router process.
+      return true;
+    }
   }
 
   /**
@@ -66,7 +74,7 @@ export class NftTableManager {
 
   /** Stops maintaining all tables, and leaves their rules in place. */
   async stop(): Promise<void> {
-    await Promise.all([this.flushGuard, ...this.#managedTables].map((kept) => kept.stop()));
+    await Promise.all([this.flushGuard, ...this.running].map((kept) => kept.stop()));
   }
 }
 
@@ -74,7 +82,7 @@ export class NftTableManager {
  * How long a request waits for tables that are kept until their sources have been loaded. This must
  * exceed the time for which a slow neighbour can delay them (mesh/gossip/catch-up-tracker.ts).
  */
-const SYNC_TIMEOUT_MS = 25_000;
+export const SYNC_TIMEOUT_MS = 25_000;
 
 const stopping = (): WeaveError =>
   new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
@@ -84,7 +92,7 @@ export class ManagedNftTables<State> implements Committable {
   readonly medium = 'firewall';
   readonly tables: readonly NftTableName[];
   readonly #deps: HostDeps;
-  readonly #flushGuard: FlushGuard;
+  readonly #manager: NftTableManager;
   readonly #clock: Clock;
   readonly #enforcer: NftRuleEnforcer<State>;
   readonly #scriptApplier: NftScriptApplier;
@@ -97,10 +105,10 @@ export class ManagedNftTables<State> implements Committable {
 
   constructor(
     { tables, rules, observer = {}, debounceMs = 3 }: ManagedNftTablesSpec<State>,
-    flushGuard: FlushGuard,
+    manager: NftTableManager,
     deps: HostDeps,
   ) {
-    this.#flushGuard = flushGuard;
+    this.#manager = manager;
     this.tables = tables;
     this.#deps = deps;
     this.#clock = deps.env.clock;
@@ -148,7 +156,8 @@ export class ManagedNftTables<State> implements Committable {
   start(): void {
     if (this.#isRunning) return;
     this.#isRunning = true;
-    this.#flushGuard.handleTablesStarted();
+    this.#manager.running.add(this);
+    this.#manager.flushGuard.handleTablesStarted();
     const { nft, netns, env } = this.#deps;
     this.#stopReporting = env.health.watch(() => this.#findReadFailure());
     this.#stopWatch = nft.watch(netns.host, this.tables, () => {
@@ -157,7 +166,7 @@ export class ManagedNftTables<State> implements Committable {
     });
     // The tables may have changed while the watcher was stopped, so check them again.
     if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
-    else this.#enforcer.handleTablesFound(this.tablesExist(), this.#clock.nowMs());
+    else this.#enforcer.handleTablesFound(this.#manager.exist(this.tables), this.#clock.nowMs());
     this.#drive();
   }
 
@@ -213,9 +222,10 @@ export class ManagedNftTables<State> implements Committable {
   /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */
   async stop(): Promise<void> {
     this.#isRunning = false;
+    this.#manager.running.delete(this);
     clearTimeout(this.#timer);
     this.#stopReporting();
-    this.#flushGuard.handleTablesChanged();
+    this.#manager.flushGuard.handleTablesChanged();
     this.#enforcer.rejectWaiters(stopping());
     // `start` may replace the watch while the script finishes.
     const endWatch = this.#stopWatch;
@@ -229,17 +239,6 @@ export class ManagedNftTables<State> implements Committable {
     const name = this.tables[0]?.name;
     const text = `failed to check the nftables table ${name} for changes: ${errorText(readError)}`;
     return OPERATION_FAILED.create(`firewall/check table/${name}`, text);
-  }
-
-  /** Reports whether the kernel has any of the tables, which a previous router may have left. */
-  tablesExist(): boolean {
-    try {
-      return this.#read() !== '';
-    } catch {
-      // If the tables cannot be read, assume that they exist. Otherwise the startup rules could
-      // overwrite complete rules from the previous router process.
-      return true;
-    }
   }
 
   #read(): string {
@@ -261,7 +260,7 @@ export class ManagedNftTables<State> implements Committable {
     ) {
       this.#perform(action);
     }
-    this.#flushGuard.handleTablesChanged();
+    this.#manager.flushGuard.handleTablesChanged();
     const atMs = this.#enforcer.nextTimeoutMs();
     if (atMs === Infinity) return;
     const waitMs = Math.max(0, atMs - this.#clock.nowMs());

@@ -99,11 +99,12 @@ const deleteTable = ({ family, name }: NftTableName): string[] => [
   `delete table ${family} ${name}`,
 ];
 
-const isEmpty = ({ sets, chains }: NftTableSpec): boolean =>
+export const isEmptyTable = ({ sets, chains }: NftTableSpec): boolean =>
   Object.keys(sets).length === 0 && Object.keys(chains).length === 0;
 
 function updateTable(before: NftTableSpec | undefined, after: NftTableSpec): string[] {
-  if (isEmpty(after)) return before !== undefined && isEmpty(before) ? [] : deleteTable(after);
+  if (isEmptyTable(after))
+    return before !== undefined && isEmptyTable(before) ? [] : deleteTable(after);
   if (before !== undefined && canUpdateInPlace(before, after)) return diffTable(before, after);
   return [
     ...deleteTable(after),
@@ -114,7 +115,7 @@ function updateTable(before: NftTableSpec | undefined, after: NftTableSpec): str
 
 /** The kernel cannot change a set's declaration, or delete the set while a rule refers to it. */
 const canUpdateInPlace = (before: NftTableSpec, after: NftTableSpec): boolean =>
-  !isEmpty(before) &&
+  !isEmptyTable(before) &&
   entriesOf(after.sets).every(
     ([name, { declaration }]) => (before.sets[name]?.declaration ?? declaration) === declaration,
   );

@@ -16,7 +16,7 @@ import { PROBE_CHAIN_PRIORITIES } from './layout.js';
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
  * the IPv6 flow label. A probe with the value `stops` is dropped after the last firewall chain. A
  * probe with the value `leaves` is allowed to leave the host. `ruleTarget` marks the probes of
- * features/rules/target-probe.ts.
+ * features/access/explain/target-probe.ts.
  */
 export const PROBE_PACKET_IP_IDS = { stops: 0xbeef, leaves: 0xbef0, ruleTarget: 0xbef1 } as const;
 /**

@@ -2,7 +2,7 @@
  * Builds a gateway's nftables chains for `weave route add --no-masquerade`. They keep the source
  * address in both directions, and let the LAN's machines reach the other routed LANs.
  * isolation-rules.ts admits the LAN's machines to the overlay, and
- * features/rules/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
+ * features/access/tables/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
  */
 
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';

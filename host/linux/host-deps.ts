@@ -11,10 +11,11 @@ import type { Cidr } from '../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
+import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.js';
 import type { HostConfig } from '../options.js';
 import type { HostStore } from '../state.js';
 import { createIpConfigurator, type IpConfigurator, readLink } from './ip-configurator.js';
-import { createNetnsManager, type NetnsManager } from './netns-manager.js';
+import { createNetnsManager, monitorOf, type NetnsManager } from './netns-manager.js';
 import { type NftTool, nftTool } from './nft-tool.js';
 import { BpfOffloadGuard } from './offload-guard.js';
 import { kernelPacketTracer } from './packet-tracer.js';
@@ -23,6 +24,7 @@ import { createSysctlFiles, type SysctlFiles } from './sysctl-files.js';
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
 export interface HostDeps {
   readonly ip: IpConfigurator;
+  readonly monitor: HostMonitor;
   readonly nft: NftTool;
   readonly offloadGuard: BpfOffloadGuard;
   readonly packetTracer: typeof kernelPacketTracer;
@@ -84,6 +86,7 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     // Workloads must be able to hold their IPv6 addresses even if the bridge's MTU is lowered
     // later.
     ip: createIpConfigurator(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
+    monitor: monitorOf(netns.host),
     nft: nftTool,
     offloadGuard: new BpfOffloadGuard(netns.host, env),
     packetTracer: kernelPacketTracer,

@@ -2,6 +2,7 @@
  * Reads and changes interfaces, addresses and routes over netlink. Unless stated otherwise, a
  * failed request throws a `SysError`. Source: rtnetlink(7).
  */
+
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import type { Family, Ip } from '../../lib/core/ip.js';
@@ -24,7 +25,7 @@ import {
   type NetworkConfigChange,
   type RouteState,
 } from './link-state.js';
-import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
+import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
 import { syncOverlayRoutes } from './overlay-routes.js';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
 
@@ -199,13 +200,12 @@ function setAliasOrDelete(netlink: RouteNetlink, index: number, alias: string): 
 type NameOf = (index: number) => string | null;
 
 /** Returns all interfaces in the namespace. */
-export const readLinks = (netns: NetnsHandle): LinkState[] =>
-  withNetlink(netns, (netlink) => {
-    const links = netlink.links();
-    const names = new Map(links.map(({ index, name }) => [index, name]));
-    const addresses = netlink.addresses();
-    return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, addresses));
-  });
+export function readLinks(netns: NetnsHandle): LinkState[] {
+  const { links, addresses } = monitorOf(netns).interfaces();
+  const names = new Map(links.map(({ index, name }) => [index, name]));
+  const global = addresses.filter(({ isGlobal }) => isGlobal);
+  return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, global));
+}
 
 /**
  * Returns one interface by name or index, or null if it does not exist. This avoids listing all

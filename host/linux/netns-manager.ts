@@ -2,6 +2,7 @@
  * Finds, enters and inspects network namespaces, using procfs, /run/netns and `setns`.
  * Source: namespaces(7), ip-netns(8).
  */
+
 import {
   closeSync,
   constants,
@@ -17,6 +18,7 @@ import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
 import { libc } from '../../lib/sys/libc.js';
+import { HostMonitor, ownHostMonitor } from '../../lib/sys/netlink/host-monitor.js';
 import { RouteNetlink, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { withNetns } from '../../lib/sys/netns.js';
 import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
@@ -70,6 +72,16 @@ export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink)
   } finally {
     netlink.close();
   }
+}
+
+const monitors = new WeakMap<NetnsHandle, HostMonitor>();
+
+/** Returns the monitor of a namespace. The handle must stay open while the monitor is used. */
+export function monitorOf(netns: NetnsHandle): HostMonitor {
+  if (netns.path === null) return ownHostMonitor;
+  const monitor = monitors.get(netns) ?? new HostMonitor((work) => runInsideNetns(netns, work));
+  monitors.set(netns, monitor);
+  return monitor;
 }
 
 export interface DiscoveredNetns {

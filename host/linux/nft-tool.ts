@@ -4,7 +4,6 @@
  * Source: nft(8).
  */
 
-import { getOrInsert } from '../../lib/core/caches.js';
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { type Cidr, parseCidr } from '../../lib/core/ip.js';
@@ -27,7 +26,7 @@ import {
   matchProtocol,
   NftablesBatch,
 } from '../../lib/sys/netlink/nftables-batch.js';
-import { NftablesChangeMonitor } from '../../lib/sys/netlink/nftables-events.js';
+import type { NftablesTableChange } from '../../lib/sys/netlink/nftables-events.js';
 import {
   hashNftablesTable,
   listNftablesChains,
@@ -35,7 +34,7 @@ import {
   readNftablesRules,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import { monitorOf, type NetnsHandle, runInsideNetns } from './netns-manager.js';
 import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
@@ -63,63 +62,6 @@ function elementSocket(netns: NetnsHandle): NftablesSetClient {
  * process uses its PID as its port ID.
  */
 const ownPorts = new Set<number>();
-/** The nftables change watcher of each network namespace, keyed by the namespace's inode number. */
-const watched = new Map<number, ExternalChangeWatcher>();
-
-interface TableChangeListener {
-  readonly tables: readonly NftTableName[];
-  readonly onChanged: () => void;
-}
-
-/**
- * Notifies listeners when another process changes their nftables tables. It waits for kernel events
- * on a libuv worker thread.
- */
-class ExternalChangeWatcher {
-  readonly #listeners = new Set<TableChangeListener>();
-  #changeMonitor: NftablesChangeMonitor | null = null;
-  #runningWatchLoop: Promise<void> = Promise.resolve();
-
-  /**
-   * Adds a listener for nftables changes in the namespace. Returns a function that removes the
-   * listener.
-   */
-  listen(netns: NetnsHandle, listener: TableChangeListener): () => Promise<void> {
-    this.#listeners.add(listener);
-    if (this.#changeMonitor === null) {
-      this.#changeMonitor = runInsideNetns(netns, () => new NftablesChangeMonitor());
-      void this.#watchLoop(this.#changeMonitor);
-    }
-    return async () => {
-      if (!this.#listeners.delete(listener) || this.#listeners.size > 0) return;
-      this.#changeMonitor?.wake();
-      await this.#runningWatchLoop;
-    };
-  }
-
-  async #watchLoop(events: NftablesChangeMonitor): Promise<void> {
-    while (this.#listeners.size > 0) {
-      this.#runningWatchLoop = events.wait();
-      await this.#runningWatchLoop;
-      this.dispatchEvents();
-    }
-    this.#changeMonitor = null;
-    events.close();
-  }
-
-  /** Reads all pending events and notifies the affected listeners. */
-  dispatchEvents(): void {
-    const changes = this.#changeMonitor?.readChanges();
-    if (changes === undefined) return;
-    const foreign = changes?.filter(({ portId }) => !ownPorts.has(portId));
-    const isAffected = ({ tables }: TableChangeListener): boolean =>
-      foreign === undefined ||
-      tables.some(({ family, name }) =>
-        foreign.some((change) => change.table === name && change.family === NFT_FAMILIES[family]),
-      );
-    for (const listener of [...this.#listeners].filter(isAffected)) listener.onChanged();
-  }
-}
 
 /**
  * Size of the netlink reply buffer. It must hold an error reply, which includes a copy of the
@@ -230,7 +172,7 @@ export const nftTool = {
     return {
       commit(batch): void {
         batch.commit(socket, 'update rules');
-        watched.get(netns.inode)?.dispatchEvents();
+        monitorOf(netns).dispatchTableChanges();
       },
       close(): void {
         ownPorts.delete(portId);
@@ -272,18 +214,25 @@ export const nftTool = {
    * @throws {SysError} If the netlink request fails.
    */
   fingerprint: (netns: NetnsHandle, tables: readonly NftTableName[]) =>
-    runInsideNetns(netns, () =>
-      tables.map(({ family, name }) => hashNftablesTable(NFT_FAMILIES[family], name)),
-    ).join(''),
+    tables
+      .map(({ family, name }) =>
+        monitorOf(netns).readRuleset(`${family} ${name}`, () =>
+          hashNftablesTable(NFT_FAMILIES[family], name),
+        ),
+      )
+      .join(''),
 
   /**
    * Calls `onChanged` whenever another process may have changed one of the tables. Returns a
    * function that stops watching.
    */
-  watch: (netns: NetnsHandle, tables: readonly NftTableName[], onChanged: () => void) => {
-    const changes = getOrInsert(watched, netns.inode, () => new ExternalChangeWatcher());
-    return changes.listen(netns, { tables, onChanged });
-  },
+  watch: (netns: NetnsHandle, tables: readonly NftTableName[], onChanged: () => void) =>
+    monitorOf(netns).subscribeToTables((changes) => {
+      const isForeign = ({ portId, table, family }: NftablesTableChange): boolean =>
+        !ownPorts.has(portId) &&
+        tables.some((own) => own.name === table && NFT_FAMILIES[own.family] === family);
+      if (changes?.some(isForeign) ?? true) onChanged();
+    }),
 
   /**
    * Returns a table's named counters.
@@ -346,7 +295,7 @@ async function runNft(
       input,
     });
   } finally {
-    for (const changes of watched.values()) changes.dispatchEvents();
+    monitorOf(netns).dispatchTableChanges();
     ownPorts.delete(portId);
   }
 }

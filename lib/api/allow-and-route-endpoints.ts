@@ -18,8 +18,8 @@ export const AllowRuleEndpoints = {
   probe: definePostEndpoint<object, { readonly results: readonly RuleTargetProbeResult[] }>(
     '/rules/probe',
   ),
-  /** Counts the neighbours that have confirmed the last rule or approval signed on this host. */
-  confirmations: defineGetEndpoint<{ readonly count: number }>('/rules/confirmations'),
+  /** Waits up to 5 s for the other hosts to apply the changes that were made on this host. */
+  confirmations: defineGetEndpoint<ChangeConfirmations>('/rules/confirmations'),
   /**
    * Explains whether the rules allow a connection. `from` and `to` are addresses or peer names.
    * `fromHost` and `toHost` are the peer names of their hosts, which DNS knows only for a named
@@ -109,7 +109,7 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
 
 /** Body of `POST /rules/file`. */
 export interface RuleFileRequest {
-  /** The content of the file. See features/rules/rule.ts. */
+  /** The content of the file. See features/access/rules/rule.ts. */
   readonly text: string;
   /**
    * `check` and `preview` both report the difference without applying it. Only `check` is allowed
@@ -317,3 +317,10 @@ export const ExitNodeEndpoints = {
    */
   check: defineGetEndpoint<RouteCheckReply>('/exit-node/check'),
 };
+
+export interface ChangeConfirmations {
+  /** The number of neighbours that have stored the last change that was signed on this host. */
+  readonly count: number;
+  /** The nicknames of the reachable hosts that have not reported the changes as in force. */
+  readonly unconfirmed: readonly string[];
+}

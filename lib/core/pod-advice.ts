@@ -21,7 +21,7 @@ export const adviseOnPod = (): string =>
   `Kubernetes manages this router; see the pod log. Pod state: ${podState}`;
 
 /** Chooses advice that concerns another member, which in a cluster may be a node or a host. */
-export const adviseEither = (forHost: string, forNode: string): string =>
+const adviseEither = (forHost: string, forNode: string): string =>
   chooseAdvice(forHost, `${forNode}; outside the cluster, ${forHost}`);
 
 /** A new pod starts the router with the password in the Secret, which makes it a member again. */

@@ -216,8 +216,8 @@ export class PeerConnectionService {
 
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
   watchNetworkChanges(): void {
-    const { scope, env, host } = this.#context;
-    const watch = new HostNetworkChangeWatcher();
+    const { env, host, hostDeps } = this.#context;
+    const watch = new HostNetworkChangeWatcher(hostDeps.monitor);
     const poll = (): void => {
       const lost = watch.poll();
       if (lost === null) return;
@@ -231,7 +231,6 @@ export class PeerConnectionService {
     // route through the overlay, the router can still use the original route to reach its peers.
     host.routes.check();
     env.scheduler.every(1000, 'host addresses and routes', poll, true);
-    scope.add('network watcher', () => watch.close());
   }
 
   /**

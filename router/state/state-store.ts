@@ -6,10 +6,10 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
+import { accessStateSchema } from '../../features/access/state.js';
 import { dashboardStateSchema } from '../../features/dashboard/state.js';
 import { gatewayStateSchema } from '../../features/gateway/state.js';
-import { grantsStateSchema } from '../../features/grants/state.js';
-import { allowRulesStateSchema } from '../../features/rules/state.js';
+import { publicationsStateSchema } from '../../features/publications/state.js';
 import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import { errorText } from '../../lib/core/errors.js';
@@ -25,9 +25,9 @@ import { peersStateSchema, sanitizePeersState } from './peers-state.js';
 const stateSchema = z.object({
   ...peersStateSchema.shape,
   ...hostStateSchema.shape,
-  ...allowRulesStateSchema.shape,
-  ...grantsStateSchema.shape,
+  ...accessStateSchema.shape,
   ...gatewayStateSchema.shape,
+  ...publicationsStateSchema.shape,
   ...storedIpamRangeSchema.shape,
   ...dashboardStateSchema.shape,
   /** The result of `formatHandshakeSettings` in the last run, or null if it is unknown. */

@@ -21,7 +21,7 @@ const HEADINGS: Readonly<Record<string, string>> = {
   'workloads/containers': 'Containers',
   'workloads/addresses': 'Addresses',
   'workloads/names': 'Names',
-  'features/rules': 'Access rules',
+  'features/access': 'Access rules',
   'features/publications': 'Published ports',
   'features/multicast': 'Multicast',
   'features/kubernetes/network-policy': 'Network policies',

@@ -104,7 +104,7 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
     'POST /rules/probe':
       'Sends each local target a packet that no rule allows, and reports what the kernel does.',
     'GET /rules/confirmations':
-      'Counts the neighbours that have confirmed the last rule or approval signed on this host.',
+      'Waits up to 5 s for the other hosts to apply the changes made on this host, and lists those that have not.',
     'GET /routes': 'Lists the advertised routes to other networks.',
     'POST /routes': 'Adds, removes, approves, revokes, accepts or declines a route.',
     'GET /routes/check': 'Checks and pings each route to a remote LAN.',

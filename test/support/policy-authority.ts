@@ -1,4 +1,5 @@
 /** Builds the membership state and the `state.json` sections that rules and routes depend on. */
+import { selectPublications } from '../../features/publications/publication.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { RequestError } from '../../lib/core/errors.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -44,3 +45,10 @@ export class MemoryState<State> {
     this.state = { ...this.state, ...change };
   }
 }
+
+/** Returns the signed publications that are in force. */
+export const listPublications = (members: NetworkMembership) =>
+  selectPublications(
+    members.policies('publication').filter(({ isActive }) => isActive),
+    members,
+  );

@@ -2,11 +2,15 @@
  * Checks that the messages of a release keep their meaning, and that every control message, gossip
  * channel and record type has a fixture. See test/vectors/README.md.
  */
+
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { decodeDnsNameEntries } from '../../dns/name-replicator.js';
+import { decodeConfirmationMessage } from '../../features/access/commands/change-confirmer.js';
+import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
+import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
 import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
@@ -16,8 +20,6 @@ import { HandOverService } from '../../features/membership/hand-over-service.js'
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
 import { decodePublicationMessage } from '../../features/publications/publication-checker.js';
-import { decodeRuleFault } from '../../features/rules/rule-faults.js';
-import { decodeRuleNameNotices } from '../../features/rules/rule-name-notices.js';
 import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.js';
 import { RTT_ENCODING } from '../../lib/api/network-overview.js';
 import { ByteReader, fromHex } from '../../lib/core/bytes.js';
@@ -190,6 +192,7 @@ const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
     replay(all, (mesh) => new PeerLivenessChecker(mesh, fake({}), fake({ nowMs: () => 0 }))),
   delivery: (all) => all.map(({ payload }) => decodeCheckMessage(payload)),
   publications: (all) => all.map(({ payload }) => decodePublicationMessage(payload)),
+  confirmations: (all) => all.map(({ payload }) => decodeConfirmationMessage(payload)),
   join: (all) => replay(all, startIssuer),
   'hand-over': (all) => replay(all, startFounder),
   direct: (all) => replay(all, startDirectLink),

@@ -2,6 +2,7 @@
  * Checks that the state files of a release still load with their meaning, and what happens to a
  * later version's files after a downgrade. See test/vectors/README.md.
  */
+
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -14,7 +15,7 @@ import { NodeFileManager } from '../../features/kubernetes/node/node-file-manage
 import { PodRange } from '../../features/kubernetes/node/pod-range.js';
 import { issuedTokenSchema } from '../../features/membership/join-token-registry.js';
 import { MembershipStore } from '../../features/membership/membership-store.js';
-import { formatPorts, listPublications } from '../../features/publications/publication.js';
+import { formatPorts } from '../../features/publications/publication.js';
 import { formatCniAttachmentId } from '../../lib/api/cni-endpoint.js';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
 import {
@@ -33,6 +34,7 @@ import { cniStoreSection, spooledRequestSchema } from '../../workloads/cni/index
 import { WorkloadStore } from '../../workloads/registry/workload-store.js';
 import { fake } from '../support/context.js';
 import { testEnv } from '../support/env.js';
+import { listPublications } from '../support/policy-authority.js';
 import { assertIncludes, projectRoot } from '../support/vectors.js';
 
 const FIXTURES = join(projectRoot, 'test/vectors/data/3.0.0');
@@ -84,6 +86,7 @@ const LOADERS: Record<keyof typeof StateFileName, ((dbPrefix: string) => unknown
     new PodRange(fake({ config: { dbPrefix }, env }), async () => null).find(),
   addresses: null,
   addressJournal: null,
+  workloadJournal: null,
   hostKey: null,
   members: null,
   // A router depends only on the names of these files.
@@ -100,12 +103,23 @@ for (const [kind, load] of Object.entries(LOADERS)) {
   const files = FILES.filter((file) => basename(file) === name);
   test(`the state file ${name} has a fixture`, () => assert.notDeepEqual(files, []));
   if (load === null) continue;
-  for (const file of files) {
+  // The file in `journal` is a copy, whose values the journal changes.
+  for (const file of files.filter((each) => dirname(each) !== 'journal')) {
     test(`every value in the released ${file} is loaded`, async (t) => {
       assertIncludes(await load(copyHost(t, dirname(file))), readState(join(FIXTURES, file)));
     });
   }
 }
+
+test("the released workloads' journal adds its name to those of the file", (t) => {
+  const dbPrefix = copyHost(t, 'journal');
+  const { peerName, names } = readState(dbPrefix + StateFileName.workloads);
+  const { loaded } = new WorkloadStore({ dbPrefix, localPeer: peerName, sections: [] }, env);
+  assert.deepEqual(
+    loaded.names.map(({ hostname }) => hostname),
+    [...names.map(({ hostname }: { hostname: string }) => hostname), 'nas.weave.local.'],
+  );
+});
 
 test('the released IPAM snapshot and journal restore the ranges and addresses', (t) => {
   const { ring, owned } =

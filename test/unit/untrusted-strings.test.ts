@@ -9,6 +9,8 @@ import { test } from 'node:test';
 import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
 import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
+import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
+import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
@@ -18,8 +20,6 @@ import { parseNetworkAnnotation } from '../../features/kubernetes/second-network
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { formatPolicyText } from '../../features/membership/member-directory.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
-import { decodeRuleFault } from '../../features/rules/rule-faults.js';
-import { decodeRuleNameNotices } from '../../features/rules/rule-name-notices.js';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -109,7 +109,10 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     'mesh/topology/link-costs.ts',
     (s) => decodeLinkCosts(afterHeader(9, withLength(s('outages')))),
   ],
-  ruleFault: ['features/rules/rule-faults.ts', (s) => decodeRuleFault(encodeUtf8(s('no-dns')))],
+  ruleFault: [
+    'features/access/rules/rule-faults.ts',
+    (s) => decodeRuleFault(encodeUtf8(s('no-dns'))),
+  ],
   routes: [
     'features/gateway/route-record.ts',
     (s) => {
@@ -128,7 +131,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     },
   ],
   ruleNames: [
-    'features/rules/rule-name-notices.ts',
+    'features/access/names/rule-name-notices.ts',
     (s) => {
       const former = { name: 'db', address: IP };
       const deleted = { name: 'db', data: IP };
@@ -311,6 +314,7 @@ const EXEMPT = {
   'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
   'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
   'the text is only matched against a pattern': ['features/publications/publication-checker.ts'],
+  'record IDs are only lookup keys': ['features/access/commands/change-confirmer.ts'],
   'the password is never printed': [
     'lib/core/crypto/network-password.ts',
     'mesh/members/network-membership.ts',

@@ -11,8 +11,9 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { toReverseLookupName } from '../../../dns/record-data.js';
 import type { BootProtection } from '../../../host/boot/boot-rules.js';
 import { TABLES } from '../../../host/firewall/layout.js';
-import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import { parseComposeProject } from '../../../lib/core/compose-labels.js';
 import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.js';
@@ -48,12 +49,12 @@ export class NetworkCoordinator {
   routedAddresses: readonly string[] = [];
   readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
-  /** It is started by the first closed network, so other hosts pay nothing for it. */
-  readonly #table: ManagedNftTables<readonly NftTableSpec[]>;
+  readonly #plan: ReconciledPlan<KernelPlan>;
   /** Whether the previous router left tables, perhaps for networks on other hosts. */
   readonly #hasInheritedTables: boolean;
   readonly #protectAtBoot: (protection: BootProtection) => void;
-  #isStopped = false;
+  /** Whether a new container needs its rules before the other hosts' records have arrived. */
+  #isUrgent = false;
   /** The result of the last `checkBridges`. */
   #bridgeConflicts: Problem[] = [];
 
@@ -64,7 +65,7 @@ export class NetworkCoordinator {
     this.directory = new NetworkDirectory({
       localPeer: context.localPeer,
       records: context.mesh.records,
-      onRemoteChange: () => this.updateRules(),
+      onRemoteChange: () => this.#plan.update(),
       isGranted: (host, subject) => this.#isGranted(host, subject),
       isProtectedName: (origin, name) => {
         if (names === null || isWithinDomain(`${name}.`, names.domain)) return false;
@@ -81,21 +82,20 @@ export class NetworkCoordinator {
     });
     members?.subscribe(() => {
       this.directory.handleGrantsChanged();
-      this.updateRules();
+      this.#plan.update();
     });
-    this.#table = context.host.nftTables.manage({
+    this.#plan = context.host.reconciler.add(context.scope, {
+      name: 'firewall/Docker',
+      what: 'the rules that close Docker networks to each other',
       tables: TABLES.dockerNetworks,
-      rules: { compile: () => this.#buildTables(), ...NFT_TABLE_RENDERER },
+      follows: 'paths',
+      isReady: (hasTables) => !hasTables || this.#isUrgent || context.hasWaitedForPeers(),
+      watch: () => this.#needsTables() && [this.#mayLackClaims, this.#listBlocked()],
+      plan: () => ({ tables: this.#needsTables() ? this.#buildTables() : [] }),
     });
-    context.scope.add('Docker isolation rules', () => {
-      this.#isStopped = true;
-      return this.#table.stop();
-    });
-    const what = 'the rules that close Docker networks to each other';
-    context.env.health.watch(() => this.#table.findFailure('firewall/Docker', what));
     context.env.health.watch(() => [...this.#explainConflicts(), ...this.#bridgeConflicts]);
-    this.#hasInheritedTables = this.#table.tablesExist();
-    if (this.#hasInheritedTables) this.#table.start();
+    const { state } = this.#plan;
+    this.#hasInheritedTables = state.kind === 'inherited' && state.hasTables;
     this.handleLocalChange();
     this.directory.start();
     context.names?.server.avoid((ip) => this.directory.findByAddress(ip)?.kind === 'automatic');
@@ -124,30 +124,31 @@ export class NetworkCoordinator {
     const subnets = formatUniqueSubnets([...leased, ...entries.map(({ subnet }) => subnet)]);
     this.#protectAtBoot({ networks: subnets.sort().map(parseCidr) });
     this.directory.publish(entries);
-    this.updateRules();
+    this.#plan.update();
   }
 
-  /** The previous router's rules stay until the other hosts' records have arrived. */
-  updateRules(): void {
-    const { hasWaitedForPeers, leases } = this.#context;
-    const isNeeded = (): boolean =>
+  get #mayLackClaims(): boolean {
+    return this.#hasInheritedTables && !this.#context.isSynced();
+  }
+
+  /** A host without closed networks pays nothing for them. */
+  #needsTables(): boolean {
+    return (
+      this.#mayLackClaims ||
       this.directory.claims.some(({ kind }) => kind !== 'open') ||
-      leases.list().some((lease) => !isOpen(this.#context, lease));
-    if (this.#isStopped) return;
-    if (!this.#table.isRunning && isNeeded()) this.#table.start();
-    if (hasWaitedForPeers()) this.#table.handleSynced();
-    this.#table.handleChange();
+      this.#context.leases.list().some((lease) => !isOpen(this.#context, lease))
+    );
   }
 
   /** Routes the host to its containers. Call this every few seconds, to follow its address. */
   updateHostAccess(): void {
-    if (!this.#table.isRunning) return;
+    if (this.routedAddresses.length === 0 && !this.#hasInheritedTables && !this.#needsTables())
+      return;
     const access = this.#findHostAccess();
     this.routedAddresses = this.#context.host.routes.setContainerRoutes(
       access?.host,
       access?.containers ?? [],
     );
-    this.#table.handleChange();
   }
 
   /**
@@ -179,11 +180,6 @@ export class NetworkCoordinator {
       }
     }
     this.#bridgeConflicts = problems;
-  }
-
-  /** Whether `updateRules` must be called again once the other hosts' records have arrived. */
-  get isWaiting(): boolean {
-    return this.#table.isRunning && this.#table.phase !== 'enforcing';
   }
 
   /**
@@ -248,14 +244,15 @@ export class NetworkCoordinator {
    * @throws {WeaveError} `nft-failed`
    */
   async waitUntilIsolated(): Promise<void> {
-    if (!this.#table.isRunning) return;
+    if (!this.#needsTables()) return;
     try {
       this.updateHostAccess();
     } catch {
       // The container works without the host's route. The periodic call reports the error.
     }
-    this.#table.handleSynced();
-    await this.#table.settle();
+    this.#isUrgent = true;
+    this.#plan.update();
+    await this.#plan.commit();
   }
 
   #isGranted(host: PeerName, subject: string): boolean {
@@ -302,9 +299,13 @@ export class NetworkCoordinator {
     );
   }
 
+  #listBlocked() {
+    return this.#findConflicts().filter(({ kind }) => kind === 'blocked');
+  }
+
   #buildTables(): NftTableSpec[] {
     const { leases, networks } = this.#context;
-    const blocked = this.#findConflicts().filter(({ kind }) => kind === 'blocked');
+    const blocked = this.#listBlocked();
     const ports = leases.list().flatMap((lease) => {
       const { cidr, endpoint } = lease;
       if (endpoint === null) return [];
@@ -317,9 +318,8 @@ export class NetworkCoordinator {
       return [{ name, network, kind: getNetworkKind(this.#context, lease), cidr, isBlocked }];
     });
     const access = this.#findHostAccess();
-    const mayLackClaims = this.#hasInheritedTables && !this.#context.isSynced();
     return [
-      buildIsolationTable(ports, this.directory.claims, access, mayLackClaims),
+      buildIsolationTable(ports, this.directory.claims, access, this.#mayLackClaims),
       buildHostAccessTable(access),
     ];
   }

@@ -8,11 +8,12 @@
 
 import { basename } from 'node:path/posix';
 import { TABLES } from '../../../host/firewall/layout.js';
-import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
+import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/ruleset-input.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/waiting.js';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
@@ -26,7 +27,6 @@ import {
   writeArpRequest,
 } from '../../../lib/sys/ethernet/arp.js';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { InterfaceChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
 import { type DockerContext, isOpen } from '../context.js';
 import type { DockerNetwork } from '../engine-client.js';
 import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
@@ -51,7 +51,7 @@ const MAX_UNIDENTIFIED_MS = 30_000;
 
 export class PortBinder {
   readonly #context: DockerContext;
-  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
+  readonly #plan: ReconciledPlan<KernelPlan>;
   #gateway: GatewayBridge = {
     name: DOCKER_GATEWAY_BRIDGE,
     address: null,
@@ -61,8 +61,12 @@ export class PortBinder {
   };
   /** Without containers there are no rules, so that a swarm does not depend on the router. */
   #hasContainers = false;
-  /** Null unless the binder is running. */
-  #linkMonitor: InterfaceChangeMonitor | null = null;
+  /** Whether the rules may be in the kernel. The first ones wait until the engine has answered. */
+  #isEnforcing = false;
+  /** Whether the engine has answered, or is not needed, so that the previous rules can go. */
+  #isReady = false;
+  /** The change count of the host's interfaces at the last poll, or null unless the binder runs. */
+  #seenChanges: number | null = null;
   /** The time since which `#gateway` has been incomplete, or null if every port is identified. */
   #incompleteSinceMs: number | null = null;
   /** The gateway bridge's ports when all were last identified. Other changes need no engine. */
@@ -74,28 +78,30 @@ export class PortBinder {
 
   constructor(context: DockerContext) {
     this.#context = context;
-    this.#tables = context.host.nftTables.manage({
+    this.#plan = context.host.reconciler.add(context.scope, {
+      name: 'firewall/Docker ports',
+      what: "the rules that stop Docker containers from using each other's addresses",
       tables: TABLES.dockerPorts,
-      rules: { compile: () => this.#compile(), ...NFT_TABLE_RENDERER },
+      follows: 'paths',
+      isReady: (hasTables) => !hasTables || this.#isReady,
+      plan: () => ({ tables: this.#hasContainers && this.#isEnforcing ? this.#compile() : [] }),
     });
-    context.scope.add('Docker port rules', () => {
-      clearTimeout(this.#timer);
-      this.#linkMonitor?.close();
-      this.#linkMonitor = null;
-      return this.#tables.stop();
-    });
-    const what = "the rules that stop Docker containers from using each other's addresses";
-    context.env.health.watch(
-      () => this.#tables.findFailure('firewall/Docker ports', what) ?? this.#findProblem(),
-    );
+    const { state } = this.#plan;
+    this.#isEnforcing = state.kind === 'inherited' && state.hasTables;
+    if (this.#isEnforcing) this.#readLinks();
+    context.env.health.watch(() => (this.#plan.problem === null ? this.#findProblem() : null));
   }
 
-  /** The previous router's rules stay until the engine has answered. */
   start(): void {
-    this.#linkMonitor = new InterfaceChangeMonitor();
-    this.#incompleteSinceMs = this.#context.env.clock.nowMs();
+    const { hostDeps, scope } = this.#context;
+    const unsubscribe = hostDeps.monitor.subscribe('interfaces', () => void this.poll());
+    scope.add('Docker ports', () => {
+      clearTimeout(this.#timer);
+      this.#seenChanges = null;
+      return unsubscribe();
+    });
+    this.#seenChanges = -1;
     void this.poll();
-    if (this.#tables.tablesExist()) this.#tables.start();
   }
 
   /**
@@ -103,7 +109,7 @@ export class PortBinder {
    * @throws {WeaveError} `nft-failed`
    */
   async waitUntilBound(): Promise<void> {
-    const isFirst = !this.#hasContainers || this.#tables.phase !== 'enforcing';
+    const isFirst = !this.#hasContainers || !this.#isReady;
     const refresh = this.poll();
     // The first rules would cut off the running containers that they do not list.
     if (isFirst) await waitAtMost(refresh, ENGINE_WAIT_MS);
@@ -111,12 +117,15 @@ export class PortBinder {
     await this.#enforce();
   }
 
-  /** Identifies the gateway bridge's ports if any interface has changed. Call this every second. */
+  /** Identifies the gateway bridge's new ports. Call this every second, to retry after a failure. */
   async poll(): Promise<void> {
-    if (this.#linkMonitor === null) return;
+    if (this.#seenChanges === null) return;
     if (this.#pendingRefresh !== null) return await this.#pendingRefresh;
     const nowMs = this.#context.env.clock.nowMs();
-    if (this.#linkMonitor.pollHasChanged()) {
+    const { monitor } = this.#context.hostDeps;
+    const changes = monitor.changeCount('interfaces');
+    if (changes !== this.#seenChanges) {
+      this.#seenChanges = changes;
       this.#incompleteSinceMs ??= nowMs;
       this.#fastPollEndMs = nowMs + FAST_POLL.durationMs;
     }
@@ -128,7 +137,8 @@ export class PortBinder {
       this.#pendingRefresh = null;
     }
     clearTimeout(this.#timer);
-    if (this.#hasContainers && nowMs < this.#fastPollEndMs)
+    const isPending = this.#incompleteSinceMs !== null && nowMs < this.#fastPollEndMs;
+    if (isPending || monitor.changeCount('interfaces') !== changes)
       this.#timer = setTimeout(() => void this.poll(), FAST_POLL.intervalMs).unref();
   }
 
@@ -136,11 +146,12 @@ export class PortBinder {
     const hadContainers = this.#hasContainers;
     // Reading the links first ensures that a new port is not matched with a deleted endpoint.
     let links = this.#readLinks();
-    if (hadContainers) this.#tables.handleChange();
+    if (hadContainers) this.#plan.update();
     const { address, ports } = this.#gateway;
     if (!this.#hasContainers || (address !== null && `${ports}` === this.#identifiedPorts)) {
       this.#incompleteSinceMs = null;
-      return this.#tables.handleSynced();
+      this.#isReady = true;
+      return;
     }
     this.#identifiedPorts = null;
     const { name, endpoints } = await this.#inspectGateway();
@@ -183,6 +194,7 @@ export class PortBinder {
       links.some((link) =>
         DOCKER_VETH_NAME_PREFIXES.some((prefix) => link.name.startsWith(prefix)),
       );
+    this.#isEnforcing &&= this.#hasContainers;
     // The bridge would otherwise learn from link-local frames, which skip the rules.
     if (this.#hasContainers && bridge?.isRestricted === false)
       ip.change(netns.host, [{ setBridge: name, isRestricted: true }]);
@@ -238,15 +250,14 @@ export class PortBinder {
   }
 
   async #enforce(): Promise<void> {
-    if (this.#linkMonitor !== null) this.#tables.start();
-    this.#tables.handleSynced();
-    await this.#tables.settle();
+    this.#isEnforcing = true;
+    this.#isReady = true;
+    this.#plan.update();
+    await this.#plan.commit();
   }
 
   #compile(): NftTableSpec[] {
     const { leases, hostDeps } = this.#context;
-    if (!this.#hasContainers)
-      return TABLES.dockerPorts.map((table) => ({ ...table, sets: {}, chains: {} }));
     const endpoints = new Map<string, PortAddresses>();
     for (const lease of leases.list()) {
       const { endpoint, cidr } = lease;

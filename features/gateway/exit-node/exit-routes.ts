@@ -1,35 +1,24 @@
 /**
- * Installs the routes and nftables rules that send this host's Internet traffic through an exit
- * node, and restores them if another program changes them. There are two routing tables, one for
- * DNS queries and one for all traffic. Each has these routes:
+ * Plans the routes and nftables rules that send this host's Internet traffic through an exit node.
+ * There are two routing tables, one for DNS queries and one for all traffic. Each has these routes:
  *
  *   throw NETWORK                    destinations that keep their usual routes
  *   0.0.0.0/1, 128.0.0.0/1 via EXIT  present while the exit node is usable
  *   unreachable default              remains if the kernel deletes the routes through the bridge
  */
 
-import { MARK_BITS, TABLES } from '../../../host/firewall/layout.js';
-import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
-import {
-  NFT_TABLE_RENDERER,
-  type NftTableSpec,
-  renderTablesScript,
-} from '../../../host/firewall/nft-table-spec.js';
+import { MARK_BITS } from '../../../host/firewall/layout.js';
+import { renderTablesScript } from '../../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
-import {
-  type NetnsHandle,
-  runInsideNetns,
-  withNetlink,
-} from '../../../host/linux/netns-manager.js';
+import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
   POLICY_ROUTING,
   type PolicyRoutingSpec,
-  removePolicyRouting,
-  syncPolicyRouting,
 } from '../../../host/linux/policy-routing.js';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
@@ -42,7 +31,6 @@ import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
 import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.js';
 import { fixByRunning, type Problem } from '../../../lib/core/problem.js';
 import { sh } from '../../../lib/core/shell.js';
-import { RouteChangeMonitor } from '../../../lib/sys/netlink/route-change-monitor.js';
 import type { KernelRouteEntry, RoutingRule } from '../../../lib/sys/netlink/route-messages.js';
 import type { GatewayContext } from '../context.js';
 import { PUBLISHED_PORTS_FILTERED } from '../problems.js';
@@ -56,136 +44,56 @@ import {
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
 const PREROUTING = 0;
 
-export class ExitNodeRouteInstaller {
-  /** The interfaces that have a default route. Empty unless an exit node has been chosen. */
-  uplinks: readonly string[] = [];
-  readonly #context: GatewayContext;
-  readonly #tables: ManagedNftTables<readonly NftTableSpec[]>;
-  #desiredTables: readonly NftTableSpec[] = [];
-  #listeningPorts: readonly number[] | null = null;
-  #routeChangeMonitor: RouteChangeMonitor | null = null;
-  /**
-   * The inputs of the last `install` call as JSON, used to skip redundant updates. The string is
-   * empty if that call failed or nothing is installed.
-   */
-  #installedPlanKey = '';
-
-  constructor(context: GatewayContext) {
-    this.#context = context;
-    this.#tables = context.host.nftTables.manage({
-      tables: TABLES.exitNode,
-      debounceMs: 0,
-      rules: { compile: () => this.#desiredTables, ...NFT_TABLE_RENDERER },
-    });
-  }
-
-  hasTables(): boolean {
-    const { nft, netns } = this.#context.hostDeps;
-    return nft.fingerprint(netns.host, TABLES.exitNode) !== '';
-  }
-
-  /**
-   * Sends Internet traffic to `via`, or blocks it if `via` is null. The call is cheap if nothing
-   * has changed. The routes are installed even if the kernel rejects the rules, and vice versa.
-   * @param exitAddresses The IPv4 addresses that the exit node has published as its own.
-   */
-  async install(via: Ip | null, exitAddresses: readonly Ip[]): Promise<void> {
-    const { ip, netns } = this.#context.hostDeps;
-    const { routes, nftTables } = this.#context.host;
-    const { peerEndpoints } = routes;
-    this.#routeChangeMonitor ??= runInsideNetns(netns.host, () => new RouteChangeMonitor());
-    const inputs = JSON.stringify([via, exitAddresses, peerEndpoints]);
-    if (
-      !this.#routeChangeMonitor.pollHasChanged() &&
-      inputs === this.#installedPlanKey &&
-      this.#tables.isSettled
-    )
-      return;
-    this.#installedPlanKey = '';
-    const plan = this.#readPlan(via, exitAddresses);
-    this.#setTables(buildExitTables(plan));
-    nftTables.flushGuard.setRules(this, buildExitGuardRules(plan));
-    try {
-      // `check` keeps the traffic between routers on the underlay. It runs before any routing rule
-      // is added, so that this traffic is never sent to the exit node.
-      withNetlink(netns.host, (netlink) =>
-        syncPolicyRouting(netlink, planRouting(plan), () => routes.check()),
-      );
-    } finally {
-      await this.#tables.settle();
-    }
-    const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
-    this.uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
-    this.#installedPlanKey = inputs;
-  }
-
-  /** Returns an nftables script that blocks Internet traffic on a host that is still booting. */
-  renderBootScript(): string {
-    // Until their bridges exist, traffic to the internal networks would leave through the uplink.
-    const plan = { ...this.#readPlan(null, []), internalNetworks: [] };
-    return renderTablesScript(buildExitTables(plan));
-  }
-
-  /** Removes the routes and rules, so that Internet traffic uses the host's own routes again. */
-  async remove(): Promise<void> {
-    const { host, hostDeps } = this.#context;
-    this.#installedPlanKey = '';
-    this.#listeningPorts = null;
-    this.uplinks = [];
-    removePolicyRouting(hostDeps.netns.host, ['exit']);
-    host.routes.check();
-    host.nftTables.flushGuard.setRules(this, []);
-    const tables = TABLES.exitNode.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6);
-    this.#setTables(tables.map((table) => ({ ...table, sets: {}, chains: {} })));
-    await this.#tables.settle();
-  }
-
-  /** Stops monitoring the exit node's routes and nftables rules, but leaves them installed. */
-  async stop(): Promise<void> {
-    this.#routeChangeMonitor?.close();
-    this.#routeChangeMonitor = null;
-    await this.#tables.stop();
-  }
-
-  /** Builds a plan from the host's current interfaces and LAN routes. */
-  #readPlan(via: Ip | null, exitAddresses: readonly Ip[]): ExitPlan {
-    const { config, host, hostDeps } = this.#context;
-    const { ip, netns, sysctl, hasIpv6 } = hostDeps;
-    const links = ip.links(netns.host);
-    const bridge = links.find(({ name }) => name === config.bridge);
-    const index = bridge?.up === true ? bridge.index : 0;
-    const inside = links.filter(
-      (link) => link === bridge || isDockerBridge(link.name, config.dockerBridges),
-    );
-    const subnetsOf = (some: typeof links): Cidr[] =>
-      some.flatMap(({ addresses }) => addresses.map(networkOf));
-    const lans = withNetlink(netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
-    const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
-    this.#listeningPorts ??= readListeningPorts();
-    return {
-      via: index === 0 ? null : via,
-      families: hasIpv6 ? [4, 6] : [4],
-      bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
-      internalNetworks: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
-      attachedNetworks: subnetsOf(links.filter((link) => !inside.includes(link))),
-      routedNetworks: lans
-        .filter(({ interfaceIndex }) => interfaceIndex === index)
-        .map(({ destination }) => destination),
-      exitAddresses,
-      listeningPorts: this.#listeningPorts,
-      meshPort: config.port,
-      peerEndpoints: host.routes.peerEndpoints,
-      routerUid: process.geteuid?.() ?? 0,
-      firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
-    };
-  }
-
-  #setTables(tables: readonly NftTableSpec[]): void {
-    this.#desiredTables = tables;
-    this.#tables.start();
-    this.#tables.handleSynced();
-  }
+/** Builds the description of the exit's traffic from the host's interfaces and LAN routes. */
+export function readExitPlan(
+  { config, host, hostDeps }: GatewayContext,
+  {
+    via,
+    exitAddresses,
+    listeningPorts,
+  }: Pick<ExitPlan, 'via' | 'exitAddresses' | 'listeningPorts'>,
+): ExitPlan {
+  const { ip, netns, sysctl, hasIpv6 } = hostDeps;
+  const links = ip.links(netns.host);
+  const bridge = links.find(({ name }) => name === config.bridge);
+  const index = bridge?.up === true ? bridge.index : 0;
+  const inside = links.filter(
+    (link) => link === bridge || isDockerBridge(link.name, config.dockerBridges),
+  );
+  const subnetsOf = (some: typeof links): Cidr[] =>
+    some.flatMap(({ addresses }) => addresses.map(networkOf));
+  const lans = withNetlink(netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
+  const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
+  return {
+    via: index === 0 ? null : via,
+    families: hasIpv6 ? [4, 6] : [4],
+    bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
+    internalNetworks: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
+    attachedNetworks: subnetsOf(links.filter((link) => !inside.includes(link))),
+    routedNetworks: lans
+      .filter(({ interfaceIndex }) => interfaceIndex === index)
+      .map(({ destination }) => destination),
+    exitAddresses,
+    listeningPorts,
+    meshPort: config.port,
+    peerEndpoints: host.routes.peerEndpoints,
+    routerUid: process.geteuid?.() ?? 0,
+    firstEphemeralPort: Number.parseInt(ephemeralPorts, 10),
+  };
 }
+
+export const planExitTraffic = (plan: ExitPlan): KernelPlan => ({
+  tables: buildExitTables(plan),
+  routing: planRouting(plan),
+  afterFlush: buildExitGuardRules(plan),
+});
+
+/** Returns an nftables script that blocks Internet traffic on a host that is still booting. */
+export const renderBootScript = (plan: ExitPlan): string =>
+  // Until their bridges exist, traffic to the internal networks would leave through the uplink.
+  renderTablesScript(
+    buildExitTables({ ...plan, via: null, exitAddresses: [], internalNetworks: [] }),
+  );
 
 function planRouting(plan: ExitPlan): PolicyRoutingSpec {
   return {
@@ -231,7 +139,7 @@ export const readExitNextHop = (netns: NetnsHandle): Ip | null =>
   )?.gateway ?? null;
 
 /** Returns the TCP ports that have a listening socket in the router's network namespace. */
-function readListeningPorts(): number[] {
+export function readListeningPorts(): number[] {
   const listeners = readSockets('tcp').filter(({ state }) => state === SocketState.listening);
   return [...new Set(listeners.map(({ localPort }) => localPort))];
 }
@@ -244,10 +152,9 @@ function readListeningPorts(): number[] {
  * that to the operator, because it also affects other programs' marks, such as those of TPROXY.
  * Source: ip-sysctl, net/ipv4/fib_frontend.c.
  */
-export function findStrictUplinks(
-  uplinks: readonly string[],
-  { sysctl, nft, netns }: HostDeps,
-): Problem[] {
+export function findStrictUplinks({ ip, sysctl, nft, netns }: HostDeps): Problem[] {
+  const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
+  const uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
   // The kernel applies the higher of the global and the per-interface value.
   const read = (device: string, name: string): number =>
     Math.max(

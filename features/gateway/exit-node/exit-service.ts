@@ -5,6 +5,9 @@
 
 import { Resolver } from 'node:dns/promises';
 import { existsSync, rmSync } from 'node:fs';
+import { TABLES } from '../../../host/firewall/layout.js';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
 import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import type { ExitNodeReport } from '../../../lib/api/status-report.js';
@@ -13,7 +16,6 @@ import { replaceFile } from '../../../lib/core/io/replace-file.js';
 import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
@@ -21,8 +23,15 @@ import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
 import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';
 import { decodeExitRecord, encodeExitRecord } from '../route-record.js';
 import type { ExitNodeChoice } from '../state.js';
-import { EXIT_NODE_BYPASS_NETWORKS } from './exit-nft-tables.js';
-import { ExitNodeRouteInstaller, findStrictUplinks, readExitNextHop } from './exit-routes.js';
+import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan } from './exit-nft-tables.js';
+import {
+  findStrictUplinks,
+  planExitTraffic,
+  readExitNextHop,
+  readExitPlan,
+  readListeningPorts,
+  renderBootScript,
+} from './exit-routes.js';
 import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
 import { lookUpOverUplink } from './uplink-dns-lookup.js';
 
@@ -35,7 +44,8 @@ const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 
 export class ExitNodeService {
   readonly #context: GatewayContext;
-  readonly #installer: ExitNodeRouteInstaller;
+  readonly #plan: ReconciledPlan<KernelPlan>;
+  /** Keeps the marker file in step with the latest choice. */
   readonly #queue = new SerialQueue();
   /** The addresses advertised by each exit node (including this host), keyed by peer name. */
   readonly #offers = new Map<PeerName, readonly Ip[]>();
@@ -45,20 +55,20 @@ export class ExitNodeService {
    * no exit node.
    */
   #decision: ExitDecision | null = null;
-  /** The error of the last attempt to install the routes and rules, or null if it succeeded. */
-  #installError: string | null = null;
   /**
    * The addresses that the selected exit node last advertised. They are cached here so that they
    * remain available while the exit node restarts.
    */
   #exitAddresses: readonly Ip[] = [];
+  /** The ports of the servers that were running when the rules were first planned. */
+  #listeningPorts: readonly number[] | null = null;
   #isBlocked = false;
-  #isStopped = false;
+  /** The host's change count when its offer was built, or null if it offers nothing. */
+  #offeredAtChange: number | null = null;
 
   constructor(context: GatewayContext) {
     const { mesh, host, hostDeps, store, env, scope } = context;
     this.#context = context;
-    this.#installer = new ExitNodeRouteInstaller(context);
     mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
       decode: decodeExitRecord,
       onRecords: (peer, [addresses]) =>
@@ -67,36 +77,35 @@ export class ExitNodeService {
     const isChosen = store.state.exitNode !== null;
     const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
     this.#selector = new ExitSelector(via, env.clock.nowMs());
+    // The routes and nftables rules stay when the router stops, so that nothing bypasses them.
+    this.#plan = host.reconciler.add(scope, {
+      name: EXIT_SUBJECT,
+      what: 'the rules of the exit node, so Internet traffic may bypass it',
+      tables: TABLES.exitNode.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6),
+      routing: 'exit',
+      follows: 'paths',
+      isReady: () => true,
+      watch: () => this.#updateDecision(),
+      plan: () => (this.#decision === null ? { tables: [] } : planExitTraffic(this.#readPlan())),
+    });
+    const { state } = this.#plan;
     // If the marker file or the nftables tables exist but no exit node is configured, the state
     // file has been lost. Block Internet traffic, so that it does not leak through the uplink.
-    if (!isChosen && (existsSync(this.#markerPath) || this.#installer.hasTables())) {
+    const hasTables = state.kind === 'inherited' && state.hasTables;
+    if (!isChosen && (hasTables || existsSync(this.#markerPath)))
       this.#decision = { via: null, reason: 'the saved exit node setting was lost' };
-    }
     host.routes.onNewPeerEndpoint = () => {
-      if (this.#decision !== null && !this.#isStopped) host.routes.check();
+      if (this.#decision !== null && !scope.isStopping) host.routes.check();
     };
-    env.health.watch(() => this.#findProblem());
-    env.health.watch(() => findStrictUplinks(this.#installer.uplinks, hostDeps));
-    const stopChecks = env.scheduler.every(500, 'exit node check', () => {
-      const isClient = this.#decision !== null || context.store.state.exitNode !== null;
-      return isClient ? this.check() : this.#publishOffer();
-    });
-    // The routes and nftables rules stay installed, so that Internet traffic cannot bypass the exit
-    // node while the router is stopped.
-    scope.add('exit node', () => {
-      this.#isStopped = true;
-      stopChecks();
-      return this.#queue.run('', () => this.#installer.stop());
-    });
+    env.health.watch(() => this.#findBlock());
+    env.health.watch(() => this.#decision && findStrictUplinks(hostDeps));
   }
 
-  /** Updates this host's exit node advertisement, routes and nftables rules. */
-  check(): Promise<void> {
-    return this.#queue.run('', async () => {
-      if (this.#isStopped) return;
-      this.#publishOffer();
-      await this.#apply();
-    });
+  /** Updates this host's advertisement, routes and rules. A failure is reported and retried. */
+  async check(): Promise<void> {
+    if (this.#decision === null) this.#plan.poll();
+    else this.#plan.update();
+    await this.#plan.commit().catch(() => {});
   }
 
   /**
@@ -105,19 +114,20 @@ export class ExitNodeService {
    * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
    */
   use(host: string): Promise<ExitNodeReply> {
-    const { store, env } = this.#context;
+    const { store, env, scope } = this.#context;
     return this.#queue.run('', async () => {
-      if (this.#isStopped) throw refusal('the router is stopping');
+      if (scope.isStopping) throw refusal('the router is stopping');
       const exitNode = host === NO_EXIT_NODE ? null : this.#chooseExitNode(host);
-      if (exitNode === null) await this.#installer.remove();
       const before = store.state.exitNode;
       const changed = before?.peer !== exitNode?.peer || before?.keyId !== exitNode?.keyId;
       store.update({ exitNode });
       this.#decision = null;
       if (changed) this.#selector = new ExitSelector(null, env.clock.nowMs());
-      await this.#apply();
+      if (exitNode === null) this.#listeningPorts = null;
+      this.#plan.update();
+      await this.#plan.commit().catch(() => {});
       await this.#updateMarker(exitNode !== null);
-      const failure = this.#installError === null ? null : this.#findProblem();
+      const failure = this.#plan.problem;
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
       const summary =
         this.#summariseWithLimits() ?? "Internet traffic uses this host's own connection";
@@ -132,7 +142,7 @@ export class ExitNodeService {
   /** Creates or deletes the marker. deploy/weave-exit-block.service loads it at boot. */
   async #updateMarker(isChosen: boolean): Promise<void> {
     try {
-      if (isChosen) await replaceFile(this.#markerPath, this.#installer.renderBootScript());
+      if (isChosen) await replaceFile(this.#markerPath, renderBootScript(this.#readPlan()));
       else rmSync(this.#markerPath, { force: true });
     } catch (error) {
       const text = `the choice is in effect, but could not be saved for the next boot: ${errorText(error)}; repair that, and repeat the command`;
@@ -156,7 +166,7 @@ export class ExitNodeService {
   async diagnose(): Promise<Problem[]> {
     const { config, hostDeps } = this.#context;
     const { ip, netns } = hostDeps;
-    const problem = this.#findProblem();
+    const problem = this.#plan.problem ?? this.#findBlock();
     if (problem !== null) return [problem];
     const via = this.#decision?.via ?? null;
     const summary = this.#summarise();
@@ -199,33 +209,40 @@ export class ExitNodeService {
     const nickname =
       exitNode && (this.#nicknameOf(parsePeerName(exitNode.peer)) ?? exitNode.nickname);
     const name = exitNode === null ? 'the exit node' : `exit node ${nickname} (${exitNode.peer})`;
-    if (this.#installError !== null)
-      return `Internet traffic may bypass ${name}, because its rules failed to apply: ${this.#installError}`;
+    const { state } = this.#plan;
+    if (state.kind === 'failed')
+      return `Internet traffic may bypass ${name}, because its rules failed to apply: ${errorText(state.error)}`;
     return decision.via === null
       ? `Internet traffic is blocked, because ${name} cannot be used: ${decision.reason}`
       : `Internet traffic goes through ${name}`;
   }
 
-  /** Installs the routes and nftables rules for the selected exit node. */
-  async #apply(): Promise<void> {
-    const { store } = this.#context;
+  /** Follows the exit node and this host's own offer, and returns what the plan depends on. */
+  #updateDecision(): unknown {
+    const { store, host } = this.#context;
     const { exitNode } = store.state;
+    this.#publishOffer();
     if (exitNode !== null) {
       this.#decision = this.#decide(exitNode, this.#selector);
       this.#exitAddresses = this.#offers.get(parsePeerName(exitNode.peer)) ?? this.#exitAddresses;
     }
-    const installed =
-      this.#decision && this.#installer.install(this.#decision.via, this.#exitAddresses);
-    this.#installError = (await installed?.then(() => null, errorText)) ?? null;
     this.#updatePeerLookup();
+    return this.#decision && [this.#decision.via, this.#exitAddresses, host.routes.peerEndpoints];
   }
 
-  #findProblem(): Problem | null {
+  #readPlan(): ExitPlan {
+    this.#listeningPorts ??= readListeningPorts();
+    return readExitPlan(this.#context, {
+      via: this.#decision?.via ?? null,
+      exitAddresses: this.#exitAddresses,
+      listeningPorts: this.#listeningPorts,
+    });
+  }
+
+  #findBlock(): Problem | null {
     const decision = this.#decision;
     const summary = this.#summarise();
-    if (decision === null || summary === null) return null;
-    if (this.#installError !== null) return PROTECTION_FAILED.create(EXIT_SUBJECT, summary);
-    if (decision.via !== null) return null;
+    if (decision?.via !== null || summary === null || this.#plan.problem !== null) return null;
     const { exitNode } = this.#context.store.state;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
     const usable = [...this.#offers.keys()].filter(
@@ -294,8 +311,11 @@ export class ExitNodeService {
   }
 
   #publishOffer(): void {
-    const { mesh, store, localPeer } = this.#context;
+    const { mesh, store, hostDeps, localPeer } = this.#context;
+    const hostChanges = store.state.isExitNode ? hostDeps.monitor.changeCount('paths') : null;
+    if (hostChanges === this.#offeredAtChange) return;
     const addresses = store.state.isExitNode ? this.#ownAddresses() : [];
+    this.#offeredAtChange = hostChanges;
     if (`${addresses}` === `${this.#offers.get(localPeer) ?? []}`) return;
     this.#offers.set(localPeer, addresses);
     mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));

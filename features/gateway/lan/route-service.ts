@@ -6,7 +6,6 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { BootProtection } from '../../../host/boot/boot-rules.js';
-import { listAttachedPorts } from '../../../host/firewall/link-roles.js';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import {
@@ -30,11 +29,6 @@ import { RouteDirectory } from './route-directory.js';
 import { chooseRoute, EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
 import { WorkloadLanRoutes } from './workload-routes.js';
 
-/**
- * The host's routing table is read again after this many periodic checks, even if no advertised
- * route has changed.
- */
-const MAX_SKIPPED_CHECKS = 6;
 const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
 
@@ -54,7 +48,6 @@ export class LanRouteService {
   readonly #queue = new SerialQueue();
   /** The inputs of the latest plan, or null unless it has been applied completely. */
   #appliedInputs: string | null = null;
-  #skippedChecks = 0;
   /** The value of `isSynced` if the latest check succeeded and found no routes, otherwise null. */
   #syncedWhenIdle: boolean | null = null;
   /** Whether this process has planned a route, so that it knows what the routing table holds. */
@@ -201,8 +194,7 @@ export class LanRouteService {
       const inputs = this.#serialiseInputs();
       const isApplied = inputs === this.#appliedInputs;
       this.#syncedWhenIdle = isApplied && this.#isIdle() ? this.#context.isSynced() : null;
-      if (isApplied && (this.#isUnused() || ++this.#skippedChecks < MAX_SKIPPED_CHECKS)) return;
-      this.#skippedChecks = 0;
+      if (isApplied) return;
       this.#appliedInputs = null;
       const plan = await this.#planAndApply(this.#context.hasWaitedForPeers());
       this.directory.publish(plan.record);
@@ -212,17 +204,15 @@ export class LanRouteService {
 
   /** Serialises the inputs of a plan that are cheap enough to read twice a second. */
   #serialiseInputs(): string {
-    const { config, store, isSynced, hasWaitedForPeers } = this.#context;
-    const { ip, netns } = this.#context.hostDeps;
+    const { host, hostDeps, store, isSynced, hasWaitedForPeers } = this.#context;
     const { routeChoices, isExitNode, exitNode } = store.state;
     const { networks, selections } = this.directory.select();
-    const hasRemoteLans = this.plan.firewall.remoteLans !== undefined;
     return JSON.stringify([
       [isSynced(), hasWaitedForPeers(), networks, [...selections]],
       [routeChoices, isExitNode, exitNode, this.#forwardsForPublications],
       this.#offerProber.localOffers(),
       listExposedCidrs(this.#context),
-      hasRemoteLans && listAttachedPorts(ip.links(netns.host), config.bridge),
+      this.#isUnused() || [hostDeps.monitor.changeCount('anything'), host.forwardsIpv4],
     ]);
   }
 

@@ -8,7 +8,6 @@
  * workload's own routes or its replies on published ports.
  */
 
-import { readCarrierChanges } from '../../../host/linux/carrier-changes.js';
 import type { LanRoutingPlan } from '../../../host/linux/lan-routes.js';
 import {
   type AttachedWorkload,
@@ -62,14 +61,10 @@ export class WorkloadLanRoutes {
    */
   async sync(networks: readonly Cidr[]): Promise<void> {
     if (!this.needsSync(networks)) return;
-    const { config, host, hostDeps } = this.#context;
+    const { host, hostDeps } = this.#context;
     const exposed = listExposedCidrs(this.#context);
     const { ip, netns } = hostDeps;
-    const ports = ip
-      .links(netns.host)
-      .filter((link) => link.master === config.bridge && link.carrier);
-    const portStates = ports.map(({ index, name }) => [index, readCarrierChanges(name)]);
-    const inputs = JSON.stringify([networks, exposed, portStates]);
+    const inputs = JSON.stringify([networks, exposed, hostDeps.monitor.changeCount('interfaces')]);
     if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
     const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
     const failures = new Map<string, Problem | null>();

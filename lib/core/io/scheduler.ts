@@ -13,8 +13,7 @@ const SWEEP_MS = 60_000;
 export class Scheduler {
   readonly #health: HealthTracker;
   readonly #tasks = new Set<PeriodicTask>();
-  #pollHasHostChanged = (): boolean => true;
-  #hostChangeCount = 0;
+  #countHostChanges = (): number => Number.NaN;
 
   constructor(health: HealthTracker) {
     this.#health = health;
@@ -64,8 +63,8 @@ export class Scheduler {
   }
 
   /** Sets the source of changes for `afterHostChanges`. Without it, the host is always changing. */
-  watchHost(pollHasChanged: () => boolean): void {
-    this.#pollHasHostChanged = pollHasChanged;
+  watchHost(countChanges: () => number): void {
+    this.#countHostChanges = countChanges;
   }
 
   /**
@@ -91,9 +90,9 @@ export class Scheduler {
       runsLeft -= 1;
     };
     return this.every(intervalMs, name, () => {
-      if (this.#pollHasHostChanged()) this.#hostChangeCount += 1;
-      if (seenChangeCount !== this.#hostChangeCount) runsLeft = RUNS_PER_CHANGE;
-      seenChangeCount = this.#hostChangeCount;
+      const changeCount = this.#countHostChanges();
+      if (changeCount !== seenChangeCount) runsLeft = RUNS_PER_CHANGE;
+      seenChangeCount = changeCount;
       skippedMs += Math.max(intervalMs, TICK_MS);
       return runsLeft > 0 || skippedMs >= SWEEP_MS || isNeeded() ? check() : undefined;
     });

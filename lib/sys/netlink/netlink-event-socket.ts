@@ -1,6 +1,6 @@
 /**
  * Non-blocking netlink sockets for receiving events: logged packets (nflog), nftables changes, and
- * address and route changes (route-change-monitor.ts). `waitReadable` waits for several sockets on
+ * address and route changes (route-events.ts). `waitReadable` waits for several sockets on
  * the thread pool.
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */

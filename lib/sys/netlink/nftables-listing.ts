@@ -3,6 +3,7 @@
  * changes by other programs.
  * Source: linux/netfilter/nf_tables.h, nfnetlink.h.
  */
+
 import { createHash } from 'node:crypto';
 import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
 import { Netlink } from './netlink.js';
@@ -11,6 +12,7 @@ import {
   EMPTY,
   type NetlinkMessage,
   NetlinkWriter,
+  NLM_F_ACK,
   NLM_F_DUMP,
   NLM_F_REQUEST,
   parseAttributeList,
@@ -237,3 +239,21 @@ function dump(makeRequest: () => NetlinkWriter): NetlinkMessage[] {
 }
 
 const REQUEST = NLM_F_REQUEST | NLM_F_DUMP;
+
+const NFTA_GEN_ID = 1;
+
+/**
+ * Returns the ruleset's generation, which every transaction increments.
+ * @throws {SysError} If the netlink request fails.
+ */
+export function readNftablesGeneration(): number {
+  const netlink = new Netlink(NETLINK_NETFILTER);
+  try {
+    const request = new NetlinkWriter(NFT_MESSAGES.getGeneration, NLM_F_REQUEST | NLM_F_ACK);
+    const [reply] = netlink.request(request.u8(0, 0, 0, 0), 'read the ruleset generation');
+    const id = parseNetlinkAttributes(reply?.body.subarray(NFGENMSG_BYTES)).get(NFTA_GEN_ID);
+    return id?.readUInt32BE() ?? Number.NaN;
+  } finally {
+    netlink.close();
+  }
+}

@@ -3,10 +3,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsNameTable } from '../../../dns/name-table.js';
-import { parseRule } from '../../../features/rules/rule.js';
-import { RuleNameTracker } from '../../../features/rules/rule-name-tracker.js';
-import { EMPTY_RULE_NAMES } from '../../../features/rules/state.js';
-import { createPublisherCheck, toNameEntry } from '../../../features/rules/target-record-trust.js';
+import { RuleNameTracker } from '../../../features/access/names/rule-name-tracker.js';
+import {
+  createPublisherCheck,
+  toNameEntry,
+} from '../../../features/access/names/target-record-trust.js';
+import { parseRule } from '../../../features/access/rules/rule.js';
+import { EMPTY_RULE_NAMES } from '../../../features/access/state.js';
 import type { Ip } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';

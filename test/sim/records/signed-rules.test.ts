@@ -7,9 +7,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RuleDiagnostics } from '../../../features/rules/rule-diagnostics.js';
-import { listSavedRules, RuleSource } from '../../../features/rules/rule-source.js';
-import { allowRulesStateSchema } from '../../../features/rules/state.js';
+import { RuleDiagnostics } from '../../../features/access/explain/rule-diagnostics.js';
+import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.js';
+import { accessStateSchema } from '../../../features/access/state.js';
 import { encodeUtf8 } from '../../../lib/core/bytes.js';
 import { silentLogger } from '../../../lib/core/log.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
@@ -26,7 +26,7 @@ const NEW_PASSWORD = encodeUtf8('another password of the policy tests');
 
 /** A host whose `state.json` survives restarts, while its membership records do not. */
 class Host {
-  readonly store = new MemoryState(allowRulesStateSchema.parse({}));
+  readonly store = new MemoryState(accessStateSchema.parse({}));
   readonly logged: string[] = [];
   /** Every rule set that the host has enforced since its last start. */
   readonly history = new Set<string>();
@@ -171,7 +171,7 @@ scenario(
 );
 
 scenario("a host that joins another network adopts that network's rules", (h1, h2, run) => {
-  h1.store.update(allowRulesStateSchema.parse({}));
+  h1.store.update(accessStateSchema.parse({}));
   h1.start(NEW_PASSWORD);
   h1.set('nobody [nas]');
   h2.start(NEW_PASSWORD);

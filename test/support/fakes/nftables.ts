@@ -2,8 +2,12 @@
 
 import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
 import type { NftTool } from '../../../host/linux/nft-tool.js';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
+import type { Reconciler } from '../../../host/reconciler/reconciler.js';
 import type { Env } from '../../../lib/core/env.js';
 import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
+import { fake } from '../context.js';
 
 /** Returns a host without links or sysctls, on which each nftables call succeeds by default. */
 export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
@@ -12,6 +16,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
   return {
     ...real,
     ip: { ...real.ip, links: () => [], link: () => null, change: ignore },
+    monitor: fake({ subscribe: () => async () => {}, changeCount: () => 0 }),
     netns: { ...real.netns, loadModule: ignore },
     sysctl: { read: () => null, writeAll: ignore, retryFailedWrites: ignore },
     nft: {
@@ -31,3 +36,15 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
     },
   };
 }
+
+/** A reconciler that applies nothing, for the tests of a feature's other work. */
+export const IDLE_RECONCILER: Pick<Reconciler, 'add'> = {
+  add: <Plan extends KernelPlan>() =>
+    fake<ReconciledPlan<Plan>>({
+      state: { kind: 'inherited', hasTables: false },
+      problem: null,
+      update: () => {},
+      poll: () => {},
+      commit: async () => {},
+    }),
+};

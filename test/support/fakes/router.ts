@@ -1,5 +1,12 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 
+import { createAllowRuleRoutes } from '../../../features/access/http-routes.js';
+import {
+  formatAllowRule,
+  formatRuleFileLine,
+  parseRule,
+  parseRuleFile,
+} from '../../../features/access/rules/rule.js';
 import {
   createDashboardRoutes,
   type DashboardHistorySource,
@@ -12,13 +19,6 @@ import {
   createJoinTokenRoutes,
   createMemberApiRoutes,
 } from '../../../features/membership/http-routes.js';
-import { createAllowRuleRoutes } from '../../../features/rules/http-routes.js';
-import {
-  formatAllowRule,
-  formatRuleFileLine,
-  parseRule,
-  parseRuleFile,
-} from '../../../features/rules/rule.js';
 import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
 import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.js';
 import type { RunningSettings } from '../../../lib/api/settings-endpoint.js';
@@ -115,7 +115,7 @@ export class FakeRouter {
         () => {},
       ),
       ...createAllowRuleRoutes({
-        countConfirmations: () => 0,
+        confirm: async () => ({ count: 0, unconfirmed: [] }),
         commands: () => ({
           change: async ({ from, to, action }) => {
             calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);

@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { decodeRuleNameNotices } from '../../../features/access/names/rule-name-notices.js';
+import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.js';
+import { accessStateSchema } from '../../../features/access/state.js';
 import { NetworkDirectory } from '../../../features/docker/network-directory.js';
 import { encodeNetworkEntries } from '../../../features/docker/network-entry.js';
 import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../features/gateway/state.js';
-import { decodeRuleNameNotices } from '../../../features/rules/rule-name-notices.js';
-import { listSavedRules, RuleSource } from '../../../features/rules/rule-source.js';
-import { allowRulesStateSchema } from '../../../features/rules/state.js';
 import { ByteWriter, concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
 import { SigningKey } from '../../../lib/core/crypto/host-key.js';
 import { parseCidr, parseIp } from '../../../lib/core/ip.js';
@@ -45,7 +45,7 @@ function sign(entries: readonly Uint8Array[], flags = 0, key = CA) {
 }
 
 function openRules(members: NetworkMembership, saved: unknown = {}) {
-  const store = new MemoryState(allowRulesStateSchema.parse(saved));
+  const store = new MemoryState(accessStateSchema.parse(saved));
   const env = testEnv();
   const authority = authorityOf(members, () => false);
   const source = new RuleSource(rulesContext({ store, env }), authority, () => {});

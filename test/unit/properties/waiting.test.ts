@@ -10,8 +10,8 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { RuleEnforcement } from '../../../features/rules/rule-enforcement.js';
-import { allowRulesStateSchema } from '../../../features/rules/state.js';
+import { Enforcement } from '../../../features/access/enforcement.js';
+import { accessStateSchema } from '../../../features/access/state.js';
 import { NftTableManager } from '../../../host/firewall/nft-table-manager.js';
 import { HostNetwork } from '../../../host/host-network.js';
 import { JobQueue } from '../../../host/job-queue.js';
@@ -230,19 +230,25 @@ const WAITS: Readonly<Record<string, Wait>> = {
       };
     },
   },
-  'the wait of weave allow and weave attach for the access rules': {
+  'the wait for a plan, such as that of the access rules': {
     covers: [
-      'features/rules/rule-enforcement.ts commit #enforcerSync',
-      'features/rules/rule-enforcer.ts settle commit',
+      'features/access/enforcement.ts #settle',
+      'features/access/commands/rule-commands.ts #commit',
+      'features/publications/publication-service.ts commit',
+      'features/docker/networks/port-binder.ts waitUntilBound',
+      'host/reconciler/reconciled-plan.ts commit #waiters',
+      'host/reconciler/reconciler.ts commit',
+      'host/reconciler/plan-writer.ts settle',
     ],
     async create(world) {
       const { deps: hostDeps, assertApplied } = createSlowHost(world);
-      const state = allowRulesStateSchema.parse({});
+      const state = accessStateSchema.parse({});
       const update = (change: object): void => void Object.assign(state, change);
       const store = { state, update, flush: async () => {} };
-      const enforcement = new RuleEnforcement(
+      const host = new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS));
+      const enforcement = new Enforcement(
         testContext({
-          host: new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS)),
+          host,
           hostDeps,
           env: world.env,
           store,
@@ -262,7 +268,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
         disturb: () => change('other'),
         async wait() {
           change('own');
-          await enforcement.commit();
+          await host.reconciler.commit();
           assertApplied(`10.1.${sources.own}.0`);
           change('own');
           await enforcement.admitWorkload('web');
@@ -446,6 +452,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'cli/after-launch.ts waitForOverlayAddress',
     'cli/after-launch.ts waitForFirstPeerConnection',
     'fastdp/io/sleeve-transport.ts #statusRequests',
+    'features/access/commands/change-confirmer.ts #waitUntil',
     'features/docker/network-manager.ts waitUntilDeleted',
     'features/docker/resolver/container-resolver.ts #holdUntilKnown while',
     'features/kubernetes/node/membership-controller.ts waitForNodes',
@@ -462,14 +469,12 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'it waits for one event, reply or step of startup, which no change postpones': [
     'fastdp/io/sleeve-transport.ts waitUntilLoaded while',
     'features/docker/engine-client.ts waitUntilUnlocked',
-    'features/docker/networks/port-binder.ts waitUntilBound',
     'features/kubernetes/node/prepare-node.ts waitUntil',
     'features/kubernetes/node/set-up-node.ts waitUntilSafeToAllocate waitForCondition',
     'features/kubernetes/node/initial-password.ts waitForNetworkPassword',
     'features/kubernetes/second-network/second-network-controller.ts #startWaiters',
     'lib/api/router-client.ts waitForAllocator',
     'lib/sys/netlink/netlink-event-socket.ts waitReadable',
-    'lib/sys/netlink/nftables-events.ts wait',
     'lib/sys/netlink/nftables-trace-reader.ts wait',
     'workloads/names/split-dns.ts settled',
   ],
@@ -478,13 +483,9 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it waits once for each table and store, whose waits are tested above': [
     'lib/core/io/commit-barrier.ts commitChanges',
-    'features/grants/grant-service.ts commit',
-    'features/rules/admin-gate.ts commit',
-    'features/rules/rule-commands.ts #commit',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
-    'features/publications/publication-service.ts commit',
     'host/boot/boot-protector.ts #releasing',
     'lib/core/scope.ts #stopping',
     'router/process/config-reloader.ts #lastReload',
@@ -509,7 +510,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is an event loop or a measure of silence, for which no caller waits': [
     'features/kubernetes/client/resource-watcher.ts while',
-    'host/linux/nft-tool.ts while',
+    'lib/sys/netlink/host-monitor.ts while',
     'ipam/peers/handshake-epoch.ts QUIET_MS',
     'ipam/peers/range-handshake.ts UNKNOWN_PEER_QUIET_MS',
     'mesh/io/tcp-session.ts #stallTimer',

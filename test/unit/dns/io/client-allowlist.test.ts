@@ -1,7 +1,9 @@
 /** Tests the cache of the host's addresses, which the DNS server reads every two seconds. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { listHostInterfaceAddresses } from '../../../../dns/io/client-allowlist.js';
+import { ownHostMonitor } from '../../../../lib/sys/netlink/host-monitor.js';
 import { withNetns } from '../../../../lib/sys/netns.js';
 import { requireNetns } from '../../../support/requirements.js';
 import { addNetns } from '../../lib/sys/netns-lab.js';
@@ -10,6 +12,7 @@ test("the host's addresses are read again after each change, and only then", (t)
   if (!requireNetns(t)) return;
   const netns = addNetns(t, 'dns');
   const list = () => withNetns(netns.path, listHostInterfaceAddresses);
+  t.after(withNetns(netns.path, () => ownHostMonitor.subscribe('interfaces', () => {})));
   netns.ip('link', 'set', 'lo', 'up');
   assert.equal(list(), list());
   for (const [change, isListed] of [

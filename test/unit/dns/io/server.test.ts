@@ -2,11 +2,10 @@
  * Tests the DNS server over real sockets: limits, malformed queries, failing upstream resolvers and
  * floods.
  */
+
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
-import { syncBuiltinESMExports } from 'node:module';
 import { connect } from 'node:net';
-import os from 'node:os';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { encode } from 'dns-packet';
@@ -14,7 +13,7 @@ import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import { parseAddressRecord } from '../../../../dns/record-data.js';
 import { fromHex } from '../../../../lib/core/bytes.js';
 import { parseCidr } from '../../../../lib/core/ip.js';
-import { InterfaceChangeMonitor } from '../../../../lib/sys/netlink/route-change-monitor.js';
+import { ownHostMonitor } from '../../../../lib/sys/netlink/host-monitor.js';
 import { Mutator } from '../../../fuzz/mutator.js';
 import { querySeeds } from '../../../fuzz/targets-dns.js';
 import { searchSize } from '../../../support/thoroughness.js';
@@ -321,14 +320,8 @@ test('the DNS server keeps answering when listing network interfaces fails', asy
   const rig = await DnsServerFixture.start(t, { listen: { host: null, port: 0 } });
   rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
   const before = rig.server.status().addresses;
-  t.mock.method(InterfaceChangeMonitor.prototype, 'pollHasChanged', () => true);
-  const failing = t.mock.method(os, 'networkInterfaces', () => {
-    throw new Error('uv_interface_addresses returned EMFILE (too many open files)');
-  });
-  syncBuiltinESMExports();
-  t.after(() => {
-    failing.mock.restore();
-    syncBuiltinESMExports();
+  const failing = t.mock.method(ownHostMonitor, 'interfaces', () => {
+    throw new Error('socket: too many open files');
   });
   await rig.server.refresh();
   assert.ok(failing.mock.callCount() > 0);

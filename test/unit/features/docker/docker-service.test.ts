@@ -14,6 +14,7 @@ import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { fake, testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
 import { problemLines } from '../../../support/problems.js';
 import { waitFor } from '../../../support/wait.js';
 
@@ -41,14 +42,6 @@ function makeService({
     return () => tasks.delete(name);
   };
   const env = { ...testEnv(), scheduler: { every } };
-  const ignore = (): void => {};
-  const table = {
-    tablesExist: () => false,
-    findFailure: () => null,
-    handleChange: ignore,
-    handleSynced: ignore,
-    stop: async () => {},
-  };
   const context = testContext({
     config: { docker: { meshSocket, globalSocket: null }, engineSockets },
     workloadStore: {
@@ -59,12 +52,17 @@ function makeService({
         flush: async () => {},
       }),
     },
-    hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null), ip: { links: () => [] }, netns: {} },
+    hostDeps: {
+      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+      ip: { links: () => [] },
+      netns: {},
+      monitor: { subscribe: () => async () => {}, changeCount: () => 0 },
+    },
     ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
     env,
     host: {
       interfaceNames: async () => new Set(),
-      nftTables: { manage: () => table },
+      reconciler: IDLE_RECONCILER,
       bootProtector: { register: () => () => {} },
     },
     mesh: { records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] } },

@@ -1,4 +1,5 @@
 /** Tests which local bridges are reported as conflicting with another host's network. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DockerContext } from '../../../../features/docker/context.js';
@@ -6,18 +7,13 @@ import { NetworkCoordinator } from '../../../../features/docker/networks/network
 import { parseCidr } from '../../../../lib/core/ip.js';
 import { fake } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
 import { problemLines } from '../../../support/problems.js';
 
 /** Returns the problems of a host with a used bridge that is named like a network on host2. */
 async function findProblems(Labels: Record<string, string> | null): Promise<string[]> {
   const env = testEnv();
   const bridge = { Name: 'backend', Driver: 'bridge', Labels, Containers: { db: {} } };
-  const table = {
-    isRunning: true,
-    findFailure: () => null,
-    tablesExist: () => false,
-    handleChange: () => {},
-  };
   const coordinator = new NetworkCoordinator(
     fake<DockerContext>({
       env,
@@ -25,7 +21,7 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
       isSynced: () => false,
       hasWaitedForPeers: () => false,
       scope: { add: () => {} },
-      host: { nftTables: { manage: () => table }, bootProtector: { register: () => () => {} } },
+      host: { reconciler: IDLE_RECONCILER, bootProtector: { register: () => () => {} } },
       mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },
       leases: { list: () => [] },
       networks: { list: () => [] },

@@ -1,14 +1,15 @@
 /** Tests how grants follow their hosts through joins, expiries, removals and password rotations. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { GrantsContext } from '../../../../features/grants/context.js';
-import { GrantService } from '../../../../features/grants/grant-service.js';
-import { listPublications } from '../../../../features/publications/publication.js';
+import type { GrantsContext } from '../../../../features/access/context.js';
+import { GrantService } from '../../../../features/access/guards/grant-service.js';
 import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.js';
 import { fromHex } from '../../../../lib/core/bytes.js';
 import { hostHolder } from '../../../../mesh/members/grants.js';
 import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.js';
 import { fake } from '../../../support/context.js';
+import { listPublications } from '../../../support/policy-authority.js';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
 
 const TOKEN = '11'.repeat(8);
@@ -22,7 +23,7 @@ function start() {
     env: rig.env,
     scope: rig.context.scope,
     names: null,
-    dockerNetworks: null,
+    docker: null,
     enforcement: {},
     sleeve: { setAddressGuard: () => {} },
     store: { state: { guardedAddresses: [] } },

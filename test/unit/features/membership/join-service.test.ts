@@ -11,10 +11,7 @@ import {
 } from '../../../../features/docker/placements/signed-placements.js';
 import { JoinService } from '../../../../features/membership/join-service.js';
 import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.js';
-import {
-  formatPublication,
-  listPublications,
-} from '../../../../features/publications/publication.js';
+import { formatPublication } from '../../../../features/publications/publication.js';
 import {
   JoinExchange,
   type JoiningIdentity,
@@ -41,6 +38,7 @@ import {
 } from '../../../../mesh/peer/accept-rate-limiter.js';
 import { testEnv } from '../../../support/env.js';
 import { memberContext } from '../../../support/member-context.js';
+import { listPublications } from '../../../support/policy-authority.js';
 import { addRule, replicate } from './member-rig.js';
 
 const ISSUER = peerNameFromNumber(1);

@@ -8,22 +8,12 @@ test('a host check runs after changes, while it fails or is needed, and once a m
   t.mock.timers.enable({ apis: ['setInterval'] });
   const { scheduler } = testEnv();
   t.after(() => scheduler.stop());
-  const state = { hasChanged: false, isNeeded: false, fails: false, runs: 0, otherRuns: 0 };
-  scheduler.watchHost(() => {
-    const { hasChanged } = state;
-    state.hasChanged = false;
-    return hasChanged;
-  });
+  const state = { changes: 0, isNeeded: false, fails: false, runs: 0 };
+  scheduler.watchHost(() => state.changes);
   const run = (): void => {
     state.runs++;
     if (state.fails) throw new Error('refused');
   };
-  scheduler.afterHostChanges(
-    500,
-    'other',
-    () => state.otherRuns++,
-    () => false,
-  );
   scheduler.afterHostChanges(5000, 'check', run, () => state.isNeeded);
   const countRuns = async (seconds: number, change: Partial<typeof state> = {}) => {
     Object.assign(state, change, { runs: 0 });
@@ -35,8 +25,7 @@ test('a host check runs after changes, while it fails or is needed, and once a m
   };
   assert.equal(await countRuns(15), 3);
   assert.equal(await countRuns(120), 2);
-  // The other check is the one that reads the event.
-  assert.equal(await countRuns(5, { hasChanged: true }), 1);
+  assert.equal(await countRuns(5, { changes: 1 }), 1);
   assert.equal(await countRuns(30), 2);
   assert.equal(await countRuns(10, { isNeeded: true, fails: true }), 2);
   assert.equal(await countRuns(20, { isNeeded: false }), 4);

@@ -5,6 +5,14 @@ import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import type { DnsNameEntry } from '../../../../dns/name-entry.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
 import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.js';
+import { RuleCommands } from '../../../../features/access/commands/rule-commands.js';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
+import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.js';
+import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.js';
+import { parseRule } from '../../../../features/access/rules/rule.js';
+import { RuleFaultExchange } from '../../../../features/access/rules/rule-faults.js';
+import { accessStateSchema } from '../../../../features/access/state.js';
+import { compileAllowTables } from '../../../../features/access/tables/compile-nft-tables.js';
 import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
 import { findConflicts } from '../../../../features/docker/network-conflicts.js';
 import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
@@ -25,14 +33,6 @@ import {
 } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { encodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../../features/multicast/multicast-table.js';
-import { compileAllowTables } from '../../../../features/rules/compile-nft-tables.js';
-import { parseRule } from '../../../../features/rules/rule.js';
-import { RuleCommands } from '../../../../features/rules/rule-commands.js';
-import { RuleDiagnostics } from '../../../../features/rules/rule-diagnostics.js';
-import { RuleFaultExchange } from '../../../../features/rules/rule-faults.js';
-import { RuleNameTracker } from '../../../../features/rules/rule-name-tracker.js';
-import { allowRulesStateSchema } from '../../../../features/rules/state.js';
-import { createPublisherCheck } from '../../../../features/rules/target-record-trust.js';
 import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
@@ -54,6 +54,7 @@ import {
 } from '../../../../workloads/containers/container-directory.js';
 import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
 import { testContext } from '../../../support/context.js';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
 import { fc } from '../../../support/fast-check.js';
 import { MemoryState } from '../../../support/policy-authority.js';
 import { rulesContext } from '../../../support/rules-context.js';
@@ -232,7 +233,7 @@ const rules: Consumer = {
     const { names, containers } = startNames(replica);
     names.register(`db.${DOMAIN}`, containerId(1), { type: 'A', data: DB });
     const port = { id: containerId(1), index: 7, addresses: [DB], labels: [], isRunning: true };
-    const store = openState(disk, allowRulesStateSchema.parse({}));
+    const store = openState(disk, accessStateSchema.parse({}));
     const tracker = new RuleNameTracker(rulesContext({ store }));
     const authority = authorityOf();
     const context = rulesContext({
@@ -340,7 +341,7 @@ const exitNodes: Consumer = {
         ...{ mesh, env, members: authorityOf().members },
         config: { dbPrefix: '/nonexistent/' },
         store: openState(disk, gatewayStateSchema.parse({})),
-        host: { routes: {}, nftTables: { manage: () => ({}) } },
+        host: { routes: {}, reconciler: IDLE_RECONCILER },
         hostDeps: { nft: { fingerprint: () => '' }, netns: {} },
       }),
     );

@@ -1,17 +1,14 @@
 /** Produces trust records of each kind on two admins, and computes what a third host derives. */
 
+import { RuleSource } from '../../../../features/access/rules/rule-source.js';
+import { accessStateSchema } from '../../../../features/access/state.js';
 import {
   planPlacement,
   readSignedPlacements,
 } from '../../../../features/docker/placements/signed-placements.js';
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
 import { gatewayStateSchema } from '../../../../features/gateway/state.js';
-import {
-  formatPublication,
-  listPublications,
-} from '../../../../features/publications/publication.js';
-import { RuleSource } from '../../../../features/rules/rule-source.js';
-import { allowRulesStateSchema } from '../../../../features/rules/state.js';
+import { formatPublication } from '../../../../features/publications/publication.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
 import { Grants, hostHolder } from '../../../../mesh/members/grants.js';
@@ -26,7 +23,12 @@ import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { testContext } from '../../../support/context.js';
 import { testEnv } from '../../../support/env.js';
 import { hostKeyOf, networkPassword } from '../../../support/members.js';
-import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../../support/policy-authority.js';
+import {
+  authorityOf,
+  listPublications,
+  MemoryState,
+  POLICY_PASSWORD,
+} from '../../../support/policy-authority.js';
 import { rulesContext } from '../../../support/rules-context.js';
 
 const OBSERVER = 9 as PeerName;
@@ -124,7 +126,7 @@ export const TRUST_CHANGES: Record<TrustEntry['type'], Change> = {
 
 export class TrustObserver {
   readonly #store = new MemoryState({
-    ...allowRulesStateSchema.parse({}),
+    ...accessStateSchema.parse({}),
     ...gatewayStateSchema.parse({}),
   });
   #parts = this.#start(createMember(OBSERVER));

@@ -1,33 +1,29 @@
 /**
  * Tests detecting changes to the host's addresses, including after running out of file descriptors.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { parseIp } from '../../../../lib/core/ip.js';
 import { HostNetworkChangeWatcher } from '../../../../router/peers/network-change-watcher.js';
+import { fake } from '../../../support/context.js';
 
 /** Number of polls needed to get past the hold-down period after a change. */
 const ROUNDS = 3;
 
 test('the network change monitor recovers from EMFILE and reports the address changes that it missed', () => {
-  const kernel = { addresses: ['192.0.2.1', '192.0.2.2'], hasNews: false, isFull: false };
+  const kernel = { addresses: ['192.0.2.1', '192.0.2.2'], changes: 0, isFull: false };
   const check = (): void => {
     if (kernel.isFull) throw new Error('EMFILE');
   };
   const changes: string[][] = [];
   const watcher = new HostNetworkChangeWatcher({
-    openEvents: () => {
+    changeCount: () => kernel.changes,
+    interfaces: () => {
       check();
-      const take = (): boolean => {
-        check();
-        const { hasNews } = kernel;
-        kernel.hasNews = false;
-        return hasNews;
-      };
-      return { pollHasChanged: take, close: () => {} };
-    },
-    localAddresses: () => {
-      check();
-      return new Set(kernel.addresses);
+      return fake({
+        addresses: kernel.addresses.map((address) => ({ address: parseIp(address) })),
+      });
     },
   });
   const poll = (): void => {
@@ -38,10 +34,10 @@ test('the network change monitor recovers from EMFILE and reports the address ch
   };
   poll();
   assert.deepEqual(changes, []);
-  Object.assign(kernel, { hasNews: true, addresses: ['192.0.2.2'] });
+  Object.assign(kernel, { changes: 1, addresses: ['192.0.2.2'] });
   poll();
   assert.deepEqual(changes, [['192.0.2.1']]);
-  kernel.isFull = true;
+  Object.assign(kernel, { isFull: true, changes: 2 });
   assert.throws(poll, /EMFILE/);
   Object.assign(kernel, { isFull: false, addresses: ['192.0.2.3'] });
   poll();

@@ -1,0 +1,127 @@
+/** The contexts of access rules and grants, and what they say about the identities of hosts. */
+
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { HostContext } from '../../host/context.js';
+import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
+import { toDnsLabel } from '../../lib/core/domain-name.js';
+import type { Cidr, Ip } from '../../lib/core/ip.js';
+import { cidrsOverlap } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
+import type { FeatureContext } from '../../workloads/context.js';
+import type { NameService } from '../../workloads/names/name-service.js';
+import type { AllowRuleIdentity } from './rules/rule.js';
+import type { AccessState } from './state.js';
+
+/** What exists when enforcement starts, which is before the mesh and DNS do. */
+export type EnforcementContext = HostContext<unknown, AccessState>;
+
+/** One end of a publication of features/publications. */
+interface PublicationEnd {
+  readonly host: PeerName;
+  readonly ports: {
+    readonly protocol: 'tcp' | 'udp';
+    readonly first: number;
+    readonly last: number;
+  };
+}
+
+/** A Docker network as one host has published it. */
+interface DockerEntry {
+  readonly origin: PeerName;
+  readonly network: string;
+  readonly kind: string;
+  readonly subnet: Cidr;
+}
+
+/** The DNS names, without the domain, that the rules use as sources, and all that they use. */
+export interface RuleNames {
+  readonly sources: readonly string[];
+  readonly all: readonly string[];
+}
+
+export interface AccessContext
+  extends FeatureContext<unknown, AccessState & { readonly isExitNode: boolean }> {
+  readonly sleeve: Pick<
+    SleeveTransport,
+    'setWorkerGate' | 'onWorkerRefused' | 'setAddressGuard' | 'onAddressRefused'
+  >;
+  listPublications(): readonly {
+    readonly server: PublicationEnd;
+    readonly target: PublicationEnd;
+  }[];
+  /** The approved networks of features/gateway, each with its approved gateways. */
+  readonly listLans: () => readonly {
+    readonly cidr: Cidr;
+    readonly gateways: readonly PeerName[];
+  }[];
+  /** The LAN routes of features/gateway. */
+  readonly lans: {
+    check(): Promise<void>;
+    readonly plan: { readonly routedNetworks: readonly RoutedNetwork[] };
+    readonly directory: {
+      /** Returns whether a host is an approved gateway for the LAN that contains an address. */
+      isGatewayFor(host: PeerName, address: Ip): boolean;
+      /** Returns the LANs that each gateway offers, in CIDR notation. */
+      listOffers(): ReadonlyMap<PeerName, readonly string[]>;
+    };
+  };
+  readonly docker: {
+    hasLostLease(port: string, workloadId: string): boolean;
+    readonly directory: {
+      readonly claims: readonly DockerEntry[];
+      /** Lists the containers whose hosts lack a grant. */
+      listUngranted(): { host: PeerName; subject: string; address: string | null }[];
+      listOwnSubjects(): string[];
+      subscribe(listener: () => void): void;
+      listClosedNetworks(host: PeerName): readonly {
+        readonly name: string;
+        readonly subnet: Cidr;
+        readonly addresses: readonly Ip[];
+        readonly macs: { readonly first: number; readonly last: number } | null;
+      }[];
+    };
+  } | null;
+  /** Returns whether a workload's names were lost or refused. */
+  hasUnknownNames(id: string): boolean;
+}
+
+export type WithDns<Context> = Context & { readonly names: NameService };
+
+export const hasDns = <Context extends AccessContext>(
+  context: Context,
+): context is WithDns<Context> => context.names !== null;
+
+/**
+ * Returns the addresses and the name by which allow rules can match this host. The name is derived
+ * from the host's nickname, so it matches even before it has been registered in DNS.
+ */
+export const getHostIdentity = (context: AccessContext): AllowRuleIdentity => ({
+  addresses: listHostAddresses(context),
+  labels: [toDnsLabel(context.mesh.topology.self.nickname) ?? ''],
+});
+
+export function listHostAddresses({ host, hostDeps }: EnforcementContext): Ip[] {
+  return hostDeps.ipv6Mapping.withDerived(host.exposedCidrs()).map(({ address }) => address);
+}
+
+/** Returns the DNS entries that hold the IPv4 addresses of hosts. */
+export const listHostEntries = ({ names }: AccessContext): DnsNameEntry[] =>
+  [...(names?.table.all() ?? [])].filter(
+    (entry) =>
+      entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID &&
+      entry.type === 'A' &&
+      isLiveNameEntry(entry),
+  );
+
+export type GrantsContext = AccessContext & {
+  readonly enforcement: { readonly ruleNames: RuleNames };
+};
+
+/**
+ * A subnet within the allocation range is not guarded, because any workload may get an address
+ * there.
+ */
+export const isGuardedNetwork = ({ kind, subnet }: DockerEntry, { ipam }: AccessContext): boolean =>
+  kind !== 'open' && !(ipam && cidrsOverlap(subnet, ipam.universe));

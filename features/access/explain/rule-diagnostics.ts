@@ -1,0 +1,221 @@
+/**
+ * Explains what the access rules do, for `weave status`, `weave doctor`, `weave trace` and
+ * `weave remove`. Nothing here changes the rules or the tables.
+ */
+
+import type {
+  AllowRulesReport,
+  RuleTargetProbeResult,
+} from '../../../lib/api/allow-and-route-endpoints.js';
+import {
+  type PolicyExplanationReply,
+  parsePort,
+} from '../../../lib/api/network-policy-endpoints.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import { type Ip, parseCidr, parseIpOrNull } from '../../../lib/core/ip.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { SerialQueue } from '../../../lib/core/promises.js';
+import { parseOrNull, truncateText } from '../../../lib/core/untrusted-text.js';
+import { getHostIdentity, hasDns, listHostEntries } from '../context.js';
+import type { RuleEvaluator } from '../names/rule-evaluator.js';
+import { isStaticEntry } from '../names/target-record-trust.js';
+import { formatAllowCommand, formatAllowRule, isNamedEndpoint } from '../rules/rule.js';
+import { createRuleFault } from '../rules/rule-faults.js';
+import { type CommandContext, KnownTargets } from './known-targets.js';
+import {
+  chooseProbeSources,
+  listLanTargets,
+  planTargetProbes,
+  runTargetProbes,
+} from './target-probe.js';
+import { findUnmatchedRules } from './unmatched-rules.js';
+
+/** The peer names of the hosts of a connection's ends, as far as the caller knows them. */
+type EndHosts = Partial<Record<'fromHost' | 'toHost', string | undefined>>;
+
+export class RuleDiagnostics {
+  readonly #context: CommandContext;
+  readonly #probeQueue = new SerialQueue();
+
+  constructor(context: CommandContext) {
+    this.#context = context;
+  }
+
+  /** Builds the rules section of the status report. Returns null if it would be empty. */
+  report(): AllowRulesReport | null {
+    const { enforcement, source, faults, hasWaitedForPeers, env } = this.#context;
+    const denied = enforcement.blockedFlows.list(env.clock.nowMs());
+    const hasRules = enforcement.rules.length > 0 || source.hasUnparsableRules;
+    if (!hasRules && !enforcement.isFlat && denied.length === 0) return null;
+    return {
+      rules: enforcement.allRules.map(formatAllowRule),
+      origins: source.describeOrigins(),
+      unmatched:
+        hasDns(this.#context) && hasWaitedForPeers()
+          ? findUnmatchedRules(this.#createEvaluator(), new KnownTargets(this.#context))
+          : [],
+      unenforced: hasRules ? faults.listUnenforcingHosts() : [],
+      nameWarnings: enforcement.names.listWarnings(),
+      denied,
+    };
+  }
+
+  /**
+   * Tests in the kernel that each local target drops a packet that no rule allows.
+   * @throws {RequestError} If the kernel cannot trace packets.
+   */
+  probeTargets(): Promise<RuleTargetProbeResult[]> {
+    return this.#probeQueue.run('', async () => {
+      const { config, enforcement, localPeer, lans, host, hostDeps } = this.#context;
+      const { tables } = enforcement;
+      if (tables === null) return [];
+      const { ports, evaluator } = tables.describePorts();
+      // A port without carrier, such as that of a stopped VM, receives no frames at all.
+      const links = hostDeps.ip.links(hostDeps.netns.host);
+      const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
+      const self = getHostIdentity(this.#context);
+      const offered = (lans.directory.listOffers().get(localPeer) ?? []).map(parseCidr);
+      const targets = [
+        { ...self, portIndex: null },
+        ...listLanTargets(offered, evaluator),
+        ...ports.flatMap((port) =>
+          running.has(port.index) ? { ...port, portIndex: port.index } : [],
+        ),
+      ];
+      const sources = chooseProbeSources(host.exposedCidrs(), hostDeps.ipv6Mapping);
+      const probes = planTargetProbes(targets, evaluator, sources, config.dns?.listen.clientPort);
+      return await runTargetProbes(probes, this.#context);
+    });
+  }
+
+  /** Returns a warning for each target name that would end if the given hosts were removed. */
+  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
+    if (hosts.size === 0) return [];
+    const { exemption, rules, names } = this.#context.enforcement;
+    const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
+    if (exemption !== null && usesNames) {
+      return [
+        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, which may leave their addresses open; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
+      ];
+    }
+    return names.describeRemoval(hosts, rules);
+  }
+
+  /**
+   * Explains whether a connection is allowed. Returns null if nothing restricts the network.
+   * @param from The source, as an IP address or a host's peer name. `to` has the same form.
+   * @param port The destination port, in the syntax of `parsePort`.
+   * @throws {RequestError} If an endpoint or the port is invalid.
+   */
+  explain(
+    from: string,
+    to: string,
+    port: string,
+    hosts: EndHosts = {},
+  ): PolicyExplanationReply | null {
+    const { grants } = this.#context;
+    const byRules = this.#explainGate(from, to, port, hosts) ?? this.#explainRules(from, to, port);
+    const missing = grants?.explain(from) ?? grants?.explain(to);
+    if (!missing) return byRules;
+    // Whether a missing grant for a name matters depends on the host that applies the rules.
+    const allowed = missing.blocksTraffic || byRules?.allowed === false ? false : null;
+    return { allowed, lines: [`${allowed === null ? 'unknown' : 'refused'}: ${missing.text}`] };
+  }
+
+  /** Returns null unless the connection leads from a worker to a closed admin's target without rules. */
+  #explainGate(from: string, to: string, port: string, hosts: EndHosts) {
+    const { gate, names, source: rules } = this.#context;
+    const { number, protocol } = parsePort(port);
+    if (gate.listClosedHosts().length === 0 || names === null || number === null) return null;
+    const [source, target] = [from, to].map((end) => this.#findAddress(end));
+    if (!source || !target || rules.hasUnparsableRules) return null;
+    const [fromHost, toHost] = [
+      this.#hostOf(source, hosts.fromHost),
+      this.#hostOf(target, hosts.toHost),
+    ];
+    const evaluator = this.#createEvaluator();
+    const hasRules = evaluator.targetsOf(evaluator.identityAt(target)).length > 0;
+    if (fromHost === null || toHost === null || hasRules) return null;
+    const attempt = { from: source, to: target, protocol, port: number };
+    const command = formatAllowCommand(evaluator.suggestRule(attempt), names.domain);
+    return gate.explain({ from: fromHost, to: toHost }, attempt, command);
+  }
+
+  /** @param given The peer name that the caller has found, if any. */
+  #hostOf(address: Ip, given = ''): PeerName | null {
+    const entries = this.#createEvaluator().entriesAt(address);
+    return (
+      parseOrNull(parsePeerName, given) ??
+      entries.find((each) => !isStaticEntry(each))?.origin ??
+      null
+    );
+  }
+
+  #explainRules(from: string, to: string, port: string): PolicyExplanationReply | null {
+    const { config, names, enforcement, faults } = this.#context;
+    if (names === null) return null;
+    // Report the result as unknown if a newer version of Weave Net has published a rule that this
+    // version cannot parse. That rule might allow or block the connection.
+    if (this.#context.source.hasUnparsableRules)
+      return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
+    if (enforcement.rules.length === 0) return null;
+    const evaluator = this.#createEvaluator();
+    const [source, target] = [from, to].map((end) => this.#addressOf(end)) as [Ip, Ip];
+    const { number, protocol } = parsePort(port);
+    if (number === null)
+      return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
+    const isDns = number === config.dns?.listen.clientPort && ['TCP', 'UDP'].includes(protocol);
+    if (isDns && listHostEntries(this.#context).some(({ data }) => data === target))
+      return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
+    const attempt = { from: source, protocol, port: number };
+    const { rules, allowing, isAllowed } = evaluator.evaluate(
+      evaluator.identityAt(target),
+      attempt,
+    );
+    const name = evaluator.displayName(target);
+    const service = `${protocol.toLowerCase()}/${number}`;
+    const lines =
+      allowing !== undefined
+        ? [`allowed by the rule ${formatAllowRule(allowing)}`]
+        : isAllowed
+          ? [`${name} has no rules, so it accepts all traffic`]
+          : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
+    const unenforced = faults.listUnenforcingHosts();
+    if (!isAllowed && unenforced.length > 0)
+      lines.push(`not enforced on: ${unenforced.join(', ')}`);
+    return { allowed: isAllowed, lines };
+  }
+
+  /** Returns whether the rules are known to block this host's pings to an address. */
+  blocksPing(address: Ip): boolean {
+    const { source, localPeer } = this.#context;
+    if (source.hasUnparsableRules) return false;
+    const own = listHostEntries(this.#context).find(({ origin }) => origin === localPeer);
+    if (own === undefined) return false;
+    const evaluator = this.#createEvaluator();
+    const ping = { from: own.data as Ip, protocol: 'ICMP', port: 0 } as const;
+    return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
+  }
+
+  #findAddress(end: string): Ip | null {
+    const host = listHostEntries(this.#context).find(
+      ({ origin }) => formatPeerName(origin) === end,
+    );
+    return parseIpOrNull(host?.data ?? end);
+  }
+
+  #addressOf(end: string): Ip {
+    const address = this.#findAddress(end);
+    if (address !== null) return address;
+    throw new RequestError(
+      'endpoint-invalid',
+      `cannot find an overlay address for ${truncateText(end, 100)}`,
+    );
+  }
+
+  /** Creates an evaluator that predicts how each target's own host applies the rules. */
+  #createEvaluator(): RuleEvaluator {
+    const { names, rules } = this.#context.enforcement;
+    return names.createEvaluator(rules, 'predict');
+  }
+}

@@ -1,0 +1,364 @@
+/** Tells DNS and the data plane what each worker may use, and explains what they refuse. */
+
+import { isDeepStrictEqual } from 'node:util';
+import type { DnsNameEntry } from '../../../dns/name-entry.js';
+import type { AddressGuardTable } from '../../../fastdp/address-guard.js';
+import { getOrInsert } from '../../../lib/core/caches.js';
+import { RequestError } from '../../../lib/core/errors.js';
+import {
+  coversSubject,
+  EVERY_SUBJECT,
+  formatGrantCommand,
+  isGrantSubject,
+  networkSubject,
+} from '../../../lib/core/grant.js';
+import { noteChange } from '../../../lib/core/io/commit-barrier.js';
+import {
+  type Cidr,
+  cidrContains,
+  cidrCovers,
+  cidrsOverlap,
+  formatCidr,
+  getCidrBounds,
+  type Ip,
+  parseIpOrNull,
+  toHostCidr,
+} from '../../../lib/core/ip.js';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
+import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
+import { hostHolder, tokenHolder } from '../../../mesh/members/grants.js';
+import { type GrantsContext, isGuardedNetwork } from '../context.js';
+import { GRANT_MISSING } from '../problems.js';
+import { GuardedNames } from './guarded-names.js';
+
+/** How long a refused frame is remembered. The data plane reports one per host and second. */
+const REFUSAL_MS = 60_000;
+/**
+ * The number of reports that make a warning. Fewer can come from a change that is still spreading.
+ */
+const MIN_REFUSALS = 3;
+const MAX_WARNINGS = 20;
+
+/** Addresses, the workers that may use them, and the grant that a worker needs, if one would do. */
+interface GuardedGroup {
+  readonly subject: string | null;
+  readonly cidrs: readonly Cidr[];
+  readonly workers: readonly PeerName[];
+  readonly isLocal?: boolean;
+}
+
+export class GrantService {
+  readonly #context: GrantsContext;
+  readonly #authority: PolicyAuthority;
+  readonly #names: GuardedNames | null;
+  #groups: readonly GuardedGroup[] = [];
+  #table: AddressGuardTable | null = null;
+  #isStale = true;
+  /** The inputs of the table that `invalidate` is not called for. */
+  #surroundings: unknown = null;
+  /** The latest refused source address of each worker. */
+  readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
+
+  constructor(context: GrantsContext, authority: PolicyAuthority) {
+    const { names, sleeve, env, localPeer } = context;
+    this.#context = context;
+    this.#authority = authority;
+    const guarded = names && new GuardedNames(context, authority.members, names);
+    this.#names = guarded;
+    if (names?.table.guard && guarded) {
+      // This host's own names keep working here, so that its rules still protect them.
+      names.table.guard.lacksGrant = (entry) =>
+        entry.origin !== localPeer && guarded.lacksGrant(entry);
+    }
+    sleeve.onAddressRefused = (host, address) => {
+      const atMs = env.clock.nowMs();
+      const last = this.#refusals.get(host);
+      const count = last !== undefined && atMs - last.atMs < REFUSAL_MS ? last.count + 1 : 1;
+      this.#refusals.set(host, { address, count, atMs });
+    };
+    env.health.watch(() => this.#listProblems());
+  }
+
+  /** Returns whether a change to a DNS record can change the table. */
+  dependsOn(entry: DnsNameEntry): boolean {
+    return this.#table !== null && this.#names?.dependsOn(entry) === true;
+  }
+
+  /** Makes the next `update` follow the members, the rules, the names and Docker's networks. */
+  invalidate(): void {
+    this.#isStale = true;
+    if (this.#table !== null) noteChange(this.#context.store);
+  }
+
+  /**
+   * Gives the data plane the current table. Returns whether that has left addresses guarded only
+   * because nftables may still trust them.
+   */
+  update(): boolean {
+    const { names, host, mesh, listLans } = this.#context;
+    const hasWorkers = this.#authority.members.grants.byWorker.size > 0;
+    const surroundings = hasWorkers && [host.exposedCidrs(), listLans(), mesh.admitsLegacyPeers()];
+    if (!this.#isStale && isDeepStrictEqual(surroundings, this.#surroundings)) return false;
+    if (hasWorkers && this.#names?.update()) names?.table.handleHostNamesChanged();
+    this.#surroundings = surroundings;
+    this.#isStale = false;
+    this.#updateTable();
+    return this.listReleasable().length > 0;
+  }
+
+  /** Lists the guarded addresses that `release` may free once nftables has the current rules. */
+  listReleasable(): readonly string[] {
+    const isDue = this.#table !== null && this.#context.hasWaitedForPeers();
+    return isDue ? (this.#names?.obsolete ?? []) : [];
+  }
+
+  release(keys: readonly string[]): void {
+    if (keys.length === 0) return;
+    this.#names?.release(keys);
+    this.#updateTable();
+  }
+
+  #updateTable(): void {
+    const { sleeve, store } = this.#context;
+    const { admins, byWorker } = this.#authority.members.grants;
+    const hasWorkers = byWorker.size > 0;
+    const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];
+    if (!isDeepStrictEqual(guardedAddresses, store.state.guardedAddresses))
+      store.update({ guardedAddresses });
+    this.#groups = hasWorkers
+      ? [...this.#listSubjectGroups(), this.#findLocalGroup(), ...this.#listLanGroups()]
+      : [];
+    const table = hasWorkers ? { admins, groups: this.#groups } : null;
+    if (isDeepStrictEqual(table, this.#table)) return;
+    this.#table = table;
+    sleeve.setAddressGuard(table);
+  }
+
+  /**
+   * Grants subjects to a worker, or withdraws them. Returns those that changed.
+   * @param host The worker's name or peer name, or `token:ID` for all workers of a join token.
+   * @throws {RequestError} `not-admin`, `grant-refused` or `membership-full`.
+   */
+  change(host: string, subjects: readonly string[], isActive: boolean): string[] {
+    const { members, assertAdmin } = this.#authority;
+    assertAdmin();
+    const peer = members.hostNames.resolve(host);
+    const key = peer === null ? null : members.store.acceptedKeyOf(peer);
+    const { byHolder, admins } = members.grants;
+    const holder = key === null ? host : hostHolder(key);
+    const signed = byHolder.get(holder);
+    if (signed === undefined)
+      throw refusal(
+        `no member is called ${truncateForErrorMessage(host)}; see 'weave status members'`,
+      );
+    if (key?.isAdmin && isActive) return [];
+    const granted = key && admins.has(key.name) ? [EVERY_SUBJECT, ...signed] : signed;
+    const changed = [...new Set(subjects)].filter((each) => granted.includes(each) !== isActive);
+    if (!isActive) {
+      const remaining = granted.filter((each) => !subjects.includes(each));
+      const kept = key?.isAdmin
+        ? subjects
+        : subjects.filter((each) => coversSubject(remaining, each));
+      if (kept.length > 0)
+        throw refusal(
+          `${host} would keep ${kept.join(', ')}, because it ${key?.isAdmin ? 'is an admin' : `has ${remaining.join(', ')}`}`,
+        );
+      const token = tokenHolder(key?.tokenId ?? null);
+      const shared = byHolder
+        .get(token)
+        ?.filter((each) => subjects.some((subject) => coversSubject([each], subject)));
+      if (shared?.length)
+        throw refusal(
+          `${host} has ${shared.join(', ')} from its join token; to withdraw that from all of the token's hosts, run '${sh`weave grant --remove ${token} ${shared}`}'`,
+        );
+      const unknown = subjects.find(
+        (each) => !granted.includes(each) && !members.store.policies.has(`grant ${each} ${holder}`),
+      );
+      // A typo must not pass for a withdrawal.
+      if (unknown !== undefined)
+        throw refusal(`${host} has no grant for ${unknown}; see 'weave status members'`);
+    }
+    members.setPolicies(
+      changed.map((each) => ({ type: 'grant', text: `${each} ${holder}`, isActive })),
+    );
+    return changed;
+  }
+
+  /** Grants names to the workers that run them now. Returns lines such as `web on server`. */
+  grantToHolders(names: readonly string[]): string[] {
+    return (this.#names?.listHolders(names) ?? []).map(({ host, subject }) => {
+      this.change(formatPeerName(host), [subject], true);
+      return `${subject} on ${this.#nameOf(host)}`;
+    });
+  }
+
+  /**
+   * Grants this admin what it runs now, so that its workloads keep running once it is a worker.
+   * @throws {RequestError} `not-admin` or `membership-full`.
+   */
+  grantOwnWorkloads(): void {
+    const { members } = this.#authority;
+    const key = members.store.acceptedKeyOf(members.name);
+    if (key === null) return;
+    const subjects = new Set([
+      ...(this.#context.docker?.directory.listOwnSubjects() ?? []),
+      ...(this.#names?.listOwnRuleNames() ?? []),
+    ]);
+    members.setPolicies(
+      [...subjects]
+        .filter(isGrantSubject)
+        .map((each) => ({ type: 'grant', text: `${each} ${hostHolder(key)}`, isActive: true })),
+    );
+  }
+
+  /** Explains why the workload with this name or address is refused, or returns null. */
+  explain(nameOrAddress: string): { text: string; blocksTraffic: boolean } | null {
+    const missing = this.#listUngranted([...this.#authority.members.grants.byWorker.keys()]).find(
+      ({ subject, address }) => [subject, address].includes(nameOrAddress),
+    );
+    if (missing === undefined) return null;
+    const { host, subject, address } = missing;
+    return {
+      text: `${this.#nameOf(host)} has no grant for ${subject}; ${this.#advise(host, [subject])}`,
+      blocksTraffic: this.#groups.some((group) =>
+        isRefused(group, host, parseIpOrNull(address ?? '')),
+      ),
+    };
+  }
+
+  #listSubjectGroups(): GuardedGroup[] {
+    const cidrsBySubject = new Map<string, Map<string, Cidr>>();
+    const add = (subject: string, cidr: Cidr): void =>
+      void getOrInsert(cidrsBySubject, subject, () => new Map()).set(formatCidr(cidr), cidr);
+    for (const { subject, address } of this.#names?.addresses ?? [])
+      add(subject, toHostCidr(address));
+    for (const claim of this.#context.docker?.directory.claims ?? [])
+      if (isGuardedNetwork(claim, this.#context)) add(networkSubject(claim.network), claim.subnet);
+    return [...cidrsBySubject].map(([subject, cidrs]) =>
+      this.#toGroup(subject, [...cidrs.values()]),
+    );
+  }
+
+  /** This host's addresses are its workloads' gateway, so it guards them even if it is a worker. */
+  #findLocalGroup(): GuardedGroup {
+    const { host, localPeer } = this.#context;
+    const workloads = (this.#names?.addresses ?? []).filter(
+      ({ origin, subject }) => origin === localPeer && subject === EVERY_SUBJECT,
+    );
+    const cidrs = [...host.exposedCidrs(), ...workloads].map(({ address }) => toHostCidr(address));
+    return { ...this.#toGroup(EVERY_SUBJECT, cidrs), isLocal: true };
+  }
+
+  #toGroup(subject: string, cidrs: readonly Cidr[]): GuardedGroup {
+    const { grants, hostNames } = this.#authority.members;
+    const workers = grants.listWorkers(subject);
+    // A host needs no grant for its own name.
+    const named = hostNames.peerNamed(subject);
+    if (named !== null && grants.byWorker.has(named) && !workers.includes(named))
+      workers.push(named);
+    return {
+      subject,
+      cidrs: cidrs.flatMap((cidr) => this.#context.hostDeps.ipv6Mapping.withDerived([cidr])),
+      workers,
+    };
+  }
+
+  /** A LAN is open to its gateways, and to those of the LANs around it. */
+  #listLanGroups(): GuardedGroup[] {
+    const lans = this.#context.listLans();
+    const cidrs = lans.map(({ cidr }) => cidr);
+    return cidrs.map((cidr) => ({
+      subject: null,
+      cidrs: excludeCidrs(
+        cidr,
+        cidrs.filter(({ prefixLength }) => prefixLength > cidr.prefixLength),
+      ),
+      workers: lans.flatMap((other) => (cidrCovers(other.cidr, cidr) ? other.gateways : [])),
+    }));
+  }
+
+  #listUngranted(
+    hosts: readonly PeerName[],
+  ): { host: PeerName; subject: string; address: string | null }[] {
+    const containers = this.#context.docker?.directory.listUngranted() ?? [];
+    return [...containers, ...(this.#names?.listUngranted(hosts) ?? [])];
+  }
+
+  /** A worker reports its own missing grants. Other hosts report it only if it sends regardless. */
+  #listProblems(): Problem[] {
+    const { localPeer, env } = this.#context;
+    const { admins, byWorker } = this.#authority.members.grants;
+    for (const [host, { atMs }] of this.#refusals)
+      if (env.clock.nowMs() - atMs >= REFUSAL_MS) this.#refusals.delete(host);
+    // A removed host has no grants, and a problem of its own.
+    if (!admins.has(localPeer) && !byWorker.has(localPeer)) return [];
+    const hosts = [localPeer, ...this.#refusals.keys()].filter((host) => byWorker.has(host));
+    const ungranted = hosts.length > 0 ? this.#listUngranted(hosts) : [];
+    const subjects = [
+      ...new Set(ungranted.flatMap(({ host, subject }) => (host === localPeer ? subject : []))),
+    ];
+    const forgeries = [...this.#refusals].flatMap(([host, { address, count }]) => {
+      const missing = this.#groups
+        .filter((group) => isRefused(group, host, address))
+        .map(({ subject }) => subject);
+      if (count < MIN_REFUSALS || missing.length === 0) return [];
+      const name = this.#nameOf(host);
+      const owners = missing.map((each) =>
+        each === EVERY_SUBJECT ? 'this host or an admin' : (each ?? 'a routed network'),
+      );
+      // Advise a grant only for an address that the host publishes, or that only an operator named.
+      const rows = this.#names?.addresses.filter((row) => row.address === address) ?? [];
+      const isUnclaimed = rows.every(
+        ({ origin, subject }) => admins.has(origin) && subject !== EVERY_SUBJECT,
+      );
+      const own =
+        ungranted.find((each) => each.host === host && each.address === address) ??
+        (isUnclaimed ? rows[0] : undefined);
+      const remove = sh`if the host may be hacked, run 'weave remove ${name}' on an admin`;
+      return GRANT_MISSING.create(
+        `grants/${name}`,
+        `${name} keeps sending from ${address} without a grant, so those frames are dropped; the address belongs to ${[...new Set(owners)].join(', ')}`,
+        own ? `${this.#advise(host, [own.subject])}; ${remove}` : remove,
+      );
+    });
+    if (subjects.length === 0) return forgeries.slice(0, MAX_WARNINGS);
+    const shown = subjects.sort().slice(0, MAX_WARNINGS);
+    const text = `this host has no grant for ${shown.join(', ')}, so the other hosts refuse those workloads or their names`;
+    return [
+      GRANT_MISSING.create('grants', text, this.#advise(localPeer, shown)),
+      ...forgeries.slice(0, MAX_WARNINGS),
+    ];
+  }
+
+  #advise(host: PeerName, subjects: readonly string[]): string {
+    return `if you put it there, run '${formatGrantCommand(this.#nameOf(host), subjects)}' on an admin`;
+  }
+
+  /** The name is pasted into commands, so an uncertified nickname will not do. */
+  #nameOf(host: PeerName): string {
+    return this.#authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
+  }
+}
+
+/** Returns the parts of an IPv4 network that are in none of the holes. */
+function excludeCidrs(network: Cidr, holes: readonly Cidr[]): Cidr[] {
+  const overlapping = holes.filter((hole) => cidrsOverlap(hole, network));
+  if (overlapping.length === 0) return [network];
+  if (overlapping.some((hole) => cidrCovers(hole, network))) return [];
+  const [first, last] = getCidrBounds(network);
+  return [first, (first + last + 1n) / 2n].flatMap((start) =>
+    excludeCidrs(
+      { address: formatIpv4(Number(start) as Ipv4), prefixLength: network.prefixLength + 1 },
+      overlapping,
+    ),
+  );
+}
+
+const isRefused = ({ workers, cidrs }: GuardedGroup, host: PeerName, address: Ip | null): boolean =>
+  address !== null && !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address));
+
+const refusal = (text: string): RequestError => new RequestError('grant-refused', text, 409);

@@ -1,0 +1,75 @@
+/**
+ * Lists what opens an admin to workers, apart from access rules: its DNS server, a granted Docker
+ * network, an approved route, an exit node and a publication. The admin's data plane enforces this
+ * list, and `weave trace` on any host explains it.
+ */
+import type { Opening } from '../../../fastdp/gate/gate-table.js';
+import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.js';
+import { networkSubject } from '../../../lib/core/grant.js';
+import { cidrsOverlap, type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.js';
+import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { Grants } from '../../../mesh/members/grants.js';
+import { type AccessContext, listHostAddresses, listHostEntries } from '../context.js';
+
+export const IP_PROTOCOLS = { TCP: 6, UDP: 17, SCTP: 132 } as const;
+const INTERNET = ['0.0.0.0/0', '2000::/3'].map(parseCidr);
+
+export interface ExplainedOpening extends Opening {
+  /** Completes the sentence "The connection is allowed, because …". */
+  readonly reason: string;
+}
+
+export function listOpenings(
+  admin: PeerName,
+  grants: Grants,
+  context: AccessContext,
+): ExplainedOpening[] {
+  const { config, names, lans, docker, ipam, host, hostDeps, store, localPeer } = context;
+  const isLocal = admin === localPeer;
+  const addresses = new Set(isLocal ? listHostAddresses(context) : listAnnounced(admin, context));
+  const dnsPort = config.dns?.listen.clientPort;
+  // On any other address, that port could belong to another program.
+  const dnsAddresses = isLocal
+    ? new Set(names?.server.listening.addresses.filter((each) => addresses.has(each as Ip)) as Ip[])
+    : addresses;
+  const dns = (dnsPort === undefined ? [] : [IP_PROTOCOLS.UDP, IP_PROTOCOLS.TCP]).map(
+    (protocol) => ({
+      reason: "a host's DNS port is always open",
+      addresses: dnsAddresses,
+      ports: { protocol, first: dnsPort as number, last: dnsPort as number },
+    }),
+  );
+  const networks = (docker?.directory.listClosedNetworks(admin) ?? []).map((network) => ({
+    reason: `the source's host has a grant for ${networkSubject(network.name)}`,
+    workers: grants.listWorkers(networkSubject(network.name)),
+    // Any workload may get an address in the allocation range.
+    ...(ipam && cidrsOverlap(network.subnet, ipam.universe)
+      ? { addresses: new Set(network.addresses) }
+      : { networks: [network.subnet], ...(network.macs && { confinedMacs: network.macs }) }),
+  }));
+  const routes = (lans.directory.listOffers().get(admin) ?? [])
+    .map(parseCidr)
+    .filter(({ address }) => lans.directory.isGatewayFor(admin, address))
+    .map((network) => ({ reason: 'the destination is in an approved route', networks: [network] }));
+  const published = context.listPublications().flatMap(({ server, target }) => {
+    const protocol = target.ports.protocol === 'tcp' ? IP_PROTOCOLS.TCP : IP_PROTOCOLS.UDP;
+    const ports = { ...target.ports, protocol };
+    const opening = { reason: 'the port is published', addresses, workers: [server.host], ports };
+    return target.host === admin ? opening : [];
+  });
+  const overlay = [...host.exposedCidrs(), ...(ipam ? [ipam.universe] : [])];
+  const exit = {
+    reason: 'the host is an exit node',
+    networks: INTERNET,
+    except: [...NON_PUBLIC_NETWORKS.map(parseCidr), ...hostDeps.ipv6Mapping.withDerived(overlay)],
+  };
+  const isExitNode = isLocal && store.state.isExitNode;
+  return [...dns, ...networks, ...routes, ...published, ...(isExitNode ? [exit] : [])];
+}
+
+function listAnnounced(peer: PeerName, context: AccessContext): Ip[] {
+  const cidrs = listHostEntries(context).flatMap(({ origin, data }) =>
+    origin === peer ? toHostCidr(data as Ip) : [],
+  );
+  return context.hostDeps.ipv6Mapping.withDerived(cidrs).map(({ address }) => address);
+}

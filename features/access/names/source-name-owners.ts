@@ -1,0 +1,88 @@
+/**
+ * Prevents a host from gaining access merely by taking a name that a rule uses as its source. A
+ * hostname can change without any operator action, for example through DHCP, and hosts and
+ * workloads share one DNS domain. This host therefore records whether each source name first
+ * belonged to a particular host or to workloads, and grants access only to that owner. An operator
+ * can still assign the name to another address with `weave dns-add`.
+ *
+ * A certified host name always belongs to its host. The recorded owner then only keeps workloads
+ * from inheriting the access of a host that was renamed or removed.
+ */
+
+import type { DnsNameEntry } from '../../../dns/name-entry.js';
+import { isAddressRecord } from '../../../dns/name-entry.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.js';
+import { nameSuffixOf } from '../../../lib/core/domain-name.js';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import type { Problem } from '../../../lib/core/problem.js';
+import { sh } from '../../../lib/core/shell.js';
+import { RULE_NAME_IGNORED } from '../problems.js';
+import type { RuleNamesState } from '../state.js';
+import { type DnsNameLookup, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
+
+const isHostEntry = ({ containerId }: DnsNameEntry): boolean =>
+  containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
+
+const holdersOf = (name: string, { table, domain }: DnsNameLookup): DnsNameEntry[] =>
+  [...table.lookUp(`${name}.${domain}`)].filter(
+    (entry) => isAddressRecord(entry) && !isDnsNameChosenByVm(entry),
+  );
+
+export class SourceNameOwners {
+  warnings: Problem[] = [];
+  #owners: ReadonlyMap<string, PeerName | null>;
+
+  constructor(saved: RuleNamesState['sourceOwners']) {
+    this.#owners = new Map(saved);
+  }
+
+  get state(): RuleNamesState['sourceOwners'] {
+    return [...this.#owners];
+  }
+
+  /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
+  recordsOf(name: string, names: DnsNameLookup): DnsNameEntry[] {
+    const owner = this.#owners.get(name);
+    const holders = holdersOf(name, names);
+    if (owner === undefined) return holders;
+    if (owner === null) return holders.filter((entry) => !isHostEntry(entry));
+    const isEntitled = ({ origin, containerId }: DnsNameEntry): boolean =>
+      origin === owner || [EXTERNAL_ADDRESS_ID, EXPOSED_HOST_OWNER_ID].includes(containerId);
+    if (names.table.guard !== null) return holders.filter(isEntitled);
+    // If a workload takes a host's name, the host is registered in DNS as `NAME-SUFFIX` instead.
+    // Include that record, so that rules for the original name still grant access to the host.
+    const displaced = holdersOf(`${name}-${nameSuffixOf(formatPeerName(owner))}`, names).filter(
+      (entry) => isHostEntry(entry) && entry.origin === owner,
+    );
+    return [...holders.filter(isEntitled), ...displaced];
+  }
+
+  update(evaluator: RuleEvaluator, names: DnsNameLookup): void {
+    const owners = new Map<string, PeerName | null>();
+    for (const name of evaluator.namedSources.flatMap((source) =>
+      evaluator.sourceNamesOf(source),
+    )) {
+      const holders = holdersOf(name, names);
+      const saved = names.table.guard?.ownerOf(`${name}.${names.domain}`) ?? this.#owners.get(name);
+      const [first] = holders;
+      if (saved !== undefined) owners.set(name, saved);
+      else if (first !== undefined)
+        owners.set(name, holders.every(isHostEntry) ? first.origin : null);
+    }
+    this.#owners = owners;
+    this.warnings = [...owners].flatMap(([name, owner]) => {
+      const entitled = new Set(this.recordsOf(name, names).map(({ data }) => data));
+      const previous = owner === null ? 'a workload' : `the host ${formatPeerName(owner)}`;
+      return holdersOf(name, names)
+        .filter(({ type, data }) => type === 'A' && !entitled.has(data))
+        .map(({ data }) =>
+          RULE_NAME_IGNORED.create(
+            `rules/${name} ${data}`,
+            `${data} has taken the name ${name} from ${previous}, so it does not get the access that rules grant to ${name}`,
+            sh`if you intended that name, run 'weave dns-add ${data} -h ${name}.${names.domain.slice(0, -1)}'`,
+          ),
+        );
+    });
+  }
+}

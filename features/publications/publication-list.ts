@@ -1,0 +1,103 @@
+/**
+ * Keeps the publications that this host enforces. They are saved in `state.json`, so that a password
+ * which is set by hand, and voids their signatures, neither ends nor hides them.
+ */
+
+import { sh } from '../../lib/core/shell.js';
+import {
+  EnforcedPolicies,
+  isEnforcedPolicy,
+  type PolicyFormat,
+  type SavedPolicy,
+} from '../../mesh/members/enforced-policies.js';
+import { firstKeyIdOf } from '../../mesh/members/trust-record.js';
+import { RECORD_UNREADABLE } from '../../mesh/problems.js';
+import { type ListContext, nameOf } from './context.js';
+import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
+import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.js';
+
+export class PublicationList {
+  readonly #context: ListContext;
+  readonly #policies: EnforcedPolicies;
+  #inForce: readonly Publication[] | null = null;
+
+  constructor(context: ListContext) {
+    const { authority, store, env } = context;
+    this.#context = context;
+    this.#policies = new EnforcedPolicies(store.state.publications, createFormat(context), {
+      ...authority,
+      log: env.log,
+      onChange: (publications) => {
+        store.update({ publications });
+        this.#inForce = null;
+      },
+    });
+    // A publication is in force only while both of its hosts are members.
+    authority.members.subscribe(() => {
+      this.#inForce = null;
+    });
+    env.health.watch(() => this.#policies.warnings);
+  }
+
+  /** Returns the publications in force. The array is the same until one may have changed. */
+  list(): readonly Publication[] {
+    this.#policies.update();
+    this.#inForce ??= selectPublications(
+      this.#policies.entries.filter(isEnforcedPolicy),
+      this.#context.authority.members,
+    );
+    return this.#inForce;
+  }
+
+  /** Returns the entries that lack a valid signature, whether or not they are still enforced. */
+  listUnsigned(): readonly SavedPolicy[] {
+    this.#policies.update();
+    return this.#policies.entries.filter(({ status }) => status !== 'signed');
+  }
+
+  /** @throws {RequestError} `not-admin` or `membership-full`. */
+  sign(texts: readonly string[], isActive: boolean): void {
+    this.#policies.sign(texts, isActive);
+  }
+}
+
+const createFormat = (context: ListContext): PolicyFormat => ({
+  type: 'publication',
+  subjectOf: (text) => {
+    const ends = parseEnds(text);
+    if (ends === null) return text;
+    const { members } = context.authority;
+    const { server, target, keyIds } = ends;
+    // A removed host takes its publications with it. One that has renewed its key keeps them.
+    const hasEnded = [server, target].some(({ host }, at) => {
+      const key = members.store.acceptedKeyOf(host);
+      const keyId = keyIds[at] as string;
+      return members.store.denylist.has(keyId) && (key === null || firstKeyIdOf(key) !== keyId);
+    });
+    return hasEnded ? null : `${server.host} ${formatPorts(server.ports)}`;
+  },
+  isReadable: ({ text, hasUnknownFields }) => !hasUnknownFields && parseEnds(text) !== null,
+  describeUnreadable: () =>
+    RECORD_UNREADABLE.create(
+      'publications',
+      'a publication needs a newer version, so this host does not apply it',
+    ),
+  describeUnsigned: ({ text, status }) => {
+    const { server, target } = parseEnds(text) as NonNullable<ReturnType<typeof parseEnds>>;
+    const [from, to] = [server, target].map(
+      ({ host, ports }) => `${nameOf(context, host)}:${formatPorts(ports)}`,
+    ) as [string, string];
+    const [kind, cause] =
+      status === 'lost'
+        ? [PUBLICATION_FAILED, 'was lost when the network password changed']
+        : [
+            PUBLICATION_RESTRICTED,
+            'is not signed with the current network password, so only the hosts that have saved it apply it',
+          ];
+    return kind.create(
+      `publications/${from}`,
+      `the publication of ${from} ${cause}`,
+      sh`on an admin, run 'weave publish ${from} ${to}' to keep it, or 'weave publish --remove ${from}'`,
+    );
+  },
+});

@@ -1,0 +1,220 @@
+/**
+ * Follows the state of one network namespace: its interfaces, addresses, routes and nftables
+ * ruleset. Nothing else in the router listens to the kernel for these, or polls for them.
+ *
+ * The monitor runs while it has a subscriber. At other times it caches nothing, and reports that
+ * everything has changed.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { waitReadable } from './netlink-event-socket.js';
+import { NftablesEvents, type NftablesTableChange } from './nftables-events.js';
+import { readNftablesGeneration } from './nftables-listing.js';
+import { RouteEvents } from './route-events.js';
+import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetlink.js';
+
+/**
+ * - `interfaces`: any interface or address.
+ * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
+ * - `anything`: those, every route, and the ruleset.
+ */
+export type HostTopic = 'interfaces' | 'paths' | 'anything';
+
+export interface HostInterfaces {
+  /** In the order of their indexes. */
+  readonly links: readonly NetlinkLink[];
+  readonly addresses: readonly InterfaceAddress[];
+}
+
+/** @param changes The changed tables, or null if events were lost. */
+type TableListener = (changes: readonly NftablesTableChange[] | null) => void;
+
+/** A pending wait occupies a thread of the thread pool, and can delay the process's exit. */
+const WAIT_MS = 60_000;
+/** Listing all interfaces is faster than reading more than this many one by one. */
+const MAX_SINGLE_READS = 64;
+
+/**
+ * Returns whether the kernel announces every change to a link in time. It does not for one that is
+ * down, and it reports a change of carrier up to a second late, except on a veth.
+ */
+const isAnnounced = ({ kind, isUp, hasCarrier, peerNetnsId }: NetlinkLink): boolean =>
+  kind === 'veth' && isUp && hasCarrier && peerNetnsId !== null;
+
+export class HostMonitor {
+  readonly #enter: <T>(work: () => T) => T;
+  readonly #listeners = new Map<() => void, HostTopic>();
+  readonly #tableListeners = new Set<TableListener>();
+  readonly #counts: Record<HostTopic, number> = { interfaces: 0, paths: 0, anything: 0 };
+  readonly #unpublished = new Set<HostTopic>();
+  #sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents } | null = null;
+  #wait: Promise<void> = Promise.resolve();
+  #links: Map<number, NetlinkLink> | null = null;
+  readonly #staleLinks = new Set<number>();
+  #addresses: readonly InterfaceAddress[] | null = null;
+  #ruleset = { generation: -1, values: new Map<string, string>() };
+
+  /** @param enter Runs a function inside the namespace. */
+  constructor(enter: <T>(work: () => T) => T) {
+    this.#enter = enter;
+  }
+
+  /**
+   * Calls `listener` soon after each change, and never from within a call to this object. Returns a
+   * function that unsubscribes.
+   * @throws {SysError} If the sockets cannot be opened.
+   */
+  subscribe(topic: HostTopic, listener: () => void): () => Promise<void> {
+    this.#open();
+    this.#listeners.set(listener, topic);
+    return () => this.#unsubscribe(this.#listeners.delete(listener));
+  }
+
+  /** Like `subscribe`, for changes to nftables. `dispatchTableChanges` calls the listener too. */
+  subscribeToTables(listener: TableListener): () => Promise<void> {
+    this.#open();
+    this.#tableListeners.add(listener);
+    return () => this.#unsubscribe(this.#tableListeners.delete(listener));
+  }
+
+  /** Returns a number that differs from the previous result if the topic has changed since. */
+  changeCount(topic: HostTopic): number {
+    if (this.#sockets === null) return ++this.#counts[topic];
+    this.#readRouteEvents();
+    return this.#counts[topic];
+  }
+
+  /**
+   * Returns the interfaces as they are now. Its cost barely depends on the number of workloads.
+   * @throws {SysError} If a netlink request fails.
+   */
+  interfaces(): HostInterfaces {
+    this.#readRouteEvents();
+    const netlink = this.#enter(() => new RouteNetlink());
+    try {
+      const links = this.#refreshLinks(netlink);
+      const addresses = this.#addresses ?? netlink.addresses();
+      if (this.#sockets !== null) [this.#links, this.#addresses] = [links, addresses];
+      this.#staleLinks.clear();
+      return { links: [...links.values()].sort((a, b) => a.index - b.index), addresses };
+    } finally {
+      netlink.close();
+    }
+  }
+
+  /**
+   * Returns the result of `read`, which is called again only after an nftables transaction.
+   * @throws {SysError} If a netlink request fails.
+   */
+  readRuleset(key: string, read: () => string): string {
+    if (this.#sockets === null) return this.#enter(read);
+    // The generation is read first, so a transaction during `read` only causes another read.
+    const generation = this.#enter(readNftablesGeneration);
+    if (generation !== this.#ruleset.generation) this.#ruleset = { generation, values: new Map() };
+    const value = this.#ruleset.values.get(key) ?? this.#enter(read);
+    this.#ruleset.values.set(key, value);
+    return value;
+  }
+
+  /** Passes the changes to nftables that have happened so far to their listeners. */
+  dispatchTableChanges(): void {
+    const changes = this.#sockets?.tables.read();
+    if (changes === undefined || changes?.length === 0) return;
+    this.#noteChange('anything');
+    for (const listener of [...this.#tableListeners]) listener(changes);
+  }
+
+  /**
+   * Reads all interfaces again, and returns whether the kernel had changed one without an event.
+   * @throws {SysError} If a netlink request fails.
+   */
+  sweep(): boolean {
+    const count = this.changeCount('interfaces');
+    const known = this.interfaces();
+    [this.#links, this.#addresses] = [null, null];
+    const isSame = isDeepStrictEqual(known, this.interfaces());
+    if (isSame || count !== this.changeCount('interfaces')) return false;
+    this.#noteChange('interfaces');
+    return true;
+  }
+
+  #refreshLinks(netlink: RouteNetlink): Map<number, NetlinkLink> {
+    const links = this.#links;
+    const stale = this.#staleLinks;
+    for (const link of links?.values() ?? []) if (!isAnnounced(link)) stale.add(link.index);
+    if (links === null || stale.size > MAX_SINGLE_READS)
+      return new Map(netlink.links().map((link) => [link.index, link]));
+    for (const index of stale) {
+      const link = netlink.findLink(index);
+      if (link === null) links.delete(index);
+      else links.set(index, link);
+    }
+    return links;
+  }
+
+  #readRouteEvents(): void {
+    const events = this.#sockets?.routes.read();
+    if (events === null) {
+      [this.#links, this.#addresses] = [null, null];
+      for (const topic of ['interfaces', 'paths'] as const) this.#noteChange(topic);
+    }
+    for (const { subject, linkIndex, affectsPaths } of events ?? []) {
+      if (subject === 'address') this.#addresses = null;
+      if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
+      if (this.#staleLinks.size > MAX_SINGLE_READS) this.#links = null;
+      this.#noteChange(subject === 'route' ? 'anything' : 'interfaces');
+      if (affectsPaths) this.#noteChange('paths');
+    }
+  }
+
+  #noteChange(topic: HostTopic): void {
+    if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
+    for (const each of [topic, 'anything'] as const) {
+      this.#counts[each] += 1;
+      this.#unpublished.add(each);
+    }
+  }
+
+  #publish(): void {
+    const due = [...this.#listeners].filter(([, topic]) => this.#unpublished.has(topic));
+    this.#unpublished.clear();
+    for (const [listener] of due) listener();
+  }
+
+  #open(): void {
+    if (this.#sockets !== null) return;
+    const routes = this.#enter(() => new RouteEvents());
+    try {
+      this.#sockets = { routes, tables: this.#enter(() => new NftablesEvents()) };
+    } catch (error) {
+      routes.socket.close();
+      throw error;
+    }
+    for (const topic of ['interfaces', 'paths', 'anything'] as const) this.#counts[topic] += 1;
+    void this.#listen(this.#sockets);
+  }
+
+  async #listen(sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents }) {
+    const { routes, tables } = sockets;
+    const wake = (): void => tables.wake();
+    process.once('exit', wake);
+    while (this.#sockets === sockets) {
+      this.#wait = waitReadable([routes.socket, tables.socket], WAIT_MS);
+      await this.#wait;
+      this.#readRouteEvents();
+      this.dispatchTableChanges();
+    }
+    process.off('exit', wake);
+    for (const { socket } of [routes, tables]) socket.close();
+  }
+
+  async #unsubscribe(wasSubscribed: boolean): Promise<void> {
+    if (!wasSubscribed || this.#listeners.size + this.#tableListeners.size > 0) return;
+    this.#sockets?.tables.wake();
+    [this.#sockets, this.#links, this.#addresses] = [null, null, null];
+    this.#ruleset = { generation: -1, values: new Map() };
+    await this.#wait;
+  }
+}
+
+/** The monitor of the namespace in which this process runs. */
+export const ownHostMonitor = new HostMonitor((work) => work());

@@ -1,0 +1,246 @@
+/** Tests which records count, and which addresses the data plane is told to guard. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { HostNameGuard } from '../../../../dns/host-name-guard.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { AddressGuardTable } from '../../../../fastdp/address-guard.js';
+import type { GrantsContext } from '../../../../features/access/context.js';
+import { GrantService } from '../../../../features/access/guards/grant-service.js';
+import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.js';
+import { cidrContains, parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { fake, testContext } from '../../../support/context.js';
+import { hostKeyOf } from '../../../support/members.js';
+import { authorityOf } from '../../../support/policy-authority.js';
+import { createMember } from '../../properties/order/trust-consumers.js';
+
+const [HOME, CABIN, SERVER, OTHER] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
+const DOMAIN = 'weave.local.';
+const NETWORKS = ['front', 'private'].map((network, index) => ({
+  origin: CABIN,
+  network,
+  kind: 'automatic',
+  subnet: parseCidr(`10.48.${index}.0/24`),
+}));
+
+function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
+  const members = createMember(HOME);
+  for (const [name, label] of [
+    [CABIN, 'cabin'],
+    [SERVER, 'server'],
+    [OTHER, 'other'],
+  ] as const)
+    members.admit(
+      { name, publicKey: hostKeyOf(name).publicKey },
+      { isAdmin: name === CABIN, tokenId: null, label },
+    );
+  const table = new DnsNameTable(HOME, new HostNameGuard(DOMAIN, () => members.hostNames));
+  const state = {
+    guard: null as AddressGuardTable | null,
+    rules: [] as string[],
+  };
+  const context = fake<GrantsContext>({
+    ...testContext({
+      names: { table, domain: DOMAIN },
+      host: { exposedCidrs: () => [parseCidr('10.32.0.1/12')] },
+      mesh: { admitsLegacyPeers: () => false },
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fd00::/96')) },
+    }),
+    sleeve: { setAddressGuard: (guard) => void Object.assign(state, { guard }) },
+    enforcement: {
+      get ruleNames() {
+        return { sources: state.rules, all: state.rules };
+      },
+    },
+    listLans: () => lans,
+    docker: {
+      directory: {
+        claims: NETWORKS,
+        listUngranted: () => [],
+        listOwnSubjects: () => ['network:shop'],
+      },
+    },
+  });
+  const service = new GrantService(context, authorityOf(members));
+  const update = (): void => {
+    service.invalidate();
+    service.update();
+  };
+  members.subscribe(update);
+  update();
+  let isAffected = false;
+  table.subscribe((entry) => {
+    isAffected ||= entry === null || service.dependsOn(entry);
+  });
+  let version = 0;
+  return {
+    service,
+    members,
+    state,
+    table,
+    publish(origin: PeerName, name: string, data: string, fields = {}) {
+      const type = data.endsWith('.') ? 'CNAME' : 'A';
+      const record = { hostname: `${name}.${DOMAIN}`, type, data, origin } as const;
+      table.merge([{ ...record, containerId: 'c1', version: ++version, tombstone: 0, ...fields }]);
+      if (isAffected) update();
+      isAffected = false;
+    },
+    addRule(name: string): string[] {
+      const granted = service.grantToHolders([name]);
+      state.rules.push(name);
+      update();
+      return granted;
+    },
+    resolve: (name: string) => [...table.lookUp(`${name}.${DOMAIN}`)].map(({ data }) => data),
+    /** Returns the workers that may use an address. */
+    usersOf: (address: string) =>
+      [SERVER, OTHER].filter((host) =>
+        state.guard?.groups.every(
+          ({ cidrs, workers }) =>
+            workers.includes(host) || !cidrs.some((cidr) => cidrContains(cidr, parseIp(address))),
+        ),
+      ),
+  };
+}
+
+test("a rule's name, and the name behind its CNAME, count only with a grant", () => {
+  const { publish, addRule, resolve, usersOf } = setUp();
+  publish(HOME, 'clients', `web.${DOMAIN}`, { containerId: EXTERNAL_ADDRESS_ID });
+  publish(SERVER, 'web', '10.32.0.3');
+  assert.deepEqual(addRule('clients'), ['web on server']);
+  publish(OTHER, 'WEB', '10.32.0.4');
+  assert.deepEqual(resolve('web'), ['10.32.0.3']);
+  for (const address of ['10.32.0.3', 'fd00::a20:3']) assert.deepEqual(usersOf(address), [SERVER]);
+  assert.deepEqual(usersOf('10.32.0.4'), [SERVER, OTHER]);
+});
+
+test("an address is open to a worker with a matching pattern, and to its name's host", () => {
+  const { publish, addRule, service, usersOf } = setUp();
+  publish(SERVER, 'server', '10.32.0.3', { containerId: EXTERNAL_ADDRESS_ID });
+  addRule('server');
+  service.change('other', ['web*'], true);
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
+  service.change('other', ['ser*'], true);
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER, OTHER]);
+});
+
+test("a worker gains nothing by giving its name to another's address", () => {
+  const { publish, addRule, usersOf } = setUp();
+  publish(SERVER, 'web', '10.32.0.3');
+  publish(OTHER, 'backup', '10.32.0.4');
+  publish(CABIN, 'wiki', '10.32.0.2');
+  for (const name of ['web', 'backup']) addRule(name);
+  for (const address of ['10.32.0.2', '10.32.0.4']) {
+    publish(SERVER, 'web', address);
+    assert.ok(!usersOf(address).includes(SERVER));
+  }
+});
+
+test("a new rule does not grant a worker the name of an admin's workload", () => {
+  const { publish, addRule, resolve } = setUp();
+  publish(CABIN, 'db', '10.32.0.2');
+  publish(SERVER, 'db', '10.32.0.3');
+  assert.deepEqual(addRule('db'), []);
+  assert.deepEqual(resolve('db'), ['10.32.0.2']);
+});
+
+test("an admin's names and addresses stay guarded while its records are withheld", () => {
+  const { publish, service, table, resolve, usersOf } = setUp();
+  publish(CABIN, 'db', '10.32.0.2');
+  table.dropPeer(CABIN);
+  publish(SERVER, 'db', '10.32.0.3');
+  service.release(service.listReleasable());
+  assert.deepEqual([resolve('db'), usersOf('10.32.0.2')], [[], []]);
+});
+
+test('an address is freed only after nftables has stopped trusting it', () => {
+  const { publish, addRule, service, usersOf } = setUp();
+  publish(SERVER, 'web', '10.32.0.3');
+  addRule('web');
+  publish(SERVER, 'web', '10.32.0.3', { tombstone: 1 });
+  const releasable = service.listReleasable();
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
+  // The name returns while nftables is being updated, and goes again before the next update.
+  publish(SERVER, 'web', '10.32.0.3');
+  service.release(releasable);
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
+  publish(SERVER, 'web', '10.32.0.3', { tombstone: 1 });
+  service.release(service.listReleasable());
+  assert.deepEqual(usersOf('10.32.0.3'), [SERVER, OTHER]);
+});
+
+test('withdrawing a name takes its address away, and a typo is refused', () => {
+  const { publish, addRule, service, usersOf } = setUp();
+  publish(SERVER, 'db', '10.32.0.3');
+  addRule('db');
+  assert.throws(() => service.change('server', ['bd'], false), /no grant for bd/);
+  service.change('server', ['db'], false);
+  service.release(service.listReleasable());
+  assert.deepEqual(usersOf('10.32.0.3'), []);
+  assert.match(service.explain('10.32.0.3')?.text ?? '', /'weave grant server db'/);
+});
+
+test('a routed LAN is open only to its gateways, even if a rule names a machine there', () => {
+  const { publish, addRule, usersOf } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [OTHER] },
+  ]);
+  publish(HOME, 'nas', '192.168.1.9', { containerId: EXTERNAL_ADDRESS_ID });
+  addRule('nas');
+  assert.deepEqual(usersOf('192.168.1.9'), [OTHER]);
+});
+
+test("a replica shares an admin's names only with a grant, on a common network", () => {
+  const { publish, service, resolve } = setUp();
+  service.change('server', ['network:front', 'db.shop'], true);
+  for (const name of ['app', 'app.shop']) publish(CABIN, name, '10.48.0.1');
+  for (const name of ['db', 'db.shop']) publish(CABIN, name, '10.48.1.1');
+  for (const address of ['10.48.0.2', '10.48.1.2', '10.32.0.3', '203.0.113.5'])
+    for (const name of ['app', 'db']) publish(SERVER, name, address);
+  assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1'], ['10.48.1.1']]);
+  service.change('server', ['app.shop'], true);
+  service.release(service.listReleasable());
+  assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1', '10.48.0.2'], ['10.48.1.1']]);
+});
+
+test('a worker cannot choose its grants with a CNAME, or by naming an address', () => {
+  const { publish, addRule, resolve } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [] },
+  ]);
+  publish(SERVER, 'web', `backup.${DOMAIN}`);
+  publish(SERVER, 'backup', '10.32.0.3');
+  assert.deepEqual(addRule('web'), ['web on server']);
+  publish(HOME, 'nas', '192.168.1.9', { containerId: EXTERNAL_ADDRESS_ID });
+  publish(SERVER, 'nas', '10.32.0.3');
+  publish(SERVER, 'decoy', '192.168.1.9');
+  assert.deepEqual([resolve('nas'), addRule('nas')], [['192.168.1.9'], []]);
+});
+
+test('the gateway of one machine does not get the LAN around it', () => {
+  const { usersOf } = setUp([
+    { cidr: parseCidr('192.168.1.0/24'), gateways: [OTHER] },
+    { cidr: parseCidr('192.168.1.9/32'), gateways: [SERVER] },
+  ]);
+  assert.deepEqual(usersOf('192.168.1.9'), [SERVER, OTHER]);
+  for (const last of [0, 8, 10, 255]) assert.deepEqual(usersOf(`192.168.1.${last}`), [OTHER]);
+});
+
+test('an admin grants itself its networks, and only the rule names that it runs', () => {
+  const { service, members, state, publish } = setUp();
+  publish(HOME, 'web', '10.32.0.2');
+  publish(HOME, 'wiki', '10.32.0.3');
+  publish(CABIN, 'db', '10.32.0.4');
+  state.rules.push('web', 'db');
+  service.grantOwnWorkloads();
+  const subjects = members.policies('grant').map(({ text }) => text.split(' ')[0]);
+  assert.deepEqual(subjects.sort(), ['network:shop', 'web']);
+});
+
+test('a CNAME that leaves the domain does not make a name in the domain need a grant', () => {
+  const { publish, addRule, resolve } = setUp();
+  publish(HOME, 'site', 'example.com.', { containerId: EXTERNAL_ADDRESS_ID });
+  addRule('site');
+  publish(SERVER, 'example.com', '10.32.0.3');
+  assert.deepEqual(resolve('example.com'), ['10.32.0.3']);
+});

@@ -1,0 +1,65 @@
+/** Tests the explanations and the advice about access rules. */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
+import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.js';
+import { toNameEntry } from '../../../../features/access/names/target-record-trust.js';
+import { parseRule } from '../../../../features/access/rules/rule.js';
+import { RuleSource } from '../../../../features/access/rules/rule-source.js';
+import { accessStateSchema } from '../../../../features/access/state.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+import { testEnv } from '../../../support/env.js';
+import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.js';
+import { rulesContext } from '../../../support/rules-context.js';
+
+const createStore = () => new MemoryState(accessStateSchema.parse({}));
+
+test('a named port gets no verdict, because access rules know only port numbers', () => {
+  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
+  const diagnostics = new RuleDiagnostics(
+    rulesContext({
+      enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')] },
+    }),
+  );
+  const verdictFor = (port: string) => diagnostics.explain('10.32.0.1', '10.32.0.5', port)?.allowed;
+  assert.deepEqual(['80', '81', 'http'].map(verdictFor), [true, false, null]);
+});
+
+test('the advice for an unsigned rule with an IPv6 target quotes whole commands, and does not remove it', () => {
+  const store = createStore();
+  const env = testEnv();
+  const start = (admin: NetworkMembership) =>
+    new RuleSource(rulesContext({ store, env }), authorityOf(admin), () => {});
+  start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
+  start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
+  assert.deepEqual(env.health.list()[0]?.fix?.text.match(/'[^']*'/g), [
+    `'weave allow web "[fd00::/64]:80"'`,
+  ]);
+});
+
+test("a protected host's DNS port is explained as open, but a workload's is not", () => {
+  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
+  const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
+  const table = new DnsNameTable();
+  const entry = toNameEntry(
+    { name: 'host1', data: '10.32.0.5', origin: 1 as PeerName },
+    'weave.local.',
+  );
+  table.merge([{ ...entry, containerId }], true);
+  const diagnostics = new RuleDiagnostics(
+    rulesContext({
+      enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')] },
+      names: { table },
+    }),
+  );
+  const isAllowed = (to: string, port: string) =>
+    diagnostics.explain('10.32.0.1', to, port)?.allowed;
+  assert.equal(isAllowed('10.32.0.5', '53/udp'), true);
+  assert.equal(isAllowed('10.32.0.5', '54/udp'), false);
+  assert.equal(isAllowed('10.32.0.6', '53/udp'), false);
+});
