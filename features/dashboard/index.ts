@@ -1,32 +1,23 @@
 /**
  * The entry point of the dashboard. It serves the web page, and the overview that `weave top` and
- * `weave events` use too. It polls the network every ten seconds to record history and events.
+ * `weave events` use too. It records history and events from the samples of network-sampler.ts.
  */
 
-import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
 import { formatEvent } from '../../lib/api/overview-format.js';
 import type { RouterFeature } from '../../lib/api/router-feature.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
-import { buildNetworkSnapshot } from '../../lib/health/build-overview.js';
 import { LinkHistory } from '../../lib/health/link-history.js';
 import { NetworkEventLog } from '../../lib/health/network-event-log.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import { createDashboardRoutes, type DashboardReporter } from './http-routes.js';
+import { NetworkSampler, SAMPLE_INTERVAL_MS, type SampledReporter } from './network-sampler.js';
 import { RttExchange } from './rtt-exchange.js';
 import type { DashboardState } from './state.js';
 
 export { RttExchange };
 
-const INTERVAL_MS = 10_000;
-/**
- * A sample needs a status report, whose cost grows with the network. After each sample, the
- * recorder therefore skips one interval for every HOSTS_PER_SKIP hosts. MAX_SKIPS ensures that
- * every minute still gets a sample.
- */
-const HOSTS_PER_SKIP = 250;
-const MAX_SKIPS = 4;
 const EVENT_INTERVAL_MS = 1_000;
 
 type DashboardContext = FeatureContext<unknown, DashboardState> & {
@@ -34,7 +25,7 @@ type DashboardContext = FeatureContext<unknown, DashboardState> & {
 };
 
 interface Sources {
-  readonly reporter: DashboardReporter;
+  readonly reporter: DashboardReporter & SampledReporter;
   /** It must exist before the router connects to any peer, so that it misses no measurement. */
   readonly rttExchange: RttExchange;
 }
@@ -44,11 +35,13 @@ export class Dashboard {
   readonly #sources: Sources;
   readonly #events: NetworkEventLog;
   readonly #history = new LinkHistory();
+  readonly #sampler: NetworkSampler;
 
   constructor(context: DashboardContext, sources: Sources) {
     const { store, mesh, env, attachments } = context;
     this.#context = context;
     this.#sources = sources;
+    this.#sampler = new NetworkSampler(sources.reporter, countChanges(context));
     this.#events = new NetworkEventLog(store.state.eventLog, env.clock.nowMs());
     context.register({ routes: createDashboardRoutes(sources.reporter, attachments, this) });
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
@@ -60,12 +53,13 @@ export class Dashboard {
   }
 
   get history(): NetworkHistory {
+    this.#sampler.wake();
     return { hosts: this.#history.hosts, roundTrips: this.#sources.rttExchange.report() };
   }
 
   /** Starts recording the history. Call it once the router is ready. */
   start(): void {
-    const { rttExchange, reporter } = this.#sources;
+    const { rttExchange } = this.#sources;
     const { scheduler, clock } = this.#context.env;
     scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
       const events = this.#context.features.flatMap((feature) => feature.takeEvents?.() ?? []);
@@ -73,14 +67,9 @@ export class Dashboard {
       this.#events.append(events);
       this.#logAndSave(events);
     });
-    let skips = 0;
-    scheduler.every(INTERVAL_MS, 'the network', async () => {
-      if (skips-- > 0) return;
-      const status = await reporter.report();
-      await nextTurn();
-      const snapshot = buildNetworkSnapshot(status);
-      skips = Math.min(MAX_SKIPS, Math.floor(snapshot.hosts.length / HOSTS_PER_SKIP));
-      await nextTurn();
+    scheduler.every(SAMPLE_INTERVAL_MS, 'the network', async () => {
+      const snapshot = await this.#sampler.sample();
+      if (snapshot === null) return;
       this.#history.addSample(snapshot, clock.nowMs());
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.roundTripMs]],
@@ -96,4 +85,14 @@ export class Dashboard {
     const eventLog = this.#events.snapshot;
     if (!isDeepStrictEqual(eventLog, store.state.eventLog)) store.update({ eventLog });
   }
+}
+
+/** Returns a function whose result changes with the topology, or with a record or name. */
+function countChanges({ mesh, names, authority }: DashboardContext): () => number {
+  let memberChanges = 0;
+  authority?.members.subscribe(() => {
+    memberChanges += 1;
+  });
+  return () =>
+    memberChanges + mesh.topology.revision + mesh.records.revision + (names?.table.revision ?? 0);
 }

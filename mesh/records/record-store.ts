@@ -170,6 +170,8 @@ interface RetryPass {
 
 export class RecordStore implements GossipChannel, RecordPubSub {
   readonly name = 'records';
+  /** Grows whenever a record is stored or removed. */
+  revision = 0;
   /**
    * Lets neighbours compare their record stores efficiently. There is one digest for all the
    * records of each publishing host.
@@ -460,6 +462,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     slot.digest = digest;
     this.#decode(slot);
     origin.slots.set(at, slot);
+    this.revision += 1;
     origin.bytes += sizeOfRecord(record) - before;
     this.#totalBytes += sizeOfRecord(record) - before;
     return slot;
@@ -579,6 +582,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #remove(name: PeerName, origin: OriginRecords, slots: readonly RecordSlot[]): void {
     if (slots.length === 0) return;
+    this.revision += 1;
     for (const slot of slots) {
       const { record, digest } = slot;
       this.#unrelayedSlots.delete(slot);

@@ -33,7 +33,12 @@ export function persistRecords({ config, env, scope }: RouterContext, mesh: Mesh
     if (messages.join() !== saved.join()) saver.markChanged();
     saved = messages;
   };
-  env.scheduler.every(SAVE_INTERVAL_MS, 'saved records', update);
+  let seen = '';
+  env.scheduler.every(SAVE_INTERVAL_MS, 'saved records', () => {
+    const revisions = `${mesh.records.revision} ${mesh.topology.revision}`;
+    if (revisions !== seen) update();
+    seen = revisions;
+  });
   scope.add('saved records', async () => {
     update();
     await saver.flush();

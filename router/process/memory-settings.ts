@@ -35,7 +35,7 @@ const MALLOC_ARENAS = 2;
  * How often to return free malloc pages to the kernel. V8's parser and compilers leave several
  * megabytes of freed memory behind whenever they process new code.
  */
-const RELEASE_INTERVAL_MS = 5_000;
+const RELEASE_INTERVAL_MS = 15_000;
 
 function setV8Flags(): void {
   for (const flag of V8_FLAGS) setFlagsFromString(flag);

@@ -15,8 +15,6 @@ import { HealthProbeHandler, type HealthSources } from './health-probe-handler.j
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { RouterMetrics } from './metrics.js';
 
-const WARNING_INTERVAL_MS = 30_000;
-
 type ReporterContext = RouterContext & FeatureContext & { readonly peers: PeerConnectionService };
 
 /** Serves the report, the text of `weave status`, the metrics and the health probes. */
@@ -38,7 +36,9 @@ class Reporter {
    * Builds the status report. Concurrent calls share a single result, so that local users cannot
    * overload the router with requests.
    */
-  readonly report = singleFlight(() => this.#makeReport());
+  readonly report = singleFlight(() => this.#makeReport(this.#context.features));
+  /** Builds a report without the features' sections, whose cost grows with names and rules. */
+  readonly reportLinks = (): Promise<RouterStatusReport> => this.#makeReport([]);
   /** Returns the metrics in the Prometheus text format, version 0.0.4. */
   readonly metrics = singleFlight(() => this.#metrics.scrape());
   /**
@@ -52,24 +52,18 @@ class Reporter {
   readonly ready: () => boolean;
 
   constructor(context: ReporterContext, sources: HealthSources) {
-    const { clock, log, scheduler } = context.env;
+    const { clock, log } = context.env;
     const { features, isReady } = context;
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
     this.#metrics = new RouterMetrics(features, () => this.#makeProbedReport(), log);
-    // Update the health warnings periodically, so that problems are logged even if no client asks
-    // for the router's status.
-    scheduler.every(WARNING_INTERVAL_MS, 'router health', async () => {
-      await this.#updateWarnings();
-      context.env.health.list();
-    });
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler(context, sources);
   }
 
-  async #makeReport(): Promise<RouterStatusReport> {
-    const { config, version, env, features } = this.#context;
+  async #makeReport(features: ReporterContext['features']): Promise<RouterStatusReport> {
+    const { config, version, env } = this.#context;
     const { dataPlane, api } = this.#sources;
     // Both calls below ask the forwarding threads for their status. Start them together, so that
     // the two requests are merged into one.

@@ -20,6 +20,9 @@ import type { HostDnsNameRegistrar } from './host-name-registrar.js';
 import type { NameContext, NameServer } from './name-server.js';
 import { SplitDns, systemdResolved } from './split-dns.js';
 
+/** How often to look whether another program has rewritten /etc/hosts. */
+const HOSTS_FILE_CHECK_MS = 10_000;
+
 export class HostDnsConfigurator {
   readonly #context: NameContext;
   readonly #hostsFile: HostsFile | null;
@@ -28,6 +31,7 @@ export class HostDnsConfigurator {
   /** The cached lines for /etc/hosts, and the hosts and exposed networks that they came from. */
   #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
     null;
+  #nextHostsFileCheckMs = 0;
 
   constructor(context: NameContext) {
     const { config, dns, env } = context;
@@ -86,13 +90,15 @@ export class HostDnsConfigurator {
     // restart, the list of hosts is still incomplete.
     if (exposed.length > 0 && !isNamed) return;
     const networks = exposed.map(formatCidr).join();
+    const nowMs = this.#context.env.clock.nowMs();
     if (this.#hostsLines?.hosts !== hosts || this.#hostsLines.networks !== networks) {
       const lines = hosts
         .filter(({ address }) => exposed.some((network) => cidrContains(network, parseIp(address))))
         .map(({ address, hostname }) => formatHostsLine(address, hostname));
       this.#hostsLines = { hosts, networks, lines };
-    }
-    this.#hostsFile.write(this.#hostsLines.lines);
+    } else if (nowMs < this.#nextHostsFileCheckMs) return;
+    const isWritten = this.#hostsFile.write(this.#hostsLines.lines);
+    this.#nextHostsFileCheckMs = isWritten ? nowMs + HOSTS_FILE_CHECK_MS : 0;
   }
 }
 
