@@ -342,8 +342,8 @@ export class HostNetwork {
     return this.#exposures.cidrs();
   }
 
-  attachments(): Promise<AttachedWorkload[]> {
-    return this.#queue.run(() => this.#workloadScanner.list());
+  attachments(isWanted?: (port: LinkState) => boolean): Promise<AttachedWorkload[]> {
+    return this.#queue.run(() => this.#workloadScanner.list(isWanted));
   }
 
   /** Returns the bridge's MAC address, MTU, and IPv4 and IPv6 addresses. */

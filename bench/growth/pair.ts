@@ -1,5 +1,6 @@
 /** An admin and a worker with real routers, and the means to measure what they spend. */
-import { readFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
@@ -27,8 +28,11 @@ export class Pair {
   /** Runs `work` with a new pair, and removes the pair afterwards. */
   static async use<T>(work: (pair: Pair) => Promise<T>): Promise<T> {
     const pair = new Pair();
+    const root = mkdtempSync('/dev/shm/weave-growth-');
     try {
-      const args = ['--ipalloc-range', '10.32.0.0/12', '--no-expose=false'];
+      // The routers may not write to this machine's /etc.
+      mkdirSync(join(root, 'etc'));
+      const args = ['--ipalloc-range=10.32.0.0/12', '--no-expose=false', `--host-root=${root}`];
       await startNamed([pair.admin, pair.worker], {
         args,
         password: 'a passphrase for the growth benchmark',
@@ -37,6 +41,7 @@ export class Pair {
       return await work(pair);
     } finally {
       pair.lab.close();
+      rmSync(root, { recursive: true });
     }
   }
 

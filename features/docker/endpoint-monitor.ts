@@ -2,7 +2,7 @@
  * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
  */
-import { hasFlapped, readCarrierChanges } from '../../host/linux/carrier-changes.js';
+import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -76,8 +76,10 @@ export class EndpointMonitor {
     );
     for (const port of this.#carrierChangesAtRestore.keys())
       if (!ports.has(port)) this.#carrierChangesAtRestore.delete(port);
+    if (ports.size === 0) return;
+    const histories = readPortHistories(this.#context.hostDeps.monitor);
     for (const port of ports) {
-      const changes = readCarrierChanges(port);
+      const changes = histories.get(port)?.carrierChanges ?? null;
       if (!hasFlapped(changes) || this.#carrierChangesAtRestore.get(port) === changes) continue;
       // Scan after reading the count, so that a link that comes up in between is seen next time.
       const attachment = (await host.attachments()).find(({ portName }) => portName === port);

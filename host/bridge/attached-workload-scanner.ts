@@ -29,6 +29,7 @@ interface WorkloadVethMatch {
 export class AttachedWorkloadScanner {
   readonly #bridge: Pick<Bridge, 'requireLink'>;
   readonly #deps: HostDeps;
+  #seenInodes: ReadonlySet<number> = new Set();
 
   constructor(bridge: Pick<Bridge, 'requireLink'>, deps: HostDeps) {
     this.#bridge = bridge;
@@ -38,11 +39,12 @@ export class AttachedWorkloadScanner {
   /**
    * Returns all attached workloads. The list is never partial, because the caller removes the DNS
    * names of workloads that are missing from it.
+   * @param isWanted Selects some bridge ports, which is faster than reading every workload.
    * @throws {Error} If the host is out of file descriptors or memory.
    */
-  async list(): Promise<AttachedWorkload[]> {
+  async list(isWanted?: (port: LinkState) => boolean): Promise<AttachedWorkload[]> {
     const { netns } = this.#deps;
-    return (await this.#findVethMatches()).map(({ discovered, port, link }) => ({
+    return (await this.#findVethMatches(isWanted)).map(({ discovered, port, link }) => ({
       target: port.alias === '' ? discovered.target : port.alias,
       ident:
         discovered.name ??
@@ -98,13 +100,13 @@ export class AttachedWorkloadScanner {
     }
   }
 
-  async #findVethMatches(): Promise<WorkloadVethMatch[]> {
+  async #findVethMatches(isWanted = (_port: LinkState) => true): Promise<WorkloadVethMatch[]> {
     const { bridge, links } = this.#bridge.requireLink();
     const ports = links.filter(
       (link) => link.kind === 'veth' && link.master === bridge.name && link.peerNetnsId !== null,
     );
     const found: WorkloadVethMatch[] = [];
-    const unknown = new Set(ports);
+    const unknown = new Set(ports.filter(isWanted));
     for (let attempt = 1; attempt <= MAX_ATTEMPTS && unknown.size > 0; attempt++) {
       if (await this.#matchAll(unknown, found)) break;
     }
@@ -125,7 +127,13 @@ export class AttachedWorkloadScanner {
       byNetns.set(port.peerNetnsId, [...(byNetns.get(port.peerNetnsId) ?? []), port]);
     }
     let isComplete = true;
-    for (const [index, discovered] of netns.list().entries()) {
+    // A new port most likely leads to a namespace that the previous scan did not see.
+    const seen = this.#seenInodes;
+    const all = netns
+      .list()
+      .toSorted((a, b) => Number(seen.has(a.inode)) - Number(seen.has(b.inode)));
+    this.#seenInodes = new Set(all.map(({ inode }) => inode));
+    for (const [index, discovered] of all.entries()) {
       if (unknown.size === 0) break;
       // Yield regularly, because scanning hundreds of namespaces would block the event loop.
       if (index % NETNS_BATCH_SIZE === NETNS_BATCH_SIZE - 1) await new Promise(setImmediate);

@@ -10,7 +10,15 @@ import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { type Cidr, type Ip, joinHostPort, parseCidr, parseIp } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrCovers,
+  formatCidr,
+  type Ip,
+  joinHostPort,
+  parseCidr,
+  parseIp,
+} from '../../lib/core/ip.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
 import {
   type ContainerDirectory,
@@ -38,6 +46,8 @@ export class NameServer {
   readonly #server: DnsServer;
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
   #networks: readonly Cidr[] = [];
+  /** The subnets of each workload, by the index of its bridge port. */
+  #networksByPort: ReadonlyMap<number, readonly Cidr[]> = new Map();
   #isAvoided: (address: Ip) => boolean = () => false;
   #isOverlayOnly: (client: Ip) => boolean = () => false;
 
@@ -207,22 +217,46 @@ export class NameServer {
       (network) => !cidrListIncludesCidr(this.#networks, network),
     );
     this.#networks = [...this.#networks, ...fresh];
+    // The workload's port may be one that has been read before.
+    const shared = this.#listSharedNetworks();
+    const isShared = (network: Cidr) => shared.some((range) => cidrCovers(range, network));
+    if (!networksOf(cidrs).every(isShared)) this.#networksByPort = new Map();
   }
 
-  /** Rebuilds the list of overlay subnets from the bridge and its workloads. */
-  async reloadNetworks(): Promise<void> {
+  /** Rebuilds the list of overlay subnets from the bridge and all its workloads. */
+  reloadNetworks(): Promise<void> {
+    this.#networksByPort = new Map();
+    return this.handlePortsChanged();
+  }
+
+  /** Adds the subnets of the workloads that are new, and drops those of the ones that have gone. */
+  async handlePortsChanged(): Promise<void> {
     const { host } = this.#context;
-    const before = this.#networks;
-    const [workloads, bridge] = await Promise.all([host.attachments(), host.bridgeState()]);
-    const cidrs = [...bridge.cidrs, ...workloads.flatMap((workload) => workload.cidrs)];
-    const { ipam } = this.#context.config;
-    // Keep any subnets that were added during the `await` above. They belong to newly attached
-    // workloads, which may be missing from `workloads`.
-    const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#context.hostDeps.ipv6Mapping.withDerived(
-      ipam === null ? [] : [ipam.universe],
+    const [before, known] = [this.#networks, this.#networksByPort];
+    const [added, bridge] = await Promise.all([
+      host.attachments((port) => !known.has(port.index)),
+      host.bridgeState(),
+    ]);
+    const { links } = this.#context.hostDeps.monitor.interfaces();
+    const read = new Map(added.map(({ portName, cidrs }) => [portName, networksOf(cidrs)]));
+    const byPort = new Map(
+      links.flatMap(({ index, name }) => {
+        const networks = read.get(name) ?? known.get(index) ?? [];
+        // A workload without an address may be about to get one.
+        return networks.length > 0 ? [[index, networks] as const] : [];
+      }),
     );
-    this.#networks = [...shared, ...networksOf(cidrs), ...recent];
+    if (this.#networksByPort === known) this.#networksByPort = byPort;
+    const cidrs = [...bridge.cidrs, ...new Set([...byPort.values()].flat().map(formatCidr))];
+    // Keep any subnets that were added during the `await` above. They belong to newly attached
+    // workloads, which may not have been read.
+    const recent = this.#networks.filter((network) => !before.includes(network));
+    this.#networks = [...this.#listSharedNetworks(), ...networksOf(cidrs), ...recent];
+  }
+
+  #listSharedNetworks(): readonly Cidr[] {
+    const { config, hostDeps } = this.#context;
+    return hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]);
   }
 
   /** Updates the subnets and listeners after the host's overlay addresses have changed. */

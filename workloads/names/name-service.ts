@@ -25,13 +25,7 @@ import {
 } from '../../lib/core/containers.js';
 import { isSingleLabel } from '../../lib/core/domain-name.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import {
-  cidrContains,
-  isIpv6,
-  parseCidr,
-  parseIpOrNull,
-  stripPrefixLength,
-} from '../../lib/core/ip.js';
+import { cidrContains, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
 import { RateLimitedLog } from '../../lib/core/log.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { inspectContainer } from '../registry/container-inspector.js';
@@ -171,7 +165,7 @@ export class NameService {
     this.hostResolver.start(this.server, this.#hostRegistrar);
     scope.add('DNS table maintenance', stopTableTimer);
     workloads.subscribe({
-      handlePortsChanged: () => this.server.reloadNetworks(),
+      handlePortsChanged: () => this.server.handlePortsChanged(),
       handleContainersListed: () => this.#nameWorkloads(true),
     });
   }
@@ -424,19 +418,14 @@ export class NameService {
           type,
           data,
           attached: isHost || workloadRegistry.isAttached(containerId),
-          isDerivedIpv6: this.#isDerivedIpv6(data),
+          isDerivedIpv6: this.#isDerivedIpv6({ type, data }),
           ...(isAutomatic && { isAutomatic }),
         };
       });
   }
 
-  #isDerivedIpv6(data: string): boolean {
-    const address = parseIpOrNull(data);
-    return (
-      address !== null &&
-      isIpv6(address) &&
-      this.#context.hostDeps.ipv6Mapping.toIpv4(address) !== null
-    );
+  #isDerivedIpv6({ type, data }: Pick<StoredDnsName, 'type' | 'data'>): boolean {
+    return type === 'AAAA' && this.#context.hostDeps.ipv6Mapping.toIpv4(data as Ip) !== null;
   }
 
   /** Re-registers the stored names, except those of workloads that have since exited. */
@@ -454,10 +443,7 @@ export class NameService {
       if (attached && !isPresent) continue;
       // Skip records that are outside the current DNS domain, or that were derived from a previous
       // IPv6 prefix.
-      if (
-        !this.#names.isInLocalDomain(hostname) ||
-        (isDerivedIpv6 && !this.#isDerivedIpv6(record.data))
-      )
+      if (!this.#names.isInLocalDomain(hostname) || (isDerivedIpv6 && !this.#isDerivedIpv6(record)))
         continue;
       try {
         this.#names.register(hostname, containerId, record, isAutomatic);

@@ -6,11 +6,7 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import {
-  hasFlapped,
-  readCarrierChanges,
-  readInterfaceIndex,
-} from '../../host/linux/carrier-changes.js';
+import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.js';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
 import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
@@ -51,6 +47,8 @@ interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
   readonly carrierChanges: number | null;
+  /** What `wanted` and `key` were computed from. */
+  readonly inputs: string;
   /**
    * The desired configuration and the port's identity and carrier changes, serialised as JSON. A
    * workload is skipped if this string has not changed since the workload was last configured.
@@ -114,10 +112,8 @@ export class WorkloadReconciler {
       .attachedWorkloads()
       .find((workload) => workload.id === id);
     if (entry === undefined) return null;
-    const { routes } = this.#desiredState(
-      { ...entry, routes: DEFAULT_ROUTES },
-      this.#hostGatewayState(),
-    ).wanted;
+    const state = this.#hostGatewayState();
+    const { routes } = this.#wantedFor({ ...entry, routes: DEFAULT_ROUTES }, state);
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
   }
 
@@ -143,16 +139,12 @@ export class WorkloadReconciler {
 
   async #check(): Promise<Problem | null> {
     const { workloads, host } = this.#context;
-    const state = this.#hostGatewayState();
-    const all = workloads.registry
-      .attachedWorkloads()
-      .map((entry) => this.#desiredState(entry, state));
+    const all = this.#listDesired();
     this.#desired = all;
     this.#removeUnusedResolvers(all.map(({ entry }) => entry));
     const due = all.filter(({ entry, key }) => this.#appliedKeys.get(entry.id) !== key);
-    this.#appliedKeys = new Map(
-      all.filter((desired) => !due.includes(desired)).map(({ entry, key }) => [entry.id, key]),
-    );
+    this.#appliedKeys = new Map(all.map(({ entry, key }) => [entry.id, key]));
+    for (const { entry } of due) this.#appliedKeys.delete(entry.id);
     await this.#promoteGateways(all);
     const failures = new Map<string, { reason: string; isRepeated: boolean }>();
     let attachments: readonly AttachedWorkload[] | null = null;
@@ -188,19 +180,41 @@ export class WorkloadReconciler {
     );
   }
 
-  #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
+  /** Computes the desired state of the workloads whose inputs have changed, and keeps the rest. */
+  #listDesired(): DesiredState[] {
+    const entries = this.#context.workloads.registry.attachedWorkloads();
+    if (entries.length === 0) return [];
+    const state = this.#hostGatewayState();
+    const resolvers = state.addresses.map(({ address }) => state.resolverForGateway(address));
+    const hostInputs = JSON.stringify([state, resolvers]);
+    const ports = readPortHistories(this.#context.hostDeps.monitor);
+    const known = new Map(this.#desired.map((desired) => [desired.entry.id, desired]));
+    return entries.map((entry) => {
+      const { index = null, carrierChanges = null } = ports.get(entry.port ?? '') ?? {};
+      const own = JSON.stringify([
+        entry.port,
+        index,
+        carrierChanges,
+        entry.spec?.cidrs,
+        entry.routes,
+      ]);
+      const inputs = `${own}${hostInputs}`;
+      const before = known.get(entry.id);
+      if (before?.inputs === inputs) return { ...before, entry };
+      const wanted = this.#wantedFor(entry, state);
+      const key = JSON.stringify([entry.port, index, carrierChanges, wanted]);
+      return { entry, wanted, carrierChanges, inputs, key };
+    });
+  }
+
+  #wantedFor(entry: StoredWorkload, state: HostGatewayState): WorkloadNetworkConfig {
     const cidrs = this.#context.hostDeps.ipv6Mapping.withDerived(
       (entry.spec?.cidrs ?? []).map(parseCidr),
     );
     // For pods, always assume that IPv6 forwarding is enabled. A pod's routes were reported to the
     // container runtime, so they must not be removed if forwarding is disabled later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
-    const wanted = computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
-    const carrierChanges = entry.port === null ? null : readCarrierChanges(entry.port);
-    // The port's name is not enough, because a recreated namespace often gets the same one.
-    const portIndex = entry.port === null ? null : readInterfaceIndex(entry.port);
-    const key = JSON.stringify([entry.port, portIndex, carrierChanges, wanted]);
-    return { entry, wanted, carrierChanges, key };
+    return computeDesiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
   }
 
   #hostGatewayState(): HostGatewayState {

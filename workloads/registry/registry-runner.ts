@@ -114,7 +114,13 @@ export class WorkloadRegistryRunner {
    */
   constructor(context: InterfaceContext, listPorts = listBridgePortNames) {
     const { config, env, hostDeps, workloadStore } = context;
-    this.#readPorts = () => listPorts(config.bridge)?.join(' ') ?? null;
+    let seen = { count: -1, ports: null as string | null };
+    this.#readPorts = () => {
+      const count = context.hostDeps.monitor.changeCount('interfaces');
+      if (count !== seen.count)
+        seen = { count, ports: listPorts(config.bridge)?.join(' ') ?? null };
+      return seen.ports;
+    };
     this.#context = context;
     this.#lastPortsKey = this.#readPorts() ?? '';
     this.#engineWatcher = new ContainerEngineWatcher(
@@ -271,6 +277,7 @@ export class WorkloadRegistryRunner {
     const isChanged = ports !== this.#lastPortsKey;
     const { clock } = this.#context.env;
     if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
+    if (!isChanged && this.#registry.list().length === 0) return;
     const interfaces = await this.#context.host.interfaceNames();
     this.#lastCheckMs = clock.nowMs();
     this.#drive((nowMs) => this.#registry.handleLivenessCheck(interfaces, nowMs));

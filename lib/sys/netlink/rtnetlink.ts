@@ -77,6 +77,7 @@ const IFLA = {
   group: 27,
   netnsFd: 28,
   extendedMask: 29,
+  carrierChanges: 35,
   linkNetnsId: 37,
 } as const;
 /** Omits statistics from a link dump, which halves its size. */
@@ -141,6 +142,8 @@ export interface NetlinkLink {
   readonly isUp: boolean;
   /** Whether the link has carrier. For a TAP device, this means that a process has it open. */
   readonly hasCarrier: boolean;
+  /** How often the link has gained or lost carrier. */
+  readonly carrierChanges: number;
   /**
    * Whether the link is operationally up (IFF_RUNNING). This flag is set shortly after the carrier
    * comes up, and a bridge does not forward frames on the port until then.
@@ -693,6 +696,7 @@ function parseLink({ body }: NetlinkMessage): NetlinkLink {
     group: number(IFLA.group),
     kind,
     peerIndex: number(IFLA.link),
+    carrierChanges: attributes.get(IFLA.carrierChanges)?.readUInt32LE(0) ?? 0,
     peerNetnsId: attributes.get(IFLA.linkNetnsId)?.readInt32LE(0) ?? null,
     isHairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
     isMulticastRouter: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
