@@ -215,8 +215,10 @@ export class Enforcement implements WorkloadRules {
     const { env } = this.#context;
     const before = new Set(this.allRules.map(formatAllowRule));
     this.#loadRules();
-    const commands = new Set(this.rules.map((rule) => formatAllowCommand(rule, this.#domain)));
-    this.blockedFlows.handleRulesChanged(this.isFlat ? 'all' : commands);
+    const domain = this.#domain;
+    this.blockedFlows.handleRulesChanged(
+      this.isFlat ? 'all' : () => this.rules.map((rule) => formatAllowCommand(rule, domain)),
+    );
     const added = this.allRules.map(formatAllowRule).filter((text) => !before.delete(text));
     const [addedText, removedText] = [added, [...before]].map((all) =>
       truncateText(all.join(', '), MAX_TEXT_CHARS),

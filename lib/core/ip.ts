@@ -121,9 +121,9 @@ export function networkOf({ address, prefixLength }: Cidr): Cidr {
  * differ.
  */
 export function cidrContains(network: Cidr, address: Ip): boolean {
+  if (isIpv6(network.address) !== isIpv6(address)) return false;
   const a = ipBytes(network.address);
   const b = ipBytes(address);
-  if (a.length !== b.length) return false;
   return a.every((byte, index) => {
     return ((byte ^ (b[index] ?? 0)) & mask(network.prefixLength, index)) === 0;
   });
@@ -213,10 +213,19 @@ export function ipv6Bytes(text: string): Uint8Array | null {
 
 /** Returns the 16 bytes of an IPv6 address in canonical form. */
 function expandIpv6(text: string): Uint8Array {
-  const [head = [], tail = []] = text.split('::').map((half) => half.split(':'));
-  const zeros = new Array<string>(IPV6_GROUPS - head.length - tail.length).fill('');
-  const groups = [...head, ...zeros, ...tail].map((group) => Number(`0x0${group}`));
-  return Uint8Array.from(groups.flatMap((group) => [group >> 8, group & 255]));
+  const groups = text.split(':');
+  const bytes = new Uint8Array(2 * IPV6_GROUPS);
+  let isTail = false;
+  for (let index = 0; index < groups.length; index++) {
+    isTail ||= groups[index] === '';
+    const value = Number.parseInt(groups[index] as string, 16);
+    // The groups after `::` are counted from the end. An empty group and a zero change nothing.
+    if (!value) continue;
+    const at = 2 * (isTail ? IPV6_GROUPS - groups.length + index : index);
+    bytes[at] = value >> 8;
+    bytes[at + 1] = value;
+  }
+  return bytes;
 }
 
 /**

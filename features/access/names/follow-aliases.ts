@@ -8,7 +8,7 @@ export interface AliasWalk {
   lookUp(name: string): readonly DnsNameEntry[];
   /** Returns the rank of a CNAME. Lower is better, and infinity means that it does not count. */
   rankOf(alias: DnsNameEntry): number;
-  /** By default there is no limit, so that a worker cannot hide a CNAME by publishing many others. */
+  /** The default is no limit, so that a worker cannot hide a CNAME behind many others. */
   readonly maxAliases?: number;
 }
 

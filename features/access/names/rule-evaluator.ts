@@ -13,7 +13,7 @@ import { isAddressRecord } from '../../../dns/name-entry.js';
 import type { DnsNameTable } from '../../../dns/name-table.js';
 import { toReverseLookupName } from '../../../dns/record-data.js';
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.js';
-import { getOrInsert } from '../../../lib/core/caches.js';
+import { getOrInsert, memoise } from '../../../lib/core/caches.js';
 import { stripDnsDomain } from '../../../lib/core/domain-name.js';
 import {
   type Cidr,
@@ -279,11 +279,8 @@ export class RuleEvaluator {
    * address.
    */
   addressesOf(entries: readonly DnsNameEntry[]): Ip[] {
-    const all = entries.flatMap(({ data }) => parseIpOrNull(data) ?? []);
-    const cidrs = this.#derivedIpv6.withDerived(
-      all.map((address) => ({ address, prefixLength: 0 })),
-    );
-    return cidrs.map(({ address }) => address);
+    const ofEntry = addressesByEntry(this.#derivedIpv6);
+    return [...new Set(entries.flatMap((entry) => ofEntry(entry)))];
   }
 
   /**
@@ -440,3 +437,11 @@ function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
  * trusted, because a VM can choose any name.
  */
 export const isDnsNameChosenByVm = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);
+
+const addressesByEntry = memoise((mapping: Ipv4ToIpv6Mapping) =>
+  memoise(({ data }: DnsNameEntry): readonly Ip[] => {
+    const address = parseIpOrNull(data);
+    const cidrs = address === null ? [] : mapping.withDerived([toHostCidr(address)]);
+    return cidrs.map((cidr) => cidr.address);
+  }),
+);

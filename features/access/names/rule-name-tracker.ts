@@ -31,7 +31,12 @@ import {
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.js';
 import type { EnforcementContext } from '../context.js';
 import { RULE_NAME_KEPT } from '../problems.js';
-import { type AllowRule, isNamedEndpoint, parseEndpointCidr } from '../rules/rule.js';
+import {
+  type AllowRule,
+  isNamedEndpoint,
+  listRuleNames,
+  parseEndpointCidr,
+} from '../rules/rule.js';
 import {
   EMPTY_RULE_NAMES,
   type FormerName,
@@ -178,10 +183,10 @@ export class RuleNameTracker {
 
   /**
    * Resolves the names in the rules again, saves the result, and updates the health warnings and
-   * the notices that this host publishes to its peers.
+   * the notices that this host publishes to its peers. Returns the evaluator for enforcement.
    */
-  update(rules: readonly AllowRule[], subjects: LocalNameHolders): void {
-    if (this.#network === null) return;
+  update(rules: readonly AllowRule[], subjects: LocalNameHolders): RuleEvaluator {
+    if (this.#network === null) return this.createEvaluator(rules, 'enforce');
     const { names, publishers } = this.#network;
     const { local, sources } = this.#state;
     this.#lookedUp.clear();
@@ -205,6 +210,7 @@ export class RuleNameTracker {
       ...local.formerNames.map((former) => ({ former })),
     ]);
     this.#save();
+    return evaluator;
   }
 
   /**
@@ -484,7 +490,16 @@ export class RuleNameTracker {
     // them.
     const policy = this.#createPolicy();
     const accepted: SavedRecord[] = [];
-    const evaluator = this.#evaluate(rules, {
+    const allTargets = listRuleNames(rules, ['to']);
+    const withStatic = new Set(
+      allTargets.filter(
+        (name) =>
+          state.records.findByName(name).length > 0 ||
+          [...this.#names.table.lookUpWithHidden(`${name}.${names.domain}`)].some(isStaticEntry),
+      ),
+    );
+    const staticRules = rules.filter(({ to }) => withStatic.has(to));
+    const evaluator = this.#evaluate(staticRules, {
       ...policy,
       rankOf: (entry, address) => {
         const { origin, type } = entry;
@@ -505,7 +520,10 @@ export class RuleNameTracker {
       evaluator.targetEntriesOf(target);
       evaluator.targetsNamed(target);
     }
-    const used = new Set(targets.flatMap((target) => evaluator.candidateNamesOf(target)));
+    const used = new Set([
+      ...allTargets,
+      ...targets.flatMap((to) => evaluator.candidateNamesOf(to)),
+    ]);
     const valid = accepted.filter((record) => savedRecordSchema.safeParse(record).success);
     const merged = new SavedRecords([...state.records.list(), ...valid]).list();
     const isUsed = ({ name }: StaticRecord): boolean => used.has(name);

@@ -42,9 +42,8 @@ export class SourceNameOwners {
   }
 
   /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
-  recordsOf(name: string, names: DnsNameLookup): DnsNameEntry[] {
+  recordsOf(name: string, names: DnsNameLookup, holders = holdersOf(name, names)): DnsNameEntry[] {
     const owner = this.#owners.get(name);
-    const holders = holdersOf(name, names);
     if (owner === undefined) return holders;
     if (owner === null) return holders.filter((entry) => !isHostEntry(entry));
     const isEntitled = ({ origin, containerId }: DnsNameEntry): boolean =>
@@ -60,10 +59,12 @@ export class SourceNameOwners {
 
   update(evaluator: RuleEvaluator, names: DnsNameLookup): void {
     const owners = new Map<string, PeerName | null>();
+    const holdersByName = new Map<string, DnsNameEntry[]>();
     for (const name of evaluator.namedSources.flatMap((source) =>
       evaluator.sourceNamesOf(source),
     )) {
       const holders = holdersOf(name, names);
+      holdersByName.set(name, holders);
       const saved = names.table.guard?.ownerOf(`${name}.${names.domain}`) ?? this.#owners.get(name);
       const [first] = holders;
       if (saved !== undefined) owners.set(name, saved);
@@ -72,9 +73,10 @@ export class SourceNameOwners {
     }
     this.#owners = owners;
     this.warnings = [...owners].flatMap(([name, owner]) => {
-      const entitled = new Set(this.recordsOf(name, names).map(({ data }) => data));
+      const holders = holdersByName.get(name) ?? [];
+      const entitled = new Set(this.recordsOf(name, names, holders).map(({ data }) => data));
       const previous = owner === null ? 'a workload' : `the host ${formatPeerName(owner)}`;
-      return holdersOf(name, names)
+      return holders
         .filter(({ type, data }) => type === 'A' && !entitled.has(data))
         .map(({ data }) =>
           RULE_NAME_IGNORED.create(

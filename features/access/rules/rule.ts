@@ -3,6 +3,7 @@
  * form.
  */
 
+import { LRUCache } from 'lru-cache';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { isUnicastNetwork } from '../../../lib/core/cidr-validation.js';
 import { parseHostName, ROOT_DOMAIN, stripDnsDomain } from '../../../lib/core/domain-name.js';
@@ -146,10 +147,18 @@ export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
  * exactly in that format.
  */
 export function parseCanonicalRule(text: string): AllowRule | null {
-  const [source = '', target = ''] = text.split(' ');
-  const rule = parseOrNull((from) => parseRule(from, target), source);
-  return rule !== null && formatCanonicalRule(rule) === text ? rule : null;
+  return parsedRules.memo(text).rule;
 }
+
+/** Every change of one rule reads all rules again. */
+const parsedRules = new LRUCache<string, { readonly rule: AllowRule | null }>({
+  max: 2048,
+  memoMethod: (text) => {
+    const [source = '', target = ''] = text.split(' ');
+    const rule = parseOrNull((from) => parseRule(from, target), source);
+    return { rule: rule !== null && formatCanonicalRule(rule) === text ? rule : null };
+  },
+});
 
 /**
  * Returns the rule that this version enforces for a signed entry. An entry that it does not
@@ -171,9 +180,9 @@ export function toEnforcedRule({
 export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
   [...texts]
     .map((text) => toEnforcedRule({ text }))
-    .sort((a, b) =>
-      `${a.to} ${formatCanonicalRule(a)}` < `${b.to} ${formatCanonicalRule(b)}` ? -1 : 1,
-    );
+    .map((rule) => ({ rule, key: `${rule.to} ${formatCanonicalRule(rule)}` }))
+    .sort((a, b) => (a.key < b.key ? -1 : 1))
+    .map(({ rule }) => rule);
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */
 export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>

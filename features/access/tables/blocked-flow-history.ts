@@ -105,9 +105,11 @@ export class BlockedFlowHistory {
   }
 
   /** Forgets the flows that the worker gate has refused and that a rule now allows. */
-  handleRulesChanged(commands: ReadonlySet<string> | 'all'): void {
+  handleRulesChanged(listCommands: (() => readonly string[]) | 'all'): void {
+    if (this.#packetsByFlow.size === 0) return;
+    const commands = listCommands === 'all' ? null : new Set(listCommands());
     for (const [text, { fix }] of [...this.#packetsByFlow])
-      if (fix && (commands === 'all' || commands.has(fix))) this.#packetsByFlow.delete(text);
+      if (fix && (commands?.has(fix) ?? true)) this.#packetsByFlow.delete(text);
   }
 }
 

@@ -88,8 +88,8 @@ export class RuleTables {
     this.#rules = rules;
     const allLinks = this.#allLinks();
     const links = this.#links(allLinks);
-    if (network !== null) this.#updateNames(network, links);
-    const evaluator = this.#createEvaluator();
+    const evaluator =
+      network === null ? this.#createEvaluator() : this.#updateNames(network, links);
     this.#blockedFlows.handleNames(evaluator, env.clock.nowMs());
     const found = this.#portTracker.identifyPorts(links, network, evaluator);
     // Flush the conntrack entries of removed bridge ports, so that the next workload with the same
@@ -165,18 +165,19 @@ export class RuleTables {
   }
 
   /** Saves the names that currently protect this host, its workloads and its VMs. */
-  #updateNames(network: WithDns<AccessContext>, links: readonly LinkState[]): void {
+  #updateNames(network: WithDns<AccessContext>, links: readonly LinkState[]): RuleEvaluator {
     const { registry } = network.workloads;
     const idsByPort = registry.ports();
+    const lastPorts = new Map(this.#lastPorts.map((port) => [port.index, port]));
     const { addresses, labels } = getHostIdentity(network);
-    this.#ruleNames.update(this.#rules, {
+    return this.#ruleNames.update(this.#rules, {
       host: { label: labels[0] ?? '', addresses },
       workloads: links
         .filter(({ name }) => isWorkloadBridgePort(name))
         .map((link) => {
           const { index } = link;
           const id = workloadId(link, idsByPort);
-          const port = this.#lastPorts.find((known) => known.index === index);
+          const port = lastPorts.get(index);
           return {
             id,
             index,
