@@ -5,7 +5,6 @@
  *   client ── [host2: worker] ── [host1: admin] ── nas      host3, a worker, reaches host1 only
  *                  └──────────── [host3: worker]            through host2. host4 joins afterwards.
  *
- * @suite ci
  * @tools docker git iptables redis socat
  */
 import assert from 'node:assert/strict';
