@@ -3,6 +3,7 @@
  * from the last plan, and are not watched closely while that plan has none.
  */
 import { isDeepStrictEqual } from 'node:util';
+import type { NftTableName } from '../../lib/core/nftables-types.js';
 import type { ManagedNftTables, NftTableManager } from '../firewall/nft-table-manager.js';
 import { isEmptyTable, NFT_TABLE_RENDERER, type NftTableSpec } from '../firewall/nft-table-spec.js';
 import type { HostDeps } from '../linux/host-deps.js';
@@ -64,6 +65,11 @@ export class PlanWriter {
   /** The routes are written even if the kernel rejects the tables, and vice versa. */
   async write(plan: KernelPlan): Promise<void> {
     const { sysctl, netns, nftTables } = this.#deps;
+    const stray = plan.tables.find(
+      (one) => !this.#resources.tables.some((own) => isSame(own, one)),
+    );
+    if (stray !== undefined)
+      throw new Error(`the planner has not declared the table ${stray.family} ${stray.name}`);
     if (!isDeepStrictEqual(plan.afterFlush, this.#plan?.afterFlush))
       nftTables.flushGuard.setRules(this, plan.afterFlush ?? []);
     this.#plan = plan;
@@ -132,7 +138,7 @@ export class PlanWriter {
       const planned = (this.#plan ?? this.#owner.replaceInherited())?.tables;
       return tables.map(
         (table) =>
-          planned?.find(({ family }) => family === table.family) ?? {
+          planned?.find((one) => isSame(one, table)) ?? {
             ...table,
             sets: {},
             chains: {},
@@ -156,3 +162,6 @@ export class PlanWriter {
     return this.#managed;
   }
 }
+
+const isSame = (a: NftTableName, b: NftTableName): boolean =>
+  a.family === b.family && a.name === b.name;

@@ -106,3 +106,9 @@ test('the sweep applies and counts a change that nothing announced', async (t) =
   assert.ok(isWritten(2));
   assert.equal(reconciler.sweepFindings, 1);
 });
+
+test('a plan with a table that its planner has not declared fails', async (t) => {
+  const { kernel, plan } = setUp(t, { tables: TABLES.portSecurity });
+  await assert.rejects(plan.commit(), /has not declared the table/);
+  assert.deepEqual(kernel.scripts, []);
+});
