@@ -283,19 +283,19 @@ async function applyRuleFile(
   return { changed, text: joinLines(lines), fields };
 }
 
-/** Fetches the report once the other hosts have applied a change, if there was one. */
+/** Fetches the report once the other hosts are up to date. A repeated command waits too. */
 export async function fetchReportAfterChange(
   { changed, isSigned }: { readonly changed: boolean; readonly isSigned: boolean },
   { router, printNote }: CommandContext,
 ): Promise<RouterStatusReport> {
-  if (!changed) return await router.report();
   const { count, unconfirmed } = await router.call(AllowRuleEndpoints.confirmations, {});
   const report = await router.report();
-  if (isSigned && count === 0 && assessHostHealth(report).length >= 2) {
+  if (changed && isSigned && count === 0 && assessHostHealth(report).length >= 2) {
     printNote(
       "Warning: no other host has confirmed this change. It will spread when one connects, but is lost if this host's disk fails or the password is rotated elsewhere first.",
     );
-  } else if (unconfirmed.length > 0) {
+  }
+  if (unconfirmed.length > 0) {
     printNote(
       `Warning: these hosts have not reported the change as in force, so check 'weave status' there: ${unconfirmed.join(', ')}`,
     );

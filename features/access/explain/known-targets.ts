@@ -82,8 +82,9 @@ export class KnownTargets {
     return this.#networks;
   }
 
-  explainMissingGrant(name: string): string | null {
-    return this.#context.grants?.explain(name)?.text ?? null;
+  explainMissingGrant(name: string): { reason: string; fix: string } | null {
+    const missing = this.#context.grants?.explain(name);
+    return missing ? { reason: missing.reason, fix: missing.fix } : null;
   }
 
   /** Returns the Compose projects in which a name exists, such as `shop` for `db` in `db.shop`. */

@@ -119,7 +119,8 @@ export class RuleDiagnostics {
     if (!missing) return byRules;
     // Whether a missing grant for a name matters depends on the host that applies the rules.
     const allowed = missing.blocksTraffic || byRules?.allowed === false ? false : null;
-    return { allowed, lines: [`${allowed === null ? 'unknown' : 'refused'}: ${missing.text}`] };
+    const verdict = allowed === null ? 'unknown' : 'refused';
+    return { allowed, lines: [`${verdict}: ${missing.reason}; ${missing.fix}`] };
   }
 
   /** Returns null unless the connection leads from a worker to a closed admin's target without rules. */

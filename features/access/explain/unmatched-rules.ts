@@ -78,7 +78,7 @@ function explain(
     return { cause: 'unreachable', reason: `${subject} is unreachable` };
   }
   const ungranted = known.explainMissingGrant(endpoint);
-  if (ungranted !== null) return { cause: 'untrusted', reason: ungranted };
+  if (ungranted !== null) return { cause: 'untrusted', ...ungranted };
   if (untrusted !== null) return { cause: 'untrusted', ...untrusted };
   if (host !== null) return { cause: 'stopped', reason: `${endpoint} has stopped on ${host.name}` };
   const absent = joinLabels([...known.absentHosts().keys()].sort(), MAX_NAMED_HOSTS);

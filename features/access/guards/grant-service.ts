@@ -216,14 +216,15 @@ export class GrantService {
   }
 
   /** Explains why the workload with this name or address is refused, or returns null. */
-  explain(nameOrAddress: string): { text: string; blocksTraffic: boolean } | null {
+  explain(nameOrAddress: string): { reason: string; fix: string; blocksTraffic: boolean } | null {
     const missing = this.#listUngranted([...this.#authority.members.grants.byWorker.keys()]).find(
       ({ subject, address }) => [subject, address].includes(nameOrAddress),
     );
     if (missing === undefined) return null;
     const { host, subject, address } = missing;
     return {
-      text: `${this.#nameOf(host)} has no grant for ${subject}; ${this.#advise(host, [subject])}`,
+      reason: `${this.#nameOf(host)} has no grant for ${subject}`,
+      fix: this.#advise(host, [subject]),
       blocksTraffic: this.#groups.some((group) =>
         isRefused(group, host, parseIpOrNull(address ?? '')),
       ),

@@ -28,10 +28,11 @@ e2e('weave allow waits for each host, and names one that does not answer', [], a
     assert.equal(code, 0, stderr);
   }
   process.kill(pid, 'SIGSTOP');
-  const { stderr } = await h1
-    .weave('allow', '--yes', 'host1', 'db.weave.local:5004')
-    .finally(() => process.kill(pid, 'SIGCONT'));
-  assert.match(stderr, /no other host has confirmed this change/);
+  const allow = () => h1.weave('allow', '--yes', 'host1', 'db.weave.local:5004');
+  const [first, repeated] = [await allow(), await allow()];
+  process.kill(pid, 'SIGCONT');
+  assert.match(first.stderr, /no other host has confirmed this change/);
+  for (const { stderr } of [first, repeated]) assert.match(stderr, /as in force.*: host2/);
 });
 
 e2e('a publication outlasts a password that is set by hand, with a warning', [], async (lab) => {

@@ -179,7 +179,7 @@ test('withdrawing a name takes its address away, and a typo is refused', () => {
   service.change('server', ['db'], false);
   service.release(service.listReleasable());
   assert.deepEqual(usersOf('10.32.0.3'), []);
-  assert.match(service.explain('10.32.0.3')?.text ?? '', /'weave grant server db'/);
+  assert.match(service.explain('10.32.0.3')?.fix ?? '', /'weave grant server db'/);
 });
 
 test('a routed LAN is open only to its gateways, even if a rule names a machine there', () => {
