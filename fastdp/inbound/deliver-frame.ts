@@ -18,6 +18,7 @@ import {
   type ArpUnicastConverter,
   MAX_ARP_FRAME_BYTES,
 } from '../outbound/arp-unicast-converter.js';
+import { mayBeTcpSyn } from '../outbound/clamp-mss.js';
 import type { FrameForwarder } from '../outbound/frame-forwarder.js';
 import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.js';
 import { writeU48 } from '../packet/datagram-layout.js';
@@ -77,6 +78,7 @@ export function deliverInboundFrame(
     // A flooded frame is usually meant for another host, so only a local destination answers.
     if (isLocalDestination) refuseFrame(deps, frame, source, nowMs);
   } else if (isLocalDestination || !isMulticastOrBroadcastMac(frame.destinationMac as Mac)) {
+    if (isLocalDestination && mayBeTcpSyn(frame)) forwarder.clampMssForReplies(frame, source);
     writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayHavePartialChecksum);
   } else writeToGroup(deps, frame);
   if (isLocalDestination) {

@@ -13,6 +13,7 @@ import type { ForwardingTable } from '../forwarding-table.js';
 import type { Link } from '../link/link.js';
 import { isReachabilityFrame, ReachabilityFrame } from '../link/reachability-monitor.js';
 import { TCP_SOURCE } from '../link/tcp-fallback.js';
+import { mayBeTcpSyn } from '../outbound/clamp-mss.js';
 import {
   isFloodNotice,
   isResendRequest,
@@ -146,6 +147,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
     frame.bytes = frameBytes;
     if (
       cache.matches(buffer, offset, frameBytes, this.#datagram, macs.changeCount) &&
+      !mayBeTcpSyn(frame) &&
       guard.allowsSource(link.remotePeer, frame) &&
       (!link.isEncrypted || gate.admits(link.remotePeer, frame, this.#datagram.nowMs))
     ) {

@@ -7,7 +7,13 @@
 
 import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
 import { readU16, writeU16 } from '../packet/datagram-layout.js';
-import { type Frame, FrameKind } from '../packet/frame.js';
+import {
+  ETHERTYPE_IPV4,
+  ETHERTYPE_IPV6,
+  type Frame,
+  type FrameBytes,
+  FrameKind,
+} from '../packet/frame.js';
 import { TCP } from '../packet/transport-protocol.js';
 
 const TCP_SYN = 0x02;
@@ -21,6 +27,19 @@ const MIN_MSS = 64;
 /** Detects whether a frame has a partial transport checksum. */
 export interface PartialChecksumDetector {
   detect(buffer: Uint8Array, offset: number, frameBytes: number): boolean;
+}
+
+/**
+ * Returns whether an untagged frame looks like a TCP SYN. It needs no parsed frame, and validates
+ * nothing, so that it is cheap enough for every frame.
+ */
+export function mayBeTcpSyn({ buffer, offset }: FrameBytes): boolean {
+  const type = readU16(buffer, offset + 12);
+  const ip = offset + 14;
+  if (type === ETHERTYPE_IPV6)
+    return buffer[ip + 6] === TCP.protocol && ((buffer[ip + 53] as number) & TCP_SYN) !== 0;
+  if (type !== ETHERTYPE_IPV4 || buffer[ip + 9] !== TCP.protocol) return false;
+  return ((buffer[ip + 4 * ((buffer[ip] as number) & 0xf) + 13] as number) & TCP_SYN) !== 0;
 }
 
 /**

@@ -35,6 +35,7 @@ import {
   MtuAction,
 } from './fragment.js';
 import type { SendTarget } from './send-target.js';
+import { TcpSegmentSplitter } from './split-tcp-segment.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
@@ -53,6 +54,7 @@ export class EndToEndFrameSealer implements FragmentSink {
   readonly #fragmentScratch = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealedFrame = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealedView = new DataView(this.#sealedFrame.buffer.buffer);
+  readonly #splitter = new TcpSegmentSplitter();
   /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
   #pairKeyState: RelayedPeerKeyState | null = null;
@@ -79,16 +81,24 @@ export class EndToEndFrameSealer implements FragmentSink {
     const mtu = Math.min(lifecycle.mtu - SEALED_FRAME_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, lifecycle, false);
-    if (isLostToMtu(fit, frame, mtu, lifecycle)) counters.lostToMtu += 1;
-    if (fit === MtuAction.df || fit === MtuAction.nonDf)
-      return this.#seal(target, pair, fit === MtuAction.df, frame);
-    this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
-    if (fit === MtuAction.fragment) {
+    const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
+    if (!isUnfragmented) {
+      this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
       this.#target = target;
       this.#pairKeyState = pair;
-      const isFragmented = fragmentFrame(frame, mtu, this.#fragmentScratch, this);
-      return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
     }
+    if (fit === MtuAction.answer && this.#splitter.split(frame, mtu, this.#fragmentScratch, this)) {
+      if (this.#splitter.isIcmpErrorDue) this.#answerTooBig(target, frame, mtu);
+      return this.#fragmentResult;
+    }
+    if (isLostToMtu(fit, frame, mtu, lifecycle)) counters.lostToMtu += 1;
+    if (isUnfragmented) return this.#seal(target, pair, fit === MtuAction.df, frame);
+    if (fit !== MtuAction.fragment) return this.#answerTooBig(target, frame, mtu);
+    const isFragmented = fragmentFrame(frame, mtu, this.#fragmentScratch, this);
+    return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
+  }
+
+  #answerTooBig(target: SendTarget, frame: Frame, mtu: number): DropReason {
     const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.workloadMtu));
     if (bytes === 0) return DropReason.tooBigSilent;
     const { source, destination } = target;

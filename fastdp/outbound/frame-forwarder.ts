@@ -57,6 +57,7 @@ import {
 } from './fragment.js';
 import type { MulticastLinkSelector } from './multicast-link-selector.js';
 import { SendTarget } from './send-target.js';
+import { TcpSegmentSplitter } from './split-tcp-segment.js';
 
 /** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;
@@ -88,6 +89,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #arpConverter: ArpUnicastConverter | null;
   readonly #multicastSelector: MulticastLinkSelector;
   readonly #partialChecksum = new PartialChecksum();
+  readonly #splitter = new TcpSegmentSplitter();
   readonly #floodLimiter = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
   readonly #resendBuffer = new FloodedFrameResendBuffer();
   readonly #floodNotice = new Frame();
@@ -320,6 +322,18 @@ export class FrameForwarder implements FragmentSink {
     return result;
   }
 
+  /**
+   * Clamps the MSS of a SYN from a peer to this host's path towards that peer. The MSS limits what
+   * the SYN's receiver sends, and that direction may be narrower than the one that the SYN took.
+   */
+  clampMssForReplies(frame: Frame, peer: PeerName): void {
+    const lifecycle = this.#routes.nextHopLink(peer)?.lifecycle;
+    if (!lifecycle?.isMtuKnown) return;
+    const overhead = this.#routes.plainLink(peer) === null ? SEALED_FRAME_OVERHEAD_BYTES : 0;
+    const checksum = frame.mayHavePartialChecksum ? this.#partialChecksum : null;
+    if (clampMss(frame, lifecycle.mtu - overhead, checksum)) this.#counters.mssClamped += 1;
+  }
+
   /** Completes the frame's checksum in place if it is partial. */
   completeChecksum(frame: Frame): void {
     this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
@@ -361,10 +375,17 @@ export class FrameForwarder implements FragmentSink {
     const checksum = frame.mayHavePartialChecksum ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, lifecycle, isBroadcast);
-    if (isLostToMtu(fit, frame, mtu, lifecycle)) this.#counters.lostToMtu += 1;
     const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
     if (frame.mayHavePartialChecksum && !(isUnfragmented && link.allowsPartialChecksums))
       this.completeChecksum(frame);
+    if (fit === MtuAction.answer) {
+      this.#fragmentTarget = target;
+      if (this.#splitter.split(frame, mtu, this.#fragmentScratch, this)) {
+        if (this.#splitter.isIcmpErrorDue) this.#answerTooBig(target, frame, mtu);
+        return this.#fragmentResult;
+      }
+    }
+    if (isLostToMtu(fit, frame, mtu, lifecycle)) this.#counters.lostToMtu += 1;
     switch (fit) {
       case MtuAction.df:
       case MtuAction.nonDf:
@@ -374,15 +395,17 @@ export class FrameForwarder implements FragmentSink {
         return fragmentFrame(frame, mtu, this.#fragmentScratch, this)
           ? this.#fragmentResult
           : DropReason.notFragmentable;
-      case MtuAction.answer: {
-        const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.#workloadMtu));
-        if (bytes === 0) return DropReason.tooBigSilent;
-        const { source, destination } = target;
-        this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
-        return DropReason.tooBigAnswered;
-      }
+      case MtuAction.answer:
+        return this.#answerTooBig(target, frame, mtu);
       case MtuAction.drop:
         return DropReason.tooBigBroadcast;
     }
+  }
+
+  #answerTooBig({ source, destination }: SendTarget, frame: Frame, mtu: number): DropReason {
+    const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, Math.min(mtu, this.#workloadMtu));
+    if (bytes === 0) return DropReason.tooBigSilent;
+    this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
+    return DropReason.tooBigAnswered;
   }
 }
