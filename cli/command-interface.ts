@@ -136,6 +136,8 @@ export const EXIT_CODES = {
   absent: 4,
   /** The command would delete the state of the only admin, and the user has not agreed. */
   unconfirmed: 5,
+  /** The change is stored, but a test shows that it does not work yet. */
+  notWorking: 6,
   /** The CLI could not connect to the router's API, usually because no router is running. */
   refused: 7,
   timeout: 28,

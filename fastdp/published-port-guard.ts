@@ -7,7 +7,7 @@
  * and the target would credit that packet to it.
  */
 import { getOrInsert } from '../lib/core/caches.js';
-import { type Cidr, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.js';
+import { type Cidr, type Family, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';
 import { readU16, readU32 } from './packet/datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from './packet/frame.js';
@@ -18,12 +18,12 @@ interface PublishedPort {
   readonly first: number;
   readonly last: number;
   readonly server: PeerName;
-  /** False while the target cannot send its replies back through the server. */
-  readonly acceptsClients: boolean;
+  /** The publication's families, except while the target cannot reply through the server. */
+  readonly clientFamilies: readonly Family[];
 }
 
 export interface PublishedPortTable {
-  /** The IPv4 networks that are not public. */
+  /** The networks that are not public. */
   readonly nonClients: readonly Cidr[];
   readonly targets: readonly {
     /** The host's addresses, in both families. */
@@ -34,13 +34,15 @@ export interface PublishedPortTable {
 
 /** The IPv6 extension headers, behind which a port could hide. Source: RFC 8200 4. */
 const EXTENSION_HEADERS = [0, 43, 44, 51, 60];
+const FRAGMENT_HEADER = { type: 44, bytes: 8, offsetMask: 0xfff8 };
 const IPV4_FRAGMENT_OFFSET_MASK = 0x1fff;
 
 export class PublishedPortGuard {
   /** The targets' addresses, by their last two bytes. */
   readonly #targets = new Map<number, { address: Uint8Array; ports: readonly PublishedPort[] }[]>();
-  /** The first and last address of each network that is not public. */
+  /** The first and last address of each IPv4 network that is not public. */
   readonly #nonClients: readonly (readonly [number, number])[];
+  readonly #ipv6NonClients: readonly { readonly prefix: Uint8Array; readonly bits: number }[];
 
   constructor({ nonClients, targets }: PublishedPortTable) {
     for (const { addresses, ports } of targets) {
@@ -52,6 +54,9 @@ export class PublishedPortGuard {
     this.#nonClients = nonClients
       .filter(({ address }) => !isIpv6(address))
       .map((network) => getCidrBounds(network).map(Number) as [number, number]);
+    this.#ipv6NonClients = nonClients
+      .filter(({ address }) => isIpv6(address))
+      .map(({ address, prefixLength }) => ({ prefix: ipBytes(address), bits: prefixLength }));
   }
 
   /**
@@ -83,18 +88,28 @@ export class PublishedPortGuard {
     at: number,
     isV6: boolean,
   ): boolean {
-    const protocol = buffer[at + (isV6 ? 6 : 9)] as number;
-    if (isV6 && EXTENSION_HEADERS.includes(protocol))
-      return peer >= 0 && !ports.some(({ server }) => server === peer);
+    const end = offset + bytes;
+    let protocol = buffer[at + (isV6 ? 6 : 9)] as number;
+    let transportAt = at + (isV6 ? 40 : 4 * ((buffer[at] as number) & 0xf));
     // Only the first fragment has the port, and the kernel delivers nothing without it.
     if (!isV6 && (readU16(buffer, at + 6) & IPV4_FRAGMENT_OFFSET_MASK) !== 0) return true;
-    const portAt = at + (isV6 ? 40 : 4 * ((buffer[at] as number) & 0xf)) + 2;
-    if (portAt + 2 > offset + bytes) return true;
-    const port = readU16(buffer, portAt);
+    if (isV6 && protocol === FRAGMENT_HEADER.type && transportAt + FRAGMENT_HEADER.bytes <= end) {
+      if ((readU16(buffer, transportAt + 2) & FRAGMENT_HEADER.offsetMask) !== 0) return true;
+      protocol = buffer[transportAt] as number;
+      transportAt += FRAGMENT_HEADER.bytes;
+    }
+    if (isV6 && EXTENSION_HEADERS.includes(protocol)) {
+      const isServer = ports.some(({ server }) => server === peer);
+      return peer >= 0 && !isServer && !this.#isPublicIpv6(buffer, at + 8);
+    }
+    if (transportAt + 4 > end) return true;
+    const port = readU16(buffer, transportAt + 2);
     for (const entry of ports) {
       if (entry.protocol !== protocol || port < entry.first || port > entry.last) continue;
-      const isFromClient = !isV6 && this.#isPublic(readU32(buffer, at + 12));
-      if (peer === entry.server) return isFromClient && entry.acceptsClients;
+      const isFromClient = isV6
+        ? this.#isPublicIpv6(buffer, at + 8)
+        : this.#isPublic(readU32(buffer, at + 12));
+      if (peer === entry.server) return isFromClient && entry.clientFamilies.includes(isV6 ? 6 : 4);
       return peer >= 0 && !isFromClient;
     }
     return true;
@@ -103,6 +118,16 @@ export class PublishedPortGuard {
   #isPublic(address: number): boolean {
     for (const range of this.#nonClients)
       if (address >= range[0] && address <= range[1]) return false;
+    return true;
+  }
+
+  #isPublicIpv6(buffer: Uint8Array, at: number): boolean {
+    for (const { prefix, bits } of this.#ipv6NonClients) {
+      let i = 0;
+      while (i < 16 && prefix[i] === buffer[at + i]) i++;
+      const difference = (prefix[i] ?? 0) ^ (buffer[at + i] ?? 0);
+      if (i === 16 || 8 * i + Math.clz32(difference) - 24 >= bits) return false;
+    }
     return true;
   }
 }

@@ -40,7 +40,12 @@ import type { NftChainInfo } from '../lib/core/nftables-types.js';
 import { BOOT_TABLE } from './boot/boot-rules.js';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
 import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
-import { hasGlobalSwitchMarker, listMarkedIndexes } from './firewall/forwarding-rules.js';
+import {
+  forceForwardingKey,
+  formatIpv6ForwardingMarker,
+  hasGlobalSwitchMarker,
+  listMarkedIndexes,
+} from './firewall/forwarding-rules.js';
 import { ALL_TABLES } from './firewall/layout.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
@@ -122,6 +127,11 @@ function forwardingLeftover(bridge: string, deps: HostDeps): RemovableHostResour
       ...links
         .filter(({ index }) => indexes.includes(index))
         .map(({ name }) => forwardingKey(name)),
+      ...links
+        .filter(({ index }) =>
+          chains.some(({ name }) => name === formatIpv6ForwardingMarker(index)),
+        )
+        .map(({ name }) => forceForwardingKey(name)),
     ].filter((key) => sysctl.read(netns.host, key) === '1');
   };
   return {

@@ -114,12 +114,15 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const { lans } = gateway;
   const listLans = () => lans.directory.approvals?.listLans() ?? [];
   const published = loadPublications(context);
-  const listPublications = () => published?.list() ?? [];
-  const { rules, grants } = startAccess(
+  const listPublications = () => published?.listWithAddresses() ?? [];
+  const { rules, grants, portRules } = startAccess(
     { ...context, sleeve, lans, listLans, docker, listPublications },
     enforcement,
   );
-  const publications = startPublications({ ...context, sleeve, lans, listLans, rules }, published);
+  const publications = startPublications(
+    { ...context, sleeve, lans, listLans, portRules },
+    published,
+  );
   context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
   const membership = startMembership(context, {
     rules,

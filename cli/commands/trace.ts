@@ -138,7 +138,7 @@ function describePublishedPort(flow: Parameters<typeof probeFirewall>[0]): strin
     const offset = (port.number ?? 0) - each.targetPort;
     const isInRange = offset >= 0 && offset <= each.last - each.first;
     const isPort = isInRange && each.protocol === port.protocol.toLowerCase();
-    return isPort && each.server === source.peer && isHost(each.target);
+    return isPort && each.server === source.peer && !each.workload && isHost(each.target);
   });
   return publication === undefined
     ? null

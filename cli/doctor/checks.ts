@@ -427,7 +427,11 @@ export async function runDoctorChecks(
     for (const [subject, check] of Object.entries(CHECKS)) {
       await run(subject, () => check(sources, report as unknown as RouterStatusReport));
     }
-    results.push(...problemsOf(report));
+    // The report was read before the publications were tested again.
+    const retested = results.filter((each) => areaOf(each) === 'publications');
+    const isOutdated = ({ subject }: Problem) =>
+      retested.some((each) => each.subject === subject && subject.includes('/'));
+    results.push(...problemsOf(report).filter((problem) => !isOutdated(problem)));
   }
   if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
   for (const [reason, subjects] of skipped) {

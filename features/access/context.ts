@@ -20,6 +20,8 @@ export type EnforcementContext = HostContext<unknown, AccessState>;
 /** One end of a publication of features/publications. */
 interface PublicationEnd {
   readonly host: PeerName;
+  /** The name of the host's container, if that is the target. */
+  readonly workload?: string | undefined;
   readonly ports: {
     readonly protocol: 'tcp' | 'udp';
     readonly first: number;
@@ -50,6 +52,9 @@ export interface AccessContext
   listPublications(): readonly {
     readonly server: PublicationEnd;
     readonly target: PublicationEnd;
+    readonly workloadAddress?: Ip | null;
+    /** The target of the rule that `weave publish` has added. */
+    readonly ruleTarget?: string | undefined;
   }[];
   /** The approved networks of features/gateway, each with its approved gateways. */
   readonly listLans: () => readonly {

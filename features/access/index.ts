@@ -3,6 +3,7 @@
 import type { ChangeConfirmations } from '../../lib/api/allow-and-route-endpoints.js';
 import { RequestError, WeaveError } from '../../lib/core/errors.js';
 import { ChangeConfirmer } from './commands/change-confirmer.js';
+import { PublishedPortRules } from './commands/published-port-rules.js';
 import { RuleCommands } from './commands/rule-commands.js';
 import { type AccessContext, hasDns } from './context.js';
 import { Enforcement } from './enforcement.js';
@@ -37,17 +38,21 @@ export function assertNoSavedRules(state: AccessState, resetCommand: string): vo
 
 /**
  * Connects the running enforcement to DNS and to the network's rules and grants, and serves their
- * commands. Call this before the mesh starts, so that no frame passes unchecked. Both results are
+ * commands. Call this before the mesh starts, so that no frame passes unchecked. The results are
  * null without a password, and grants do not apply on Kubernetes, where every node is an admin.
  */
 export function startAccess(
   context: AccessContext,
   enforcement: Enforcement,
-): { readonly rules: RuleDiagnostics | null; readonly grants: GrantService | null } {
+): {
+  readonly rules: RuleDiagnostics | null;
+  readonly grants: GrantService | null;
+  readonly portRules: PublishedPortRules | null;
+} {
   const { authority, config, names, mesh, sleeve, env } = context;
   if (authority === null) {
     startWithoutPassword(context, enforcement);
-    return { rules: null, grants: null };
+    return { rules: null, grants: null, portRules: null };
   }
   const source = new RuleSource(context, authority, () => enforcement.applySavedRules());
   const grants =
@@ -98,7 +103,9 @@ export function startAccess(
     },
     registerMetrics: (metrics) => registerRuleMetrics(metrics, enforcement.denials),
   });
-  return { rules: diagnostics, grants };
+  const portRules =
+    commands && names && new PublishedPortRules(enforcement, commands, names.domain);
+  return { rules: diagnostics, grants, portRules };
 }
 
 /** A network without a password has no rules, but the tables of earlier rules must be deleted. */

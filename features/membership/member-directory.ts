@@ -21,7 +21,7 @@ const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
 /** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
 const PUBLICATION_TEXT =
-  /^((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ ([\d-]+\/\w+) ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ (\d+)$/;
+  /^((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ ([\d-]+\/\w+) ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ (\d+)(?: dual)?(?: in=([\w.-]+))?(?: rule=[\w.-]+)?$/;
 const PLACEMENT_TEXT = /^([\w-]+) [\da-f-]+ ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+(?: ([\w.-]+))?$/;
 const GRANT_TEXT =
   /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
@@ -165,10 +165,10 @@ export function formatPolicyText(
   if (gateway !== undefined) return `${network} via ${labelOf(parsePeerName(gateway))}`;
   const [, subject, token, host = ''] = (type === 'grant' && GRANT_TEXT.exec(text)) || [];
   if (subject !== undefined) return `${subject} for ${token ?? labelOf(parsePeerName(host))}`;
-  const [, server, published, target = '', port] =
+  const [, server, published, target = '', port, workload] =
     (type === 'publication' && PUBLICATION_TEXT.exec(text)) || [];
   if (server !== undefined)
-    return `${labelOf(parsePeerName(server))}:${published} to ${labelOf(parsePeerName(target))}:${port}`;
+    return `${labelOf(parsePeerName(server))}:${published} to ${workload ? `${workload} on ` : ''}${labelOf(parsePeerName(target))}:${port}`;
   const [, project, place = '', placed = 'no service'] =
     (type === 'placement' && PLACEMENT_TEXT.exec(text)) || [];
   if (project !== undefined) return `${placed} of ${project} on ${labelOf(parsePeerName(place))}`;

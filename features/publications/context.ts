@@ -1,13 +1,13 @@
 /** What publications need from the router and from the other features. */
 
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { PolicyExplanationReply } from '../../lib/api/network-policy-endpoints.js';
-import type { Cidr, Ip } from '../../lib/core/ip.js';
+import { type Cidr, type Family, type Ip, ipFamily, isPrivateAddress } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import { isPublicIpv4 } from '../../mesh/pair/host-endpoints.js';
 import type { FeatureContext } from '../../workloads/context.js';
+import type { Ports, Publication, PublicationEnd } from './publication.js';
 import type { PublicationsState } from './state.js';
+import type { PortAccess } from './verdict.js';
 
 export interface PublicationsContext extends FeatureContext<unknown, PublicationsState> {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
@@ -16,22 +16,41 @@ export interface PublicationsContext extends FeatureContext<unknown, Publication
   /** The networks that gateways route into the overlay. */
   readonly listLans: () => readonly { readonly cidr: Cidr }[];
   /** The access rules of features/access. */
-  readonly rules: {
-    explain(from: string, to: string, port: string): PolicyExplanationReply | null;
+  readonly portRules: {
+    judge(address: Ip, ports: Ports): PortAccess;
+    /** Adds or removes the rule `any TARGET:PORTS`. Returns that text, or null without a change. */
+    change(target: string, ports: Ports, action: 'add' | 'remove'): Promise<string | null>;
   } | null;
 }
 
 /** The context in a network that has a password. */
 export type MemberContext = PublicationsContext & { readonly authority: PolicyAuthority };
 
-export type ListContext = Pick<MemberContext, 'authority' | 'store' | 'env'>;
+export type ListContext = Pick<MemberContext, 'authority' | 'store' | 'env' | 'names' | 'host'>;
 
 /** The name is pasted into commands, so an uncertified nickname will not do. */
 export const nameOf = ({ authority }: ListContext, host: PeerName): string =>
   authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
 
-/** Returns the public IPv4 address that a host has announced, or null if it has none. */
-export function publicAddressOf({ mesh, localPeer }: MemberContext, host: PeerName): Ip | null {
+/** Returns the public address that a host has announced, or null if it has none. */
+export function publicAddressOf(
+  { mesh, localPeer }: MemberContext,
+  host: PeerName,
+  family: Family,
+): Ip | null {
   const endpoints = host === localPeer ? mesh.endpoints.own : mesh.endpoints.of(host);
-  return endpoints.find(isPublicIpv4)?.ip ?? null;
+  return endpoints.find(({ ip }) => ipFamily(ip) === family && !isPrivateAddress(ip))?.ip ?? null;
+}
+
+/** Returns whether this host lists a publication's problems. Its ends and the admins do. */
+export const isReportedHere = (
+  { server, target }: Publication,
+  { authority, localPeer }: MemberContext,
+): boolean => authority.members.isAdmin || [server.host, target.host].includes(localPeer);
+
+/** Returns the port of a target at which its router's DNS server would get the clients, if any. */
+export function findDnsPort({ workload, ports }: PublicationEnd, { config }: MemberContext) {
+  const used =
+    config.dns === null || workload ? [] : [config.dns.listen.clientPort, config.dns.listen.port];
+  return used.find((port) => ports.first <= port && port <= ports.last);
 }

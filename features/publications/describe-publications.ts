@@ -1,100 +1,192 @@
-/** Puts publications and the results of their checks into words. */
+/** Puts publications and their verdicts into words. */
 import type { PublicationReport } from '../../lib/api/status-report.js';
+import type { Family } from '../../lib/core/ip.js';
 import { formatPeerName } from '../../lib/core/peer-name.js';
 import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
 import { type MemberContext, nameOf, publicAddressOf } from './context.js';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
 import { formatPortRange, formatPorts, type Publication } from './publication.js';
-import type { Finding } from './publication-checker.js';
+import { MAX_UDP_FLOWS } from './target-rules.js';
+import { type Finding, isFailure, isWorking, mainFindingOf, type Verdict } from './verdict.js';
+
+/** The findings under which some clients may still get through. */
+const RESTRICTIONS: readonly Finding[] = [
+  'no-rule',
+  'port-blocked',
+  'server-full',
+  'too-many-flows',
+];
+
+/** Returns the two ends as `weave publish` takes them. */
+export const formatEnds = ({ server, target }: Publication, context: MemberContext) => ({
+  from: `${nameOf(context, server.host)}:${formatPorts(server.ports)}`,
+  to: `${target.workload ?? nameOf(context, target.host)}:${formatPortRange(target.ports)}`,
+});
 
 export function toReport(
-  { server, target }: Publication,
+  publication: Publication,
+  verdict: Verdict,
   context: MemberContext,
 ): PublicationReport {
+  const { server, target, isDualStack } = publication;
+  const ipv6Address = isDualStack ? publicAddressOf(context, server.host, 6) : null;
   return {
-    from: `${nameOf(context, server.host)}:${formatPorts(server.ports)}`,
-    to: `${nameOf(context, target.host)}:${formatPortRange(target.ports)}`,
-    address: publicAddressOf(context, server.host),
+    ...formatEnds(publication, context),
+    address: publicAddressOf(context, server.host, 4) ?? ipv6Address,
     server: formatPeerName(server.host),
     ...server.ports,
     target: formatPeerName(target.host),
     targetPort: target.ports.first,
+    ...(target.workload !== undefined && { workload: target.workload }),
+    verdict: describeVerdict(publication, verdict, context),
   };
 }
 
 /** @param isNew Whether the publication has just been made. */
-export function describeFinding(
+export function describeVerdict(
   publication: Publication,
-  finding: Finding,
+  verdict: Verdict,
   context: MemberContext,
   isNew = false,
 ): Problem {
-  const { from, to, address } = toReport(publication, context);
+  const { from, to } = formatEnds(publication, context);
+  const { host, ports } = publication.server;
+  const subject = `publications/${from}`;
+  const outside = (family: Family): string => {
+    const address = publicAddressOf(context, host, family);
+    const place = address && family === 6 ? `[${address}]` : (address ?? nameOf(context, host));
+    return `${place}:${formatPorts(ports)}`;
+  };
+  const family = verdict[4] === 'absent' ? 6 : 4;
+  const finding = mainFindingOf(verdict);
+  const { cause, fix } = explain(publication, finding, family, context);
+  const other = family === 4 ? verdict[6] : 'absent';
+  const ipv6 = explain(publication, other, 6, context);
+  const note = isFailure(other)
+    ? `; it does not work over IPv6, because ${ipv6.cause}`
+    : isWorking(other) || other === 'no-outside-path'
+      ? `; it is forwarded from ${outside(6)} too`
+      : '';
+  if (isWorking(finding)) {
+    const now = isNew ? 'now ' : '';
+    const text =
+      finding === 'connected'
+        ? `${outside(family)} ${now}reaches ${to}, which sees each client's own address`
+        : `${outside(family)} is ${now}forwarded to ${to} with each client's own address; the test cannot show whether a service answers`;
+    return createPassedCheck(subject, text + note, isFailure(other) ? ipv6.fix : undefined);
+  }
+  const text = `${outside(family)} is published to ${to}, but ${cause}`;
+  if (!isFailure(finding)) return createSkippedCheck(subject, text + note, fix);
+  const kind = RESTRICTIONS.includes(finding) ? PUBLICATION_RESTRICTED : PUBLICATION_FAILED;
+  return kind.create(subject, text, fix);
+}
+
+function explain(
+  publication: Publication,
+  finding: Finding,
+  family: Family,
+  context: MemberContext,
+): { cause: string; fix?: string } {
+  const { from, to } = formatEnds(publication, context);
+  const { workload, ports: targetPorts } = publication.target;
   const [server, target] = [publication.server, publication.target].map(({ host }) =>
     nameOf(context, host),
   ) as [string, string];
+  const { first, protocol } = targetPorts;
   const ports = formatPorts(publication.server.ports);
-  const outside = `${address ?? server}:${ports}`;
-  const { first, protocol } = publication.target.ports;
-  const subject = `publications/${from}`;
-  const because = (cause: string): string => `${outside} is published to ${to}, but ${cause}`;
-  const failed = (cause: string, fix: string) =>
-    PUBLICATION_FAILED.create(subject, because(cause), fix);
+  const everywhere = family === 4 ? '0.0.0.0' : '[::]';
+  const say = (cause: string, fix: string) => ({ cause, fix });
   switch (finding) {
-    case 'connected': {
-      const text = `${outside} ${isNew ? 'now ' : ''}reaches ${to}, which sees each client's own address`;
-      return createPassedCheck(subject, text);
-    }
-    case 'forwarded': {
-      const text = `${outside} is ${isNew ? 'now ' : ''}forwarded to ${to} with each client's own address; the test cannot show whether a service answers`;
-      return createPassedCheck(subject, text);
-    }
-    case 'no-outside-path': {
-      const text = because(`${target} cannot test it from the Internet`);
-      return createSkippedCheck(subject, text, 'connect to it from another network');
-    }
+    case 'absent':
+    case 'connected':
+    case 'forwarded':
+    case 'untested':
+      return { cause: `${target} has not tested it yet` };
+    case 'no-outside-path':
+      return say(
+        `${target} cannot test it from the Internet, and no client has come yet`,
+        'connect to it from another network',
+      );
+    case 'narrowed':
+      return say(
+        'its rules admit only some clients, so it cannot be tested',
+        'connect to it from a network that a rule names',
+      );
     case 'target-unreachable':
     case 'server-unreachable': {
       const host = finding === 'target-unreachable' ? target : server;
-      return failed(`${host} does not answer`, `check that ${host} is up, and runs its router`);
+      return say(`${host} does not answer`, `check that ${host} is up, and runs its router`);
     }
     case 'target-not-applied':
     case 'server-not-applied': {
       const host = finding === 'target-not-applied' ? target : server;
-      const fix = `run 'weave doctor' on ${host}; both hosts need DNS, and an address in the same overlay subnet`;
-      return failed(`${host} has not applied it`, fix);
+      const fix = `run 'weave doctor' on ${host}; both hosts need DNS, and an IPv${family} address in the same overlay subnet`;
+      return say(`${host} has not applied it`, fix);
     }
+    case 'workload-missing':
+      return say(`${workload} does not run on ${target}`, `start ${workload} on ${target}`);
     case 'no-rule': {
       const port = protocol === 'tcp' ? to : `${to}/udp`;
       const fix = sh`if every client should reach it, including other workers, run 'weave allow any ${port}' on an admin`;
-      return PUBLICATION_RESTRICTED.create(subject, because('no rule admits every client'), fix);
+      return say('no rule admits its clients', fix);
     }
     case 'not-listening':
-      return failed(
+      return say(
         `nothing listens on ${to}/${protocol}`,
-        `start the service on ${target}, listening on all addresses`,
+        `start the service on ${target}, listening on ${everywhere}`,
+      );
+    case 'loopback-only':
+      return say(
+        `the service on ${to}/${protocol} listens only on ${family === 4 ? '127.0.0.1' : 'the loopback address'}`,
+        `make it listen on ${everywhere}`,
       );
     case 'port-blocked':
-      return PUBLICATION_RESTRICTED.create(
-        subject,
-        because(`a test from ${target} did not reach ${server}`),
-        `open ${ports} in the firewall or security group of ${server}'s provider; some home lines also block outgoing connections to a port, above all 25`,
+      return say(
+        `a test from ${target} did not reach ${server}, and no client has`,
+        `open ${ports} in the firewall or security group of ${server}'s provider; some home lines block outgoing connections to a port, above all 25, so then connect to it from another network`,
       );
     case 'server-firewall':
-      return failed(
+      return say(
         `the firewall of ${server} does not forward it`,
         `on ${server}, look for the rule that drops it in the forward chains of 'nft list ruleset'`,
       );
+    case 'server-not-forwarding':
+      return say(
+        `${server} does not forward IPv6, which the router can enable only from Linux 6.17 on`,
+        `on ${server}, set the sysctl net.ipv6.conf.all.forwarding to 1, after setting accept_ra to 2 for an uplink that uses router advertisements`,
+      );
+    case 'server-full':
+      return say(
+        `the conntrack table of ${server} is full, so it drops new clients`,
+        `raise the sysctl net.netfilter.nf_conntrack_max on ${server}`,
+      );
+    case 'too-many-flows':
+      return say(
+        `it drops new clients, because it has had ${MAX_UDP_FLOWS} UDP flows in two minutes`,
+        `bind the service to the overlay address of ${target}, for which there is no such limit`,
+      );
     case 'docker-proxy':
-      return failed(
+      return say(
         "it is blocked, because Docker's proxy would hide the clients behind a private address",
-        `restart Docker on ${target}, whose firewall rules are missing`,
+        family === 4
+          ? `restart Docker on ${target}, whose firewall rules are missing`
+          : "for IPv6 clients, set enable_ipv6 for the container's network",
+      );
+    case 'rootless-proxy':
+      return say(
+        'it is blocked, because the proxy of rootless Docker or Podman would hide the clients behind a private address',
+        "run the container as root or on the host's network, or with Podman's '--network pasta'",
       );
     case 'target-firewall':
-      return failed(
-        `the firewall of ${target} does not accept it`,
-        sh`run 'weave trace ${server} ${target} ${`${first}/${protocol}`}' on ${target}, which names the firewall rule and how to open it`,
-      );
+      return workload === undefined
+        ? say(
+            `the firewall of ${target} does not accept it`,
+            sh`run 'weave trace ${server} ${target} ${`${first}/${protocol}`}' on ${target}, which names the firewall rule and how to open it`,
+          )
+        : say(
+            `${workload} does not answer ${server}`,
+            sh`if it is on a Docker network other than weave, run 'weave publish --remove ${from}', give it a port of ${target} with -p, and publish that`,
+          );
   }
 }

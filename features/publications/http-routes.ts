@@ -2,7 +2,8 @@
 import * as z from 'zod';
 import { PublicationEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
 import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
-import { type PublicationCommands, refusal } from './publication-commands.js';
+import { refusal } from './parse-ends.js';
+import type { PublicationCommands } from './publication-commands.js';
 
 const end = z.string().max(300);
 const request = z.strictObject({

@@ -1,15 +1,21 @@
 /** The entry point of `weave publish`, which leads a server's public ports to another host. */
 
 import type { FeatureContext } from '../../workloads/context.js';
-import type { PublicationsContext } from './context.js';
-import { toReport } from './describe-publications.js';
+import { isReportedHere, type PublicationsContext } from './context.js';
+import { describeVerdict, toReport } from './describe-publications.js';
 import { createPublicationRoutes } from './http-routes.js';
 import { registerPublicationMetrics } from './metrics.js';
-import { PublicationChecker } from './publication-checker.js';
+import type { Publication } from './publication.js';
+import { PublicationChannel } from './publication-channel.js';
 import { PublicationCommands } from './publication-commands.js';
 import { PublicationList } from './publication-list.js';
 import { PublicationService } from './publication-service.js';
+import { PublicationTester } from './publication-tester.js';
+import { ServerInspector } from './server-inspector.js';
 import type { PublicationsState } from './state.js';
+import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.js';
+import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.js';
+import { VerdictBoard } from './verdict-board.js';
 
 /** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
 export const loadPublications = ({
@@ -25,7 +31,7 @@ export const loadPublications = ({
  * leaves the routes and rules in the kernel.
  */
 export function startPublications(parent: PublicationsContext, list: PublicationList | null) {
-  const { authority } = parent;
+  const { authority, env, mesh, localPeer } = parent;
   const scope = parent.scope.createChild('publications');
   if (authority === null || list === null) {
     parent.register({ routes: createPublicationRoutes(null) });
@@ -33,14 +39,43 @@ export function startPublications(parent: PublicationsContext, list: Publication
   }
   const context = { ...parent, authority, scope };
   const service = new PublicationService(context, list);
-  const checker = new PublicationChecker(context, service);
+  const inspector = new ServerInspector(context, service);
+  const board = new VerdictBoard(context.mesh);
+  const channel = new PublicationChannel(context, {
+    asServer: (publications, shouldProbe) => inspector.inspect(publications, shouldProbe),
+    asTarget: (publications) => scheduler.testNow(publications),
+  });
+  const tester = new PublicationTester(context, service, channel);
+  const scheduler: TestScheduler = new TestScheduler({
+    clock: env.clock,
+    list: () => service.listIncoming(),
+    describeInputs: (publications) => tester.describeInputs(publications),
+    test: (publications) => tester.test(publications),
+    publish: (verdicts) => board.publish(verdicts),
+    forget: (text) => tester.forget(text),
+  });
+  const check = () => (parent.hasWaitedForPeers() ? scheduler.check() : undefined);
+  scope.add('tests', env.scheduler.every(CHECK_INTERVAL_MS, 'published ports', check));
+
+  const findVerdict = ({ target, text }: Publication): Verdict =>
+    target.host === localPeer || mesh.canReach(target.host)
+      ? board.find(target.host, text)
+      : verdictOf(parent.hasWaitedForPeers() ? 'target-unreachable' : 'untested');
+  env.health.watch(() =>
+    list
+      .list()
+      .filter((each) => isReportedHere(each, context))
+      .filter((each) => isFailure(mainFindingOf(findVerdict(each))))
+      .map((each) => describeVerdict(each, findVerdict(each), context)),
+  );
   context.register({
-    routes: createPublicationRoutes(new PublicationCommands(context, list, checker)),
+    routes: createPublicationRoutes(new PublicationCommands(context, list, channel)),
     report: () => {
-      const publications = list.list().map((each) => toReport(each, context));
+      const publications = list.list().map((each) => toReport(each, findVerdict(each), context));
       return publications.length === 0 ? {} : { publications };
     },
-    registerMetrics: (metrics) => registerPublicationMetrics(metrics, service),
+    registerMetrics: (metrics) =>
+      registerPublicationMetrics(metrics, { context, service, list, findVerdict }),
   });
   return scope;
 }

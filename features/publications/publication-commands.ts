@@ -3,92 +3,100 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import type { PublishReply, PublishRequest } from '../../lib/api/allow-and-route-endpoints.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
-import { RequestError } from '../../lib/core/errors.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import { type MemberContext, nameOf } from './context.js';
-import { describeFinding, toReport } from './describe-publications.js';
+import { isReportedHere, type MemberContext, nameOf } from './context.js';
+import { describeVerdict, formatEnds } from './describe-publications.js';
+import { findTargetAddress, parseServer, parseTarget, refusal } from './parse-ends.js';
 import { PUBLICATION_FAILED } from './problems.js';
 import {
   conflicts,
   endsOverlap,
   formatPorts,
   formatPublication,
-  isRange,
-  type Ports,
   type Publication,
   type PublicationEnd,
-  parsePorts,
   parsePublication,
 } from './publication.js';
-import type { PublicationChecker } from './publication-checker.js';
+import type { PublicationChannel } from './publication-channel.js';
 import type { PublicationList } from './publication-list.js';
+import { type Finding, mainFindingOf, verdictOf } from './verdict.js';
 
 /** How often, and how far apart, the ends are asked while a signed change is on its way to them. */
 const SPREAD = { attempts: 10, intervalMs: 300 };
 
-export const refusal = (problem: string): RequestError =>
-  new RequestError('publication-refused', `${problem}; nothing was changed`, 409);
+const UNREACHABLE = verdictOf('target-unreachable');
+
+const isSameEnd = (a: PublicationEnd, b: PublicationEnd): boolean =>
+  endsOverlap(a, b) && formatPorts(a.ports) === formatPorts(b.ports);
+
+const hasSameEnds = (a: Publication, b: Publication): boolean =>
+  isSameEnd(a.server, b.server) && isSameEnd(a.target, b.target);
 
 export class PublicationCommands {
   readonly #context: MemberContext;
   readonly #publications: PublicationList;
-  readonly #checker: PublicationChecker;
+  readonly #channel: PublicationChannel;
 
-  constructor(context: MemberContext, publications: PublicationList, checker: PublicationChecker) {
+  constructor(context: MemberContext, publications: PublicationList, channel: PublicationChannel) {
     this.#context = context;
     this.#publications = publications;
-    this.#checker = checker;
+    this.#channel = channel;
   }
 
   /** @throws {RequestError} `not-admin`, `publication-refused` or `membership-full`. */
-  change({ from, to, action }: PublishRequest): Promise<PublishReply> {
+  change({ from, to = '', action }: PublishRequest): Promise<PublishReply> {
     this.#context.authority.assertAdmin();
-    const protocol = [from, to].some((text) => text?.endsWith('/udp')) ? 'udp' : 'tcp';
-    const server = this.#parseEnd(from, protocol);
+    const protocol = [from, to].some((text) => text.endsWith('/udp')) ? 'udp' : 'tcp';
+    const server = parseServer(from, protocol, this.#context);
     if (action === 'remove') return this.#remove(server);
-    return this.#add(this.#createPublication(server, this.#parseEnd(to ?? '', protocol)));
+    return this.#add(server, parseTarget(to, server, this.#context));
   }
 
-  /** Tests the given publications, or by default those of which this host is an end. */
-  check(from?: string): Promise<Problem[]> {
-    const { localPeer } = this.#context;
+  /** Tests the given publication, or by default those whose problems this host reports. */
+  async check(from?: string): Promise<Problem[]> {
+    const context = this.#context;
     const wanted = this.#publications
       .list()
-      .filter((publication) =>
+      .filter((each) =>
         from === undefined
-          ? [publication.server.host, publication.target.host].includes(localPeer)
-          : toReport(publication, this.#context).from === from,
+          ? isReportedHere(each, context)
+          : formatEnds(each, context).from === from,
       );
-    return Promise.all(
-      wanted.map(async (each) =>
-        describeFinding(each, await this.#checker.check(each), this.#context),
-      ),
-    );
+    const verdicts = await this.#channel.askTargets(wanted);
+    return wanted.map((each, at) => describeVerdict(each, verdicts[at] ?? UNREACHABLE, context));
   }
 
-  async #add(publication: Publication): Promise<PublishReply> {
-    const isNew = !this.#publications.list().some(({ text }) => text === publication.text);
-    if (isNew) {
-      const name = nameOf(this.#context, publication.server.host);
-      const state = await this.#checker.ask('server', publication);
-      if (state === null) throw refusal(`${name} does not answer, so its ports cannot be checked`);
-      if (state.usedPort !== null)
-        throw refusal(`${name} already uses port ${state.usedPort}; choose another port`);
-      this.#assertNoConflict(publication);
-    }
-    const isUnsigned = this.#publications
-      .listUnsigned()
-      .some(({ text }) => text === publication.text);
-    if (isNew || isUnsigned) this.#publications.sign([publication.text], true);
-    const finding = await repeatWhile(
-      () => this.#checker.check(publication),
-      (result) => result.endsWith('-not-applied'),
+  async #add(server: PublicationEnd, target: PublicationEnd): Promise<PublishReply> {
+    const context = this.#context;
+    const requested = this.#withText({ server, target, isDualStack: true });
+    const findFormer = () => this.#publications.list().find((it) => hasSameEnds(it, requested));
+    if (!findFormer()?.isDualStack) await this.#assertPortsAreFree(requested);
+    const former = findFormer();
+    if (former === undefined) this.#assertNoConflict(requested);
+    const address = findTargetAddress(target, context);
+    const needsRule = address && context.portRules?.judge(address, target.ports) === 'closed';
+    const ruleTarget = needsRule
+      ? (target.workload ?? nameOf(context, target.host))
+      : this.#findRuleOwner(target)?.ruleTarget;
+    const publication = this.#withText({ ...requested, ruleTarget });
+    const isNew = former?.text !== publication.text;
+    const isUnsigned = this.#publications.listUnsigned().some(({ text }) => text === former?.text);
+    const remove = former && isNew ? [former.text] : [];
+    if (isNew || isUnsigned) this.#publications.sign({ add: [publication.text], remove });
+    const rule = needsRule ? await this.#changeRule(publication, 'add') : null;
+    const isOnItsWay = (finding: Finding): boolean =>
+      finding.endsWith('-not-applied') || (rule !== null && finding === 'no-rule');
+    const verdict = await repeatWhile(
+      async () => (await this.#channel.askTargets([publication]))[0] ?? UNREACHABLE,
+      (result) => isOnItsWay(mainFindingOf(result)),
     );
-    const isInForce = !/-(not-applied|unreachable)$/.test(finding);
-    const result = describeFinding(publication, finding, this.#context, isNew);
-    return { changed: isNew || isUnsigned, isInForce, result };
+    return {
+      changed: isNew || isUnsigned || rule !== null,
+      isInForce: !/-(not-applied|unreachable)$/.test(mainFindingOf(verdict)),
+      result: describeVerdict(publication, verdict, context, isNew),
+      rule,
+    };
   }
 
   async #remove(server: PublicationEnd): Promise<PublishReply> {
@@ -111,10 +119,13 @@ export class PublicationCommands {
     );
     // A typo must not pass for a removal.
     if (exact.length === 0) throw refusal(`${from} is not published; see 'weave publish'`);
-    const texts = exact.flatMap(({ publication, isActive }) => (isActive ? publication.text : []));
-    this.#publications.sign(texts, false);
+    const active = exact.flatMap(({ publication, isActive }) => (isActive ? publication : []));
+    const texts = active.map(({ text }) => text);
+    this.#publications.sign({ remove: texts });
+    const owner = active.find((each) => each.ruleTarget && !this.#findRuleOwner(each.target));
+    const rule = owner ? await this.#changeRule(owner, 'remove') : null;
     const states = await repeatWhile(
-      () => Promise.all(exact.map(({ publication }) => this.#checker.ask('server', publication))),
+      () => this.#channel.askServers(exact.map(({ publication }) => publication)),
       (results) => results.some((state) => state !== null && state.isApplied !== false),
     );
     const isInForce = states.every((state) => state?.isApplied === false);
@@ -123,38 +134,43 @@ export class PublicationCommands {
       `${name} has not confirmed the removal, and may still forward ${from}`,
       `check 'weave status' on ${name}, and repeat the command`,
     );
-    return { changed: texts.length > 0, isInForce, result: isInForce ? null : result };
+    return { changed: texts.length > 0, isInForce, result: isInForce ? null : result, rule };
   }
 
-  #parseEnd(text: string, protocol: Ports['protocol']): PublicationEnd {
-    const [, name = '', portsText = ''] = /^(.+):([^:]+)$/.exec(text) ?? [];
-    const ports = parsePorts(portsText, protocol);
-    if (ports?.protocol !== protocol)
-      throw refusal(
-        `expected a host and a port, such as server:25, server:53/udp or server:8000-8010, with one protocol for both ends, but got "${truncateForErrorMessage(text)}"`,
-      );
-    const host = this.#context.authority.members.hostNames.resolve(name);
-    if (host !== null) return { host, ports };
-    throw refusal(
-      `no member is called ${truncateForErrorMessage(name)}; see 'weave status members'`,
-    );
+  /** Finds a publication that has added the rule for a target's ports. Several can share it. */
+  #findRuleOwner(target: PublicationEnd): Publication | undefined {
+    return this.#publications.list().find((it) => it.ruleTarget && isSameEnd(it.target, target));
   }
 
-  #createPublication(server: PublicationEnd, target: PublicationEnd): Publication {
-    if (server.host === target.host) throw refusal('the two ends must be on different hosts');
-    const hasRange = isRange(server.ports) || isRange(target.ports);
-    if (hasRange && formatPorts(server.ports) !== formatPorts(target.ports))
-      throw refusal('a range must have the same port numbers at both ends');
-    const text = formatPublication({ server, target }, this.#context.authority.members);
+  async #changeRule({ ruleTarget, target }: Publication, action: 'add' | 'remove') {
+    const { portRules } = this.#context;
+    return ruleTarget && portRules
+      ? await portRules.change(ruleTarget, target.ports, action)
+      : null;
+  }
+
+  #withText(parts: Omit<Publication, 'text'>): Publication {
+    const text = formatPublication(parts, this.#context.authority.members);
     if (text === null) throw refusal("both hosts must be members; see 'weave status members'");
-    return { text, server, target };
+    return { ...parts, text };
+  }
+
+  async #assertPortsAreFree(publication: Publication): Promise<void> {
+    const name = nameOf(this.#context, publication.server.host);
+    const [state] = await this.#channel.askServers([publication]);
+    if (!state)
+      throw refusal(
+        `${name} does not answer, or runs an earlier version, so its ports cannot be checked`,
+      );
+    if (state.usedPort !== null)
+      throw refusal(`${name} already uses port ${state.usedPort}; choose another port`);
   }
 
   #assertNoConflict(publication: Publication): void {
     const publications = this.#publications.list();
     const other = publications.find((each) => conflicts(publication, each));
     if (other !== undefined) {
-      const { from, to } = toReport(other, this.#context);
+      const { from, to } = formatEnds(other, this.#context);
       throw refusal(
         sh`${from} is already published to ${to}; choose other ports, or run 'weave publish --remove ${from}' first`,
       );

@@ -13,6 +13,7 @@ import {
 import { firstKeyIdOf } from '../../mesh/members/trust-record.js';
 import { RECORD_UNREADABLE } from '../../mesh/problems.js';
 import { type ListContext, nameOf } from './context.js';
+import { findWorkloadAddress } from './end-addresses.js';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
 import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.js';
 
@@ -49,6 +50,14 @@ export class PublicationList {
     return this.#inForce;
   }
 
+  /** Like `list`, with the current address of each target that is a container. */
+  listWithAddresses() {
+    return this.list().map((each) => ({
+      ...each,
+      workloadAddress: findWorkloadAddress(this.#context, each.target),
+    }));
+  }
+
   /** Returns the entries that lack a valid signature, whether or not they are still enforced. */
   listUnsigned(): readonly SavedPolicy[] {
     this.#policies.update();
@@ -56,8 +65,11 @@ export class PublicationList {
   }
 
   /** @throws {RequestError} `not-admin` or `membership-full`. */
-  sign(texts: readonly string[], isActive: boolean): void {
-    this.#policies.sign(texts, isActive);
+  sign({ add = [], remove = [] }: Partial<Record<'add' | 'remove', readonly string[]>>): void {
+    this.#policies.signChanges([
+      ...remove.map((text) => ({ text, isActive: false })),
+      ...add.map((text) => ({ text, isActive: true })),
+    ]);
   }
 }
 
@@ -85,7 +97,7 @@ const createFormat = (context: ListContext): PolicyFormat => ({
   describeUnsigned: ({ text, status }) => {
     const { server, target } = parseEnds(text) as NonNullable<ReturnType<typeof parseEnds>>;
     const [from, to] = [server, target].map(
-      ({ host, ports }) => `${nameOf(context, host)}:${formatPorts(ports)}`,
+      ({ host, ports, workload }) => `${workload ?? nameOf(context, host)}:${formatPorts(ports)}`,
     ) as [string, string];
     const [kind, cause] =
       status === 'lost'
@@ -95,7 +107,7 @@ const createFormat = (context: ListContext): PolicyFormat => ({
             'is not signed with the current network password, so only the hosts that have saved it apply it',
           ];
     return kind.create(
-      `publications/${from}`,
+      `publications/signature of ${from}`,
       `the publication of ${from} ${cause}`,
       sh`on an admin, run 'weave publish ${from} ${to}' to keep it, or 'weave publish --remove ${from}'`,
     );

@@ -7,7 +7,6 @@ import { isDeepStrictEqual } from 'node:util';
 import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
 import { TABLES } from '../../host/firewall/layout.js';
-import { runInsideNetns } from '../../host/linux/netns-manager.js';
 import {
   type KernelPlan,
   lastAppliedPlan,
@@ -19,46 +18,56 @@ import { getOrInsert } from '../../lib/core/caches.js';
 import {
   type Cidr,
   cidrContains,
+  FAMILIES,
+  type Family,
   type Ip,
-  isIpv6,
-  parseIp,
-  toHostCidr,
+  ipFamily,
 } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
+import { findDnsPort, type MemberContext } from './context.js';
+import { EndAddresses, identifyEnd } from './end-addresses.js';
 import {
   type CounterKind,
-  compileBootProtection,
-  compileRouting,
-  compileTables,
   counterName,
+  type FamilyPlan,
   listNonClientNetworks,
   listServedPorts,
-  PUBLICATION_TABLE,
-  type PublicationPlan,
-} from './compile-publications.js';
-import type { MemberContext } from './context.js';
-import { listProxiedPorts, type ProxiedPort } from './docker-proxies.js';
-import { IP_PROTOCOLS, type Ports, type Publication } from './publication.js';
+  type Served,
+  selectFamily,
+} from './family-plan.js';
+import { forgetConnections } from './forget-connections.js';
+import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.js';
+import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.js';
+import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.js';
 import type { PublicationList } from './publication-list.js';
+import { compileHostRouting } from './reply-routes.js';
+import { buildServerChains, compileBootProtection } from './server-rules.js';
+import { buildTargetChains, buildTargetSets } from './target-rules.js';
+import { WorkloadRouter, type WorkloadTargets } from './workload-router.js';
 
-/** A proxy is blocked in time, unless the firewall is flushed this soon after it starts. */
-const PROXY_SCAN_INTERVAL_MS = 10_000;
+const TABLE_OF = { 4: TABLES.publications[0], 6: TABLES.publications[1] };
 
-/** `own` is null if this host is an end of no publication. */
-type Plan = KernelPlan & { readonly own: PublicationPlan | null };
+/** Picks one of the counters that were read together. A missing counter is zero. */
+export type CounterReader = (family: Family, ports: Ports, kind: CounterKind) => number;
+
+interface Plan extends KernelPlan {
+  /** One plan for each family that the kernel has, starting with IPv4. */
+  readonly families: readonly FamilyPlan[];
+  readonly workloads: WorkloadTargets;
+  readonly forwarding: ForwardingPlan;
+}
+
+const listServed = (plan: Plan | null): Served[] =>
+  plan?.families.flatMap(({ served }) => served) ?? [];
 
 export class PublicationService {
+  readonly addresses: EndAddresses;
+  readonly hostListeners: HostListeners;
+  readonly ipv6Forwarding: Ipv6Forwarding;
   readonly #context: MemberContext;
   readonly #publications: PublicationList;
+  readonly #workloads: WorkloadRouter;
   readonly #plan: ReconciledPlan<Plan>;
-  /**
-   * The overlay addresses of all publications' ends. A host's name disappears while it is
-   * unreachable, but its connections should outlast that.
-   */
-  #addresses: ReadonlyMap<PeerName, Ip> = new Map();
   #guardTable: PublishedPortTable | null = null;
-  #proxies: { readonly ports: readonly ProxiedPort[]; readonly scannedMs: number } | null = null;
   /** The ports that the previous run served. */
   readonly #formerPorts: readonly Ports[];
 
@@ -66,6 +75,11 @@ export class PublicationService {
     const { authority, names, host, hostDeps, scope, hasWaitedForPeers } = context;
     this.#context = context;
     this.#publications = publications;
+    this.addresses = new EndAddresses(context);
+    this.hostListeners = new HostListeners(hostDeps.netns.host);
+    this.ipv6Forwarding = new Ipv6Forwarding(context);
+    const hasWorkloads = this.listIncoming().some(({ target }) => target.workload !== undefined);
+    this.#workloads = new WorkloadRouter(context, hasWorkloads);
     this.#plan = host.reconciler.add<Plan>(scope, {
       name: 'publications',
       what: 'the published ports',
@@ -74,22 +88,20 @@ export class PublicationService {
       protectsAtBoot: true,
       follows: 'paths',
       // The other ends' addresses must have had time to arrive.
-      isReady: (hasTables) => hasWaitedForPeers() || !(hasTables || this.#listOwn().length > 0),
+      isReady: (hasTables) => hasWaitedForPeers() || !(hasTables || this.#isAnEnd()),
       watch: () => this.#watch(),
       guard: (state) => this.#guardPorts(state),
-      plan: () => (this.#listOwn().length > 0 ? toKernelPlan(this.#readPlan()) : NOTHING),
-      onApplied: async ({ own }, previous) => {
-        const [before, served] = [previous?.own?.served ?? [], own?.served ?? []];
-        if (before.length + served.length > 0)
-          await context.lans.setForwardsForPublications(served.length > 0);
-        this.#forgetConnections(before, served, previous === null ? this.#formerPorts : []);
-      },
+      plan: () => this.#computePlan(),
+      onApplied: (plan, previous) => this.#handleApplied(plan, previous),
     });
-    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, PUBLICATION_TABLE);
+    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
     this.#formerPorts = listServedPorts(counters.keys());
     authority.members.subscribe(() => this.#plan.update());
     names?.table.subscribe((entry) => {
-      if (this.#guardTable !== null && (entry === null || isHostAddressEntry(entry)))
+      if (this.#guardTable === null) return;
+      const isTarget = ({ target }: Publication): boolean =>
+        entry?.hostname.toLowerCase() === `${target.workload}.${names.domain}`;
+      if (entry === null || isHostAddressEntry(entry) || publications.list().some(isTarget))
         this.#plan.update();
     });
     // The guard must be in place before the first frame arrives.
@@ -103,36 +115,42 @@ export class PublicationService {
   isApplied(text: string): boolean | null {
     const { state } = this.#plan;
     if (state.kind !== 'applied') return null;
-    const { served = [], received = [], servers = [] } = state.plan.own ?? {};
+    const { served = [], received = [], servers = [] } = state.plan.families[0] ?? {};
     const hasRoute = ({ server }: Publication): boolean =>
       servers.some(({ host, address }) => host === server.host && address !== null);
-    const applied = [...served, ...received.filter(hasRoute)];
+    const inWorkloads = state.plan.workloads[4].filter((it) => this.#workloads.isRouted(it.text));
+    const applied = [...served, ...[...received, ...inWorkloads].filter(hasRoute)];
     return applied.some((each) => each.text === text);
   }
 
-  /** The publications that this host's kernel forwards. */
-  get served(): readonly Publication[] {
-    return lastAppliedPlan(this.#plan.state)?.own?.served ?? [];
-  }
-
-  /** Returns those of the ports on which Docker's proxy listens, from a scan that is recent enough. */
-  findProxiedPorts({ protocol, first, last }: Ports, maxAgeMs: number): ProxiedPort[] {
-    const { env, hostDeps } = this.#context;
-    const nowMs = env.clock.nowMs();
-    if (this.#proxies === null || nowMs - this.#proxies.scannedMs >= maxAgeMs)
-      this.#proxies = { ports: listProxiedPorts(hostDeps.netns.host.inode), scannedMs: nowMs };
-    return this.#proxies.ports.filter(
-      (proxy) => proxy.protocol === protocol && first <= proxy.port && proxy.port <= last,
+  /** Lists the publications that this host's kernel forwards. */
+  listServed(family: Family): readonly Served[] {
+    return listServed(lastAppliedPlan(this.#plan.state)).filter(
+      ({ to }) => ipFamily(to) === family,
     );
   }
 
-  /** Reads the counters, and returns a function that picks one. A missing counter is zero. */
-  readCounters(): (ports: Ports, kind: CounterKind) => number {
+  /** Lists the publications that lead to this host or its containers. */
+  listIncoming(): Publication[] {
+    return this.#publications
+      .list()
+      .filter(({ target }) => target.host === this.#context.localPeer);
+  }
+
+  /** Lists the sockets on the target ports of one of those publications. */
+  listListeners(publication: Publication): Listener[] {
+    const { target } = publication;
+    if (target.workload !== undefined) return this.#workloads.listListeners(publication);
+    return this.#listHostListeners().filter((each) => isOnPorts(each, target.ports));
+  }
+
+  readCounters(): CounterReader {
     const { nft, netns } = this.#context.hostDeps;
-    const counters =
-      this.#listOwn().length > 0 ? nft.readCounters(netns.host, PUBLICATION_TABLE) : null;
-    return (ports, kind) => {
-      const { bytes = 0, packets = 0 } = counters?.get(counterName(ports, kind)) ?? {};
+    const read = (family: Family) =>
+      this.#isAnEnd() ? nft.readCounters(netns.host, TABLE_OF[family]) : null;
+    const counters = { 4: read(4), 6: read(6) };
+    return (family, ports, kind) => {
+      const { bytes = 0, packets = 0 } = counters[family]?.get(counterName(ports, kind)) ?? {};
       return kind === 'received' || kind === 'sent' ? bytes : packets;
     };
   }
@@ -145,176 +163,194 @@ export class PublicationService {
 
   /** The guard lists this host's addresses, even if the host has no tables. */
   #watch(): unknown {
-    const { hostDeps, listLans, localPeer } = this.#context;
+    const { hostDeps, host, listLans } = this.#context;
     const publications = this.#publications.list();
     if (publications.length === 0) return null;
-    const proxies = this.#listOwn()
-      .filter(({ target }) => target.host === localPeer)
-      .map(({ target }) => this.findProxiedPorts(target.ports, PROXY_SCAN_INTERVAL_MS));
-    return [publications, proxies, listLans(), hostDeps.monitor.changeCount('paths')];
+    return [
+      publications,
+      this.#listHostListeners().filter(({ proxy }) => proxy !== null),
+      this.#listOutgoing().length > 0 && host.ipv6Forwarding.isEnabled,
+      listLans(),
+      hostDeps.monitor.changeCount('paths'),
+    ];
   }
 
-  #listOwn(): Publication[] {
-    const { localPeer } = this.#context;
+  #listOutgoing(): Publication[] {
     return this.#publications
       .list()
-      .filter(({ server, target }) => [server.host, target.host].includes(localPeer));
+      .filter(({ server }) => server.host === this.#context.localPeer);
   }
 
-  #readPlan(): PublicationPlan {
-    const { config, hostDeps, localPeer } = this.#context;
-    const own = this.#listOwn();
-    const subnets = this.#listSubnets();
-    // An address outside this host's subnets would be routed to the underlay.
-    const onLink = new Map(
-      [...this.#addresses].filter(([, ip]) => subnets.some((net) => cidrContains(net, ip))),
+  #isAnEnd(): boolean {
+    return this.#listOutgoing().length + this.listIncoming().length > 0;
+  }
+
+  #listHostListeners(): readonly Listener[] {
+    const ports = this.listIncoming().flatMap(({ target }) =>
+      target.workload ? [] : target.ports,
     );
-    const outgoing = own.filter(({ server }) => server.host === localPeer);
-    const incoming = own.filter(({ target }) => target.host === localPeer);
-    const servers = [...new Set(incoming.map(({ server }) => server.host))].slice(
-      0,
-      PUBLICATION_ROUTING_TABLES.length,
+    return this.hostListeners.list(ports, this.#context.env.clock.nowMs());
+  }
+
+  #computePlan(): Plan {
+    const { hostDeps, config } = this.#context;
+    const families = (hostDeps.hasIpv6 ? FAMILIES : ([4] as const)).map((family) =>
+      this.#planFamily(family),
     );
-    const bridge = hostDeps.ip
-      .links(hostDeps.netns.host)
-      .find(({ name }) => name === config.bridge);
-    const addresses = [...subnets, ...(bridge?.addresses ?? [])].map(({ address }) => address);
+    const forwarding = this.ipv6Forwarding.plan((families[1]?.served.length ?? 0) > 0);
+    const [ipv4] = families as [FamilyPlan];
+    const inWorkloads = (family: Family): Served[] =>
+      this.#resolve(this.listIncoming(), family).filter(
+        ({ server, target }) =>
+          target.workload !== undefined && ipv4.servers.some(({ host }) => host === server.host),
+      );
+    const workloads = { 4: inWorkloads(4), 6: inWorkloads(6) };
+    const { sysctls } = forwarding;
+    if (!this.#isAnEnd()) return { families, workloads, forwarding, sysctls, tables: [] };
+    const validMarks: [string, string] = [`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1'];
     return {
+      ...{ families, workloads, forwarding },
+      tables: families.map((plan) => ({
+        ...TABLE_OF[plan.family],
+        sets: buildTargetSets(plan),
+        chains: {
+          ...buildServerChains(plan),
+          ...buildTargetChains(plan),
+          ...(plan.family === 6 && forwarding.chains),
+        },
+      })),
+      routing: compileHostRouting(families),
+      sysctls: ipv4.received.length > 0 ? [...sysctls, validMarks] : sysctls,
+      atBoot: compileBootProtection(families),
+    };
+  }
+
+  #planFamily(family: Family): FamilyPlan {
+    const { config, host, hostDeps } = this.#context;
+    const hasFamily = ({ isDualStack }: Publication): boolean => family === 4 || !!isDualStack;
+    const outgoing = this.#listOutgoing().filter(hasFamily);
+    const incoming = this.listIncoming();
+    const servers = [
+      ...new Map(incoming.map(({ server }) => [server.host, server])).values(),
+    ].slice(0, PUBLICATION_ROUTING_TABLES.length);
+    const toHost = incoming.filter(
+      ({ server, target }) => !target.workload && servers.some(({ host }) => host === server.host),
+    );
+    const links = this.#isAnEnd() ? hostDeps.ip.links(hostDeps.netns.host) : [];
+    const bridge = links.find(({ name }) => name === config.bridge);
+    const own = selectFamily(family, [...host.routes.exposedCidrs(), ...(bridge?.addresses ?? [])]);
+    const address = toHost[0] ? this.#findOnLink(toHost[0].target, family) : null;
+    const served = this.#resolve(outgoing, family);
+    const listeners =
+      address === null ? [] : selectListenersFor(this.#listHostListeners(), address);
+    return {
+      family,
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
-      ownAddresses: [...new Set(addresses)],
-      address: onLink.get(localPeer) ?? null,
-      internalNetworks: this.#listInternalNetworks(),
-      served: outgoing.flatMap((publication) => {
-        const to = onLink.get(publication.target.host);
-        return to ? { ...publication, to } : [];
-      }),
-      unservedPorts: outgoing.flatMap(({ server, target }) =>
-        onLink.has(target.host) ? [] : server.ports,
+      ownAddresses: [...new Set(own.map((cidr) => cidr.address))],
+      address,
+      internalNetworks: selectFamily(family, this.#listInternalNetworks()),
+      attachedNetworks: selectFamily(
+        family,
+        links.flatMap((link) => (link === bridge ? [] : link.addresses)),
       ),
-      received: incoming.filter(({ server }) => servers.includes(server.host)),
-      proxiedPorts: incoming.flatMap(({ target }) =>
-        this.findProxiedPorts(target.ports, PROXY_SCAN_INTERVAL_MS),
+      served,
+      unservedPorts: outgoing.flatMap(({ text, server }) =>
+        served.some((each) => each.text === text) ? [] : server.ports,
       ),
-      servers: servers.map((peer) => ({
-        host: peer,
-        address: bridge?.up ? (onLink.get(peer) ?? null) : null,
+      received: family === 6 && address === null ? [] : toHost.filter(hasFamily),
+      guardedPorts: toHost.map(({ target }) => target.ports),
+      proxies: listeners.filter(({ proxy }) => proxy !== null),
+      servers: servers.map((end) => ({
+        host: end.host,
+        address: bridge?.up ? this.#findOnLink(end, family) : null,
       })),
     };
   }
 
-  #listSubnets(): Cidr[] {
-    return this.#context.host.exposedCidrs().filter(({ address }) => !isIpv6(address));
+  /** Returns those of the publications that have the family, and whose target's address is known. */
+  #resolve(publications: readonly Publication[], family: Family): Served[] {
+    return publications.flatMap((each) => {
+      const to = family === 4 || each.isDualStack ? this.#findOnLink(each.target, family) : null;
+      return to === null ? [] : { ...each, to };
+    });
   }
 
-  #listInternalNetworks(): Cidr[] {
-    const { config, listLans } = this.#context;
+  /** An address outside this host's subnets would be routed to the underlay. */
+  #findOnLink(end: PublicationEnd, family: Family): Ip | null {
+    const address = this.addresses.find(end, family);
+    const subnets = this.#context.host.routes.exposedCidrs();
+    return address && subnets.some((subnet) => cidrContains(subnet, address)) ? address : null;
+  }
+
+  #listInternalNetworks(): readonly Cidr[] {
+    const { config, host, hostDeps, listLans } = this.#context;
     return [
-      ...this.#listSubnets(),
-      ...(config.ipam === null ? [] : [config.ipam.universe]),
+      ...host.routes.exposedCidrs(),
+      ...hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]),
       ...listLans().map(({ cidr }) => cidr),
     ];
   }
 
+  async #handleApplied(plan: Plan, previous: Plan | null): Promise<void> {
+    const [before, served] = [listServed(previous), listServed(plan)];
+    if (before.length + served.length > 0)
+      await this.#context.lans.setForwardsForPublications(served.length > 0);
+    await this.ipv6Forwarding.enable(plan.forwarding);
+    const removed = (previous === null ? this.#formerPorts : []).filter((ports) =>
+      this.#listOutgoing().every(({ server }) => !isDeepStrictEqual(server.ports, ports)),
+    );
+    forgetConnections(this.#context, before, served, removed);
+    await this.#workloads.sync(plan.families, plan.workloads);
+    this.#guardPorts(this.#plan.state);
+  }
+
   /** Updates the ends' addresses, and gives the data plane the ports of every target. */
   #guardPorts(state: PlanState<Plan>): void {
-    const { names, sleeve, localPeer } = this.#context;
     const publications = this.#publications.list();
     if (publications.length === 0 && this.#guardTable === null) return;
-    const ends = new Set(publications.flatMap((each) => [each.server.host, each.target.host]));
-    const announced = (names?.hosts ?? [])
-      .filter(({ peer }) => ends.has(peer))
-      .map(({ peer, address }) => [peer, parseIp(address)] as const);
-    this.#addresses = new Map(
-      [...this.#addresses, ...announced].filter(([peer]) => ends.has(peer)),
-    );
-    const byTarget = new Map<PeerName, Publication[]>();
-    for (const each of publications) getOrInsert(byTarget, each.target.host, () => []).push(each);
-    const targets = [...byTarget].map(([host, received]) => ({
-      addresses: this.#listAddressesOf(host),
-      ports: received.map(({ server, target, text }) => ({
-        ...target.ports,
-        protocol: IP_PROTOCOLS[target.ports.protocol],
-        server: server.host,
-        acceptsClients: host !== localPeer || routesReplies(state, text),
+    this.addresses.update(publications);
+    const byTarget = new Map<string, Publication[]>();
+    for (const each of publications)
+      getOrInsert(byTarget, identifyEnd(each.target), () => []).push(each);
+    const targets = [...byTarget.values()].map((received) => ({
+      addresses: this.#listAddressesOf((received[0] as Publication).target),
+      ports: received.map((publication) => ({
+        ...publication.target.ports,
+        protocol: IP_PROTOCOLS[publication.target.ports.protocol],
+        server: publication.server.host,
+        clientFamilies: FAMILIES.filter((it) => this.#acceptsClients(state, publication, it)),
       })),
     }));
-    const nonClients = listNonClientNetworks(this.#listInternalNetworks());
+    const internal = this.#listInternalNetworks();
+    const nonClients = FAMILIES.flatMap((family) => listNonClientNetworks(family, internal));
     const table = targets.length === 0 ? null : { nonClients, targets };
     if (isDeepStrictEqual(table, this.#guardTable)) return;
     this.#guardTable = table;
-    sleeve.setPublishedPorts(table);
+    this.#context.sleeve.setPublishedPorts(table);
+  }
+
+  /** A target accepts clients only while the kernel keeps its replies off its own uplink. */
+  #acceptsClients(state: PlanState<Plan>, publication: Publication, family: Family): boolean {
+    const { text, target, isDualStack } = publication;
+    if (family === 6 && !isDualStack) return false;
+    if (target.host !== this.#context.localPeer) return true;
+    if (findDnsPort(target, this.#context) !== undefined) return false;
+    if (target.workload) return state.kind === 'inherited' || this.#workloads.isRouted(text);
+    if (state.kind === 'inherited') return state.hasTables;
+    const plan = lastAppliedPlan(state)?.families.find((each) => each.family === family);
+    return !!plan?.address && plan.received.some((each) => each.text === text);
   }
 
   /** A service may listen on every address of its host, and a routed LAN leads to one of them. */
-  #listAddressesOf(peer: PeerName): Ip[] {
+  #listAddressesOf(end: PublicationEnd): Ip[] {
     const { host, hostDeps, localPeer } = this.#context;
-    const { ip, ipv6Mapping, netns } = hostDeps;
-    const announced = this.#addresses.get(peer);
-    const cidrs =
-      peer === localPeer
-        ? [...host.exposedCidrs(), ...ip.links(netns.host).flatMap(({ addresses }) => addresses)]
-        : ipv6Mapping.withDerived(announced === undefined ? [] : [toHostCidr(announced)]);
+    const { ip, netns } = hostDeps;
+    if (end.host !== localPeer || end.workload !== undefined)
+      return FAMILIES.flatMap((family) => this.addresses.find(end, family) ?? []);
+    const cidrs = [
+      ...host.routes.exposedCidrs(),
+      ...ip.links(netns.host).flatMap((it) => it.addresses),
+    ];
     return [...new Set(cidrs.map(({ address }) => address))];
   }
-
-  /**
-   * Deletes the conntrack entries that a change has made wrong. Otherwise, a client would keep the
-   * former target, or the lack of one, for as long as it keeps sending.
-   */
-  #forgetConnections(
-    before: PublicationPlan['served'],
-    after: PublicationPlan['served'],
-    formerPorts: readonly Ports[],
-  ): void {
-    if (before.length + after.length + formerPorts.length === 0) return;
-    const { hostDeps, localPeer } = this.#context;
-    const { ip, netns } = hostDeps;
-    const except = (some: typeof before, others: typeof before) =>
-      some.filter(
-        ({ text, to }) => !others.some((other) => other.text === text && other.to === to),
-      );
-    const own = ip.links(netns.host).flatMap(({ addresses }) => addresses.map((a) => a.address));
-    const subnets = this.#listSubnets();
-    const overlay = { has: (address: Ip) => subnets.some((net) => cidrContains(net, address)) };
-    // These publications were removed while the router was down, so their targets are unknown.
-    const removed = formerPorts.filter((ports) =>
-      this.#publications
-        .list()
-        .every(({ server }) => !isDeepStrictEqual(server, { host: localPeer, ports })),
-    );
-    const changes = [
-      ...except(before, after).map(({ server, to }) => ({
-        ...server.ports,
-        addresses: new Set([to]),
-      })),
-      ...except(after, before).map(({ server }) => ({ ...server.ports, addresses: new Set(own) })),
-      ...removed.map((ports) => ({ ...ports, addresses: overlay })),
-    ];
-    if (changes.length === 0) return;
-    const conntrack = runInsideNetns(netns.host, () => new Conntrack());
-    try {
-      for (const { addresses, protocol, first, last } of changes)
-        conntrack.deleteAnsweredBy(addresses, IP_PROTOCOLS[protocol], { first, last });
-    } finally {
-      conntrack.close();
-    }
-  }
-}
-
-const NOTHING: Plan = { tables: [], own: null };
-
-const toKernelPlan = (own: PublicationPlan): Plan => ({
-  own,
-  tables: compileTables(own),
-  routing: compileRouting(own),
-  sysctls:
-    own.received.length > 0 ? [[`net/ipv4/conf/${own.bridge.name}/src_valid_mark`, '1']] : [],
-  atBoot: compileBootProtection(own),
-});
-
-/** Returns whether the kernel keeps this host's replies to clients off its own uplink. */
-function routesReplies(state: PlanState<Plan>, text: string): boolean {
-  if (state.kind === 'inherited') return state.hasTables;
-  const { address = null, received = [] } = lastAppliedPlan(state)?.own ?? {};
-  return address !== null && received.some((each) => each.text === text);
 }

@@ -2,7 +2,7 @@
  * A publication leads ports of one member's public address to ports of another member. It is an
  * entry that the CA signs, with this text:
  *
- *   SERVER-NAME KEY-ID PORTS/PROTOCOL TARGET-NAME KEY-ID FIRST-PORT
+ *   SERVER-NAME KEY-ID PORTS/PROTOCOL TARGET-NAME KEY-ID FIRST-PORT [dual] [in=NAME] [rule=NAME]
  *
  * Source: docs/protocol.md 5.2.
  */
@@ -18,6 +18,8 @@ export interface Ports extends PortRange {
 export interface PublicationEnd {
   readonly host: PeerName;
   readonly ports: Ports;
+  /** The DNS name, without the domain, of the host's container that is the target. */
+  readonly workload?: string | undefined;
 }
 
 export interface Publication {
@@ -25,12 +27,18 @@ export interface Publication {
   readonly text: string;
   readonly server: PublicationEnd;
   readonly target: PublicationEnd;
+  /** Whether IPv6 clients are forwarded too. */
+  readonly isDualStack?: boolean | undefined;
+  /** The target of the access rule `any TARGET:PORTS`, if that rule ends with the publication. */
+  readonly ruleTarget?: string | undefined;
 }
 
 export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
 
 const HOLDER = '([\\da-f:]{17} [\\da-f]{32})';
-const TEXT = new RegExp(`^${HOLDER} (\\S+) ${HOLDER} (\\d{1,5})$`);
+const NAME = '(\\w[\\w.-]{0,99})';
+const OPTIONS = `( dual)?(?: in=${NAME})?(?: rule=${NAME})?`;
+const TEXT = new RegExp(`^${HOLDER} (\\S+) ${HOLDER} (\\d{1,5})${OPTIONS}$`);
 
 /** Parses `25`, `25/udp` or `8000-8010/tcp`. Returns null for anything else. */
 export function parsePorts(text: string, protocol: Ports['protocol'] = 'tcp'): Ports | null {
@@ -49,6 +57,7 @@ export const isRange = ({ first, last }: PortRange): boolean => first !== last;
 
 export const endsOverlap = (a: PublicationEnd, b: PublicationEnd): boolean =>
   a.host === b.host &&
+  a.workload === b.workload &&
   a.ports.protocol === b.ports.protocol &&
   a.ports.first <= b.ports.last &&
   b.ports.first <= a.ports.last;
@@ -63,25 +72,34 @@ export const conflicts = (a: Omit<Publication, 'text'>, b: Publication): boolean
 
 /** Returns the text for a publication, or null if one of its hosts is not a member. */
 export function formatPublication(
-  { server, target }: Omit<Publication, 'text'>,
+  { server, target, isDualStack, ruleTarget }: Omit<Publication, 'text'>,
   { store }: NetworkMembership,
 ): string | null {
   const [serverKey, targetKey] = [server, target].map(({ host }) => store.acceptedKeyOf(host));
   if (!serverKey || !targetKey) return null;
   const from = `${hostHolder(serverKey)} ${formatPorts(server.ports)}`;
-  return `${from} ${hostHolder(targetKey)} ${target.ports.first}`;
+  const options = [
+    isDualStack && 'dual',
+    target.workload && `in=${target.workload}`,
+    ruleTarget && `rule=${ruleTarget}`,
+  ].filter(Boolean);
+  return [from, hostHolder(targetKey), target.ports.first, ...options].join(' ');
 }
 
 /** Returns the ends that a text names, and their holders' key IDs, or null if it is malformed. */
 export function parseEnds(text: string) {
-  const [, serverHolder = '', portsText = '', targetHolder = '', port] = TEXT.exec(text) ?? [];
+  const [, serverHolder = '', portsText = '', targetHolder = '', port, ...options] =
+    TEXT.exec(text) ?? [];
+  const [dual, workload, ruleTarget] = options;
   const ports = parsePorts(portsText);
   const targetPorts = ports && (isRange(ports) ? ports : parsePorts(`${port}`, ports.protocol));
   if (ports === null || targetPorts === null || serverHolder === targetHolder) return null;
   const nameOf = (holder: string) => Number.parseInt(holder.slice(0, 17).replaceAll(':', ''), 16);
   return {
-    server: { host: nameOf(serverHolder) as PeerName, ports },
-    target: { host: nameOf(targetHolder) as PeerName, ports: targetPorts },
+    server: { host: nameOf(serverHolder) as PeerName, ports } as PublicationEnd,
+    target: { host: nameOf(targetHolder) as PeerName, ports: targetPorts, workload },
+    isDualStack: dual !== undefined,
+    ruleTarget,
     keyIds: [serverHolder, targetHolder].map((holder) => holder.slice(18)),
   };
 }
@@ -90,7 +108,8 @@ export function parseEnds(text: string) {
 export function parsePublication(text: string, members: NetworkMembership): Publication | null {
   const ends = parseEnds(text);
   if (ends === null || formatPublication(ends, members) !== text) return null;
-  return { text, server: ends.server, target: ends.target };
+  const { keyIds: _, ...publication } = ends;
+  return { text, ...publication };
 }
 
 /**

@@ -20,8 +20,11 @@ export const [BOOT_TABLE] = TABLES.boot;
 export interface BootProtection {
   /** The destinations whose packets may leave only through the overlay bridge. */
   readonly networks?: readonly Cidr[];
-  /** The IPv4 ports that lead to other hosts, such as `tcp dport 80`, and their non-clients. */
-  readonly published?: { readonly ports: readonly string[]; readonly nonClients: readonly Cidr[] };
+  /** For each family, the ports that lead to other hosts, such as `tcp dport 80`. */
+  readonly published?: readonly {
+    readonly ports: readonly string[];
+    readonly nonClients: readonly Cidr[];
+  }[];
 }
 
 export interface BootRulesInput {
@@ -86,7 +89,7 @@ function renderPublishedPortRules({ bridge, protections }: BootRulesInput): stri
     .flatMap(({ published }) => published ?? [])
     .flatMap(({ ports, nonClients }) => {
       const others = formatUniqueSubnets(nonClients).sort().join(', ');
-      const fromClient = `iifname != { "lo", "${bridge}" } ip saddr != { ${others} }`;
+      const fromClient = `iifname != { "lo", "${bridge}" } ${ipKeyword(others)} saddr != { ${others} }`;
       const verdict = `fib daddr type local ct direction original ${drop('outsider-denied')}`;
       return [...ports].sort().map((port) => `${port} ${fromClient} ${verdict}`);
     });

@@ -26,6 +26,13 @@ export function listMarkedIndexes(chains: readonly NftChainInfo[], globalSwitch:
     .map(({ name }) => Number(name.slice(prefix.length)));
 }
 
+/** Enables IPv6 forwarding on one interface. It exists from Linux 6.17 on. */
+export const forceForwardingKey = (device: string): string =>
+  `net/ipv6/conf/${device}/force_forwarding`;
+
+/** Names the empty chain with which features/publications records that it has set that sysctl. */
+export const formatIpv6ForwardingMarker = (index: number): string => `forced-forwarding-${index}`;
+
 /** Returns whether the tables are those of an earlier version that turned on the global switch. */
 export const hasGlobalSwitchMarker = (chains: readonly NftChainInfo[]): boolean =>
   chains.some(({ table, name }) => table === NFT_TABLE && name === MARKER_PREFIX);

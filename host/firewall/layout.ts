@@ -124,6 +124,7 @@ const STAGES = {
 
   'ip.forward.local-transit': -200,
   'ip.forward.boot': -160,
+  'ip.forward.publication-only': -15,
   'ip.forward.host': -10,
   'ip.forward.access': -5,
   'ip.forward.network-policies': -5,
@@ -215,6 +216,8 @@ export const MARKS = {
   dockerHostAccess: 0x5700_0100,
   /** features/publications: the replies for a target's first server. The next ones count up. */
   firstPublicationServer: 0x5700_1000,
+  /** features/publications: a server's own test of a target, which gets a public source. */
+  publicationProbe: 0x5700_2000,
 } as const;
 
 /**

@@ -24,6 +24,8 @@ const OPTIONAL_STATEMENTS: readonly OptionalStatement[] = [
   { feature: 'hiding multicast queries from the bridge', pattern: /ether daddr set [\da-f:]+/g },
   { feature: 'counting dropped packets', pattern: /counter name "[^"]+"/g },
   { feature: 'TCP MSS clamping', pattern: /tcp option maxseg size set (?:rt mtu|\d+)/g },
+  // Without it, the rules keep state for the flows of every socket.
+  { feature: 'finding unbound UDP sockets', pattern: /socket wildcard 1/g },
   { feature: 'bypassing conntrack for VXLAN', pattern: / notrack\b/g },
   {
     feature: 'DHCP for VMs',

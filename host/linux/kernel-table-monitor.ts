@@ -25,6 +25,10 @@ export interface KernelTableUsage {
 const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
 
+/** If `nf_conntrack_max` is 0, the table size is unlimited. */
+export const isConntrackFull = ({ connections, maxConnections }: KernelTableUsage): boolean =>
+  connections !== null && !!maxConnections && connections >= FULL_RATIO * maxConnections;
+
 export class KernelTableMonitor {
   #usage: KernelTableUsage | null = null;
   #checkCount = 0;
@@ -33,13 +37,11 @@ export class KernelTableMonitor {
 
   /** Records which tables are full. Call this every five seconds. */
   check(usage: KernelTableUsage): void {
-    const { neighbourOverflows, connections, maxConnections } = usage;
+    const { neighbourOverflows } = usage;
     this.#checkCount += 1;
     if ((neighbourOverflows ?? 0) > (this.#usage?.neighbourOverflows ?? Infinity))
       this.#lastFull.neighbours = this.#checkCount;
-    // Skip the check if `nf_conntrack_max` is 0, which means that the table size is unlimited.
-    if (connections !== null && maxConnections && connections >= FULL_RATIO * maxConnections)
-      this.#lastFull.connections = this.#checkCount;
+    if (isConntrackFull(usage)) this.#lastFull.connections = this.#checkCount;
     this.#usage = usage;
   }
 

@@ -44,6 +44,7 @@ import { type NetnsHandle, withNetlink } from './netns-manager.js';
 export const POLICY_ROUTING = {
   /** Two priorities. */
   nodes: { priority: 32_747, tables: [NODE_DETOUR_ROUTING_TABLE, NODE_ROUTING_TABLE] },
+  /** Replies that have no mark yet use 32758, and 32768 after the main table. */
   publications: { priority: 32_749, tables: PUBLICATION_ROUTING_TABLES },
   /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
   underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },

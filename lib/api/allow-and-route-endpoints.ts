@@ -51,7 +51,7 @@ export const GrantEndpoints = {
 export interface PublishRequest {
   /** `SERVER:PORTS[/PROTOCOL]`. */
   readonly from: string;
-  /** `HOST:PORTS`. A removal needs none. */
+  /** `HOST:PORTS` or `CONTAINER:PORTS`. A removal needs none. */
   readonly to?: string | undefined;
   readonly action: 'add' | 'remove';
 }
@@ -62,11 +62,13 @@ export interface PublishReply {
   readonly isInForce: boolean;
   /** The result of testing the publication, or null after a confirmed removal. */
   readonly result: Problem | null;
+  /** The access rule that was added or removed with the publication, such as `any home:25`. */
+  readonly rule: string | null;
 }
 
 export const PublicationEndpoints = {
   change: definePostEndpoint<PublishRequest, PublishReply>('/publications'),
-  /** Tests the publication with this `from` in the report, or those that this host is an end of. */
+  /** Tests the publication with this `from` in the report, or those that `weave status` covers. */
   check: definePostEndpoint<
     { readonly from?: string | undefined },
     { readonly checks: readonly Problem[] }

@@ -548,7 +548,7 @@ export interface PublicationReport {
   /** The two ends, such as `server:25/tcp` and `home:25`. */
   readonly from: string;
   readonly to: string;
-  /** The server's public IPv4 address, or null if it is unknown. */
+  /** The server's public address, preferably IPv4, or null if it is unknown. */
   readonly address: string | null;
   /** The server's peer name, and its ports. */
   readonly server: string;
@@ -558,10 +558,16 @@ export interface PublicationReport {
   /** The target's peer name, and the first of its ports. */
   readonly target: string;
   readonly targetPort: number;
+  /** The name of the target's container that has those ports. Absent if the host itself has them. */
+  readonly workload?: string;
+  /** The result of the last test. */
+  readonly verdict?: Problem;
 }
 
-export const formatPublication = ({ from, to, address }: PublicationReport): string =>
-  `${from}${address === null ? '' : ` (${address})`} -> ${to}`;
+const VERDICT_NOTES = { ok: '', unknown: '', warning: ', restricted', fault: ', not working' };
+
+export const formatPublication = ({ from, to, address, verdict }: PublicationReport): string =>
+  `${from}${address === null ? '' : ` (${address})`} -> ${to}${VERDICT_NOTES[verdict?.severity ?? 'unknown']}`;
 
 /** The `exitNodes` section of the report. It is absent if no exit node is offered or chosen. */
 export interface ExitNodeReport {

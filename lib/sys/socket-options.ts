@@ -21,10 +21,11 @@ export const SO_ATTACH_FILTER = 26;
 export const SO_TIMESTAMP = 29;
 const SO_SNDBUFFORCE = 32;
 export const SO_RCVBUFFORCE = 33;
-const SO_MARK = 36;
+export const SO_MARK = 36;
 export const SO_ATTACH_REUSEPORT_CBPF = 51;
 export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
+export const TCP_DEFER_ACCEPT = 9;
 export const TCP_USER_TIMEOUT = 18;
 
 /** Creates a socket that child processes do not inherit. `detail` describes it in a `SysError`. */
@@ -32,9 +33,9 @@ export function createSocket(domain: number, type: number, protocol: number, det
   return checkSyscall(libc.socket(domain, type | SOCK_CLOEXEC, protocol), 'socket', detail);
 }
 
-/** Opens an IPv4 UDP socket whose packets carry an fwmark, and returns its descriptor. */
-export function openMarkedUdpSocket(mark: number): number {
-  const fd = createSocket(AF_INET, SOCK_DGRAM, 0, 'UDP');
+/** Opens a UDP socket whose packets carry an fwmark, and returns its descriptor. */
+export function openMarkedUdpSocket(mark: number, family: 4 | 6 = 4): number {
+  const fd = createSocket(family === 4 ? AF_INET : AF_INET6, SOCK_DGRAM, 0, 'UDP');
   try {
     setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
     return fd;

@@ -17,6 +17,7 @@ const EXIT_CODE_MEANINGS: Record<keyof typeof EXIT_CODES, string> = {
   absent: 'the required feature is disabled on the router',
   unconfirmed:
     "the command would delete the state of a network's only admin, and was not confirmed",
+  notWorking: 'the publication is stored, but does not work yet',
   refused: 'no router accepts the connection',
   timeout: 'the router did not respond in time',
 };

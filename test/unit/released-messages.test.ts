@@ -19,7 +19,8 @@ import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/p
 import { HandOverService } from '../../features/membership/hand-over-service.js';
 import { JoinForwarder } from '../../features/membership/join-forwarder.js';
 import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
-import { decodePublicationMessage } from '../../features/publications/publication-checker.js';
+import { decodePublicationMessage } from '../../features/publications/publication-channel.js';
+import { decodeVerdicts } from '../../features/publications/verdict-board.js';
 import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.js';
 import { RTT_ENCODING } from '../../lib/api/network-overview.js';
 import { ByteReader, fromHex } from '../../lib/core/bytes.js';
@@ -92,6 +93,7 @@ const RECORDS: Record<
   exitNode: decodeExitRecord,
   podPorts: decodePodPortsRecord,
   ruleNames: decodeRuleNameNotices,
+  verdicts: decodeVerdicts,
   host: decodeAsSubscriber,
   absent: decodeAsSubscriber,
   containers: decodeContainerSummaries,

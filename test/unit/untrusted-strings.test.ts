@@ -109,6 +109,7 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
     'mesh/topology/link-costs.ts',
     (s) => decodeLinkCosts(afterHeader(9, withLength(s('outages')))),
   ],
+  verdicts: 'no strings',
   ruleFault: [
     'features/access/rules/rule-faults.ts',
     (s) => decodeRuleFault(encodeUtf8(s('no-dns'))),
@@ -313,7 +314,7 @@ const DECODERS: readonly Decoder[] = [
 const EXEMPT = {
   'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
   'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
-  'the text is only matched against a pattern': ['features/publications/publication-checker.ts'],
+  'the text is only matched against a pattern': ['features/publications/publication-channel.ts'],
   'record IDs are only lookup keys': ['features/access/commands/change-confirmer.ts'],
   'the password is never printed': [
     'lib/core/crypto/network-password.ts',

@@ -37,6 +37,7 @@ import {
 import { createRuleFault } from '../rules/rule-faults.js';
 import type { RuleChange } from '../rules/rule-source.js';
 import { checkNewRule } from './check-new-rule.js';
+import { listYieldingRules } from './published-port-rules.js';
 
 /** A documentation address (RFC 5737), which stands for any client on the Internet. */
 const PUBLIC_CLIENT = '203.0.113.255' as Ip;
@@ -65,8 +66,13 @@ export class RuleCommands {
     const rule =
       action === 'add' ? this.#createRuleParser()(from, to) : this.#parseRuleToRemove(from, to);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
+    const yielding = (change.isActive ? listYieldingRules(rule, this.#context) : []).map(
+      formatCanonicalRule,
+    );
     const listOthers = (): AllowRule[] =>
-      enforcement.rules.filter((other) => formatAllowRule(other) !== formatAllowRule(rule));
+      enforcement.rules.filter(
+        (other) => ![change.text, ...yielding].includes(formatCanonicalRule(other)),
+      );
     if (source.isNeeded(change) && change.isActive && listOthers().length >= MAX_RULES) {
       const text = `the limit of ${MAX_RULES} rules has been reached; give several workloads the same DNS name, and write one rule for that name`;
       throw new RequestError('too-many-rules', text, 409);
@@ -84,7 +90,10 @@ export class RuleCommands {
       text: formatCanonicalRule(each),
       isActive: true,
     }));
-    const changes = source.isNeeded(change) ? [change, ...closing] : [];
+    const withdrawn = enforcement.rules
+      .map(formatCanonicalRule)
+      .flatMap((text) => (yielding.includes(text) ? { text, isActive: false } : []));
+    const changes = source.isNeeded(change) ? [change, ...closing, ...withdrawn] : [];
     // A worker may discard an unsigned rule, but not if that would open its target.
     if (changes.length > 1) this.#context.authority.assertAdmin();
     const granted = isDryRun ? [] : await this.#commit(changes);
@@ -254,7 +263,7 @@ export class RuleCommands {
       : [];
     // A rule for this host also applies to the clients of its published ports.
     const blockedPublications = (isNarrowed(self) ? this.#context.listPublications() : [])
-      .filter(({ target }) => target.host === localPeer)
+      .filter(({ target }) => target.host === localPeer && target.workload === undefined)
       .flatMap(({ target: { ports } }) => {
         const { first, last } = ports;
         const protocol = ports.protocol === 'tcp' ? 'TCP' : 'UDP';

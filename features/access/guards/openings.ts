@@ -51,10 +51,16 @@ export function listOpenings(
     .map(parseCidr)
     .filter(({ address }) => lans.directory.isGatewayFor(admin, address))
     .map((network) => ({ reason: 'the destination is in an approved route', networks: [network] }));
-  const published = context.listPublications().flatMap(({ server, target }) => {
+  const published = context.listPublications().flatMap(({ server, target, workloadAddress }) => {
     const protocol = target.ports.protocol === 'tcp' ? IP_PROTOCOLS.TCP : IP_PROTOCOLS.UDP;
     const ports = { ...target.ports, protocol };
-    const opening = { reason: 'the port is published', addresses, workers: [server.host], ports };
+    const inWorkload = hostDeps.ipv6Mapping
+      .withDerived(workloadAddress ? [toHostCidr(workloadAddress)] : [])
+      .map(({ address }) => address);
+    const opening = {
+      ...{ reason: 'the port is published', workers: [server.host], ports },
+      addresses: target.workload === undefined ? addresses : new Set(inWorkload),
+    };
     return target.host === admin ? opening : [];
   });
   const overlay = [...host.exposedCidrs(), ...(ipam ? [ipam.universe] : [])];

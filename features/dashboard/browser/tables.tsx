@@ -207,20 +207,28 @@ export const RouteTable = ({ network: { routes }, search }: TableCardProps) => (
   </Card>
 );
 
+const VERDICT_LABELS = {
+  ok: 'works',
+  unknown: 'unknown',
+  warning: 'restricted',
+  fault: 'not working',
+};
+
 export const PublicationTable = ({ network: { publications }, search }: TableCardProps) => (
   <Card title="Published ports">
     <Table
       id="publications"
-      headings={headingRow(['Server', 'Public address', 'Leads to'])}
+      headings={headingRow(['Server', 'Public address', 'Leads to', 'Last test'])}
       emptyText="No matching ports"
     >
       {publications
         .filter(({ from, to }) => search.matches(from, to))
-        .map(({ from, address, to }) => (
+        .map(({ from, address, to, verdict }) => (
           <tr key={from}>
             <td>{from}</td>
             <td>{address ?? 'unknown'}</td>
             <td>{to}</td>
+            <td title={verdict?.message}>{VERDICT_LABELS[verdict?.severity ?? 'unknown']}</td>
           </tr>
         ))}
     </Table>

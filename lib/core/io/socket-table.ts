@@ -2,7 +2,7 @@
  * Reads the kernel's TCP and UDP socket tables for the network namespace of the calling thread.
  * Source: proc_pid_net(5), `/proc/net/tcp`.
  */
-import { readFileSync } from 'node:fs';
+import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 import { endianness } from 'node:os';
 import { type Ip, ipFromBytes } from '../ip.js';
 import { readOrNull, readTextIfExists } from './tolerant-read.js';
@@ -14,21 +14,23 @@ export const SocketState = { established: 1, closed: 7, listening: 10 } as const
 export interface SocketEntry {
   readonly state: number;
   readonly uid: number;
+  readonly inode: number;
   readonly localPort: number;
   localIp(): Ip;
   remoteIp(): Ip;
 }
 
-/** Matches the slot, local endpoint, remote endpoint, state, three other columns, and UID. */
-const ROW = /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) /gm;
+/** Matches the slot, local endpoint, remote endpoint, state, three other columns, UID, timeout and inode. */
+const ROW = /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) +\S+ +(\d+)/gm;
 
 /** Parses the contents of one or more socket tables. */
 export function parseSocketTable(text: string): SocketEntry[] {
   return Array.from(
     text.matchAll(ROW),
-    ([, local = '', port = '', remote = '', state = '', uid]) => ({
+    ([, local = '', port = '', remote = '', state = '', uid, inode]) => ({
       state: Number.parseInt(state, 16),
       uid: Number(uid),
+      inode: Number(inode),
       localPort: Number.parseInt(port, 16),
       localIp: () => parseAddress(local),
       remoteIp: () => parseAddress(remote),
@@ -43,6 +45,35 @@ export function parseSocketTable(text: string): SocketEntry[] {
 export function readSockets(protocol: 'tcp' | 'udp'): SocketEntry[] {
   const path = `/proc/thread-self/net/${protocol}`;
   return parseSocketTable(readFileSync(path, 'utf8') + (readTextIfExists(`${path}6`) ?? ''));
+}
+
+/** Like `readSockets`, for the sockets that accept new clients. It is fast on a busy TCP server. */
+export function readListeningSockets(protocol: 'tcp' | 'udp'): SocketEntry[] {
+  if (protocol === 'udp')
+    return readSockets(protocol).filter(({ state }) => state === SocketState.closed);
+  const path = '/proc/thread-self/net/tcp';
+  return [...readTcpListeners(path), ...(readOrNull(() => readTcpListeners(`${path}6`)) ?? [])];
+}
+
+/** The kernel lists the listeners first, so this stops at the first connection. */
+function readTcpListeners(path: string): SocketEntry[] {
+  const fd = openSync(path, 'r');
+  const chunk = Buffer.alloc(4096);
+  const listeners: SocketEntry[] = [];
+  try {
+    for (let rest = '', bytes = readSync(fd, chunk); bytes > 0; bytes = readSync(fd, chunk)) {
+      const text = rest + chunk.toString('latin1', 0, bytes);
+      const end = text.lastIndexOf('\n') + 1;
+      rest = text.slice(end);
+      for (const socket of parseSocketTable(text.slice(0, end))) {
+        if (socket.state !== SocketState.listening) return listeners;
+        listeners.push(socket);
+      }
+    }
+    return listeners;
+  } finally {
+    closeSync(fd);
+  }
 }
 
 /** Like `readSockets`, but returns an empty list instead of throwing. */

@@ -15,12 +15,14 @@ import {
   parseNetlinkAttributes,
 } from './netlink-message.js';
 import { NFGENMSG_BYTES } from './nftables-attributes.js';
-import { ADDRESS_FAMILIES, type PortRange } from './route-messages.js';
+import { ADDRESS_FAMILIES } from './route-messages.js';
 
 const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count';
 const SUBSYSTEM = 1;
 const MESSAGE_GET = (SUBSYSTEM << 8) | 1;
 const MESSAGE_DELETE = (SUBSYSTEM << 8) | 2;
+const MESSAGE_GET_CPU_STATISTICS = (SUBSYSTEM << 8) | 4;
+const STATISTIC = { drop: 10, earlyDrop: 11 } as const;
 const ALL_FAMILIES = 0;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
@@ -89,23 +91,39 @@ export class Conntrack {
   }
 
   /**
-   * Deletes the IPv4 connections that were opened to some ports, and whose replies come from one of
-   * the addresses.
+   * Deletes the connections that match, in one pass over the table.
+   * @param matches Gets the port to which a connection was opened, and the source of its replies.
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
-  deleteAnsweredBy(addresses: AddressSet, protocol: number, ports: PortRange): void {
-    const family = ADDRESS_FAMILIES[4];
-    for (const { body } of this.#netlink.request(buildDump(family), 'list conntrack entries')) {
+  deleteAnswered(matches: (protocol: number, port: number, from: () => Ip) => boolean): void {
+    const dump = this.#netlink.request(buildDump(ALL_FAMILIES), 'list conntrack entries');
+    for (const { body } of dump) {
       const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
       const original = parseNetlinkAttributes(entry.get(ATTRIBUTE.original));
       const transport = parseNetlinkAttributes(original.get(TUPLE_PROTOCOL));
       const port = transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0;
-      const isToPorts =
-        transport.get(PROTOCOL.number)?.[0] === protocol &&
-        port >= ports.first &&
-        port <= ports.last;
-      if (isToPorts && isIn(addresses, entry, ATTRIBUTE.reply)) this.#delete(family, entry);
+      const from = (): Ip => {
+        const reply = parseNetlinkAttributes(entry.get(ATTRIBUTE.reply));
+        const ends = parseNetlinkAttributes(reply.get(TUPLE_IP));
+        return ipFromBytes(ends.get(SOURCE[4]) ?? ends.get(SOURCE[6]) ?? EMPTY);
+      };
+      if (matches(transport.get(PROTOCOL.number)?.[0] ?? 0, port, from))
+        this.#delete(body.readUInt8(0), entry);
     }
+  }
+
+  /**
+   * Returns how many packets conntrack has dropped, plus the entries that it has evicted early.
+   * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
+   */
+  countDrops(): number {
+    const request = new NetlinkWriter(MESSAGE_GET_CPU_STATISTICS, NLM_F_REQUEST | NLM_F_DUMP);
+    request.u8(ALL_FAMILIES, 0, 0, 0);
+    return this.#netlink
+      .request(request, 'read conntrack statistics')
+      .map(({ body }) => parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES)))
+      .flatMap((cpu) => Object.values(STATISTIC).map((type) => cpu.get(type)?.readUInt32BE() ?? 0))
+      .reduce((sum, count) => sum + count, 0);
   }
 
   /**

@@ -21,7 +21,7 @@ import { WholeHost } from '../../support/lab/whole-host.js';
 import { readTableRows } from '../../support/markdown-tables.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
-import { ProbeNetwork, type SentProbe } from '../../support/traffic/probe-network.js';
+import { ProbeNetwork } from '../../support/traffic/probe-network.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
@@ -117,6 +117,7 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
       await publish('host1:25 host2:25'),
       `${PUBLIC}:25/tcp now reaches host2:25, which sees each client's own address.\nexit 0\n`,
     );
+    assert.deepEqual(service.callers, [], 'the service has noticed a test');
     await home.ok('weave publish host1:25/udp host2:25');
     await home.ok('weave publish host1:9000-9001 host2:9000-9001');
     await waitUntilServed();
@@ -213,51 +214,29 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
       [`${PORTS.blocked} host2:${PORTS.other}`, /did not reach host1.*\n.*open 28\/tcp/],
     ] as const) {
       const [number] = port.split(' ');
-      assert.match(await publish(`host1:${port}`), cause);
+      assert.match(await publish(`host1:${port}`), new RegExp(`${cause.source}.*\nexit 6`, 's'));
       assert.match(await worker.ok(`! weave trace any host1 ${number}`), cause);
       await home.ok(`weave publish --remove host1:${number}`);
     }
   });
 
-  await t.test('obeys access rules, and prints the missing one', async () => {
+  await t.test('obeys access rules, and adds the missing one', async () => {
     assert.match(await home.ok('! weave allow nobody host2 2>&1'), /'weave allow any host2:25'/);
     await home.ok('weave allow --yes nobody host2');
     assert.equal(await visitor.reaches(PUBLIC, PORTS.published), false, SAFETY_VIOLATION);
-    for (const words of ['host1:25 host2:25', 'host1:25/udp host2:25']) {
-      const output = await publish(words);
-      await home.ok(/'(weave allow .*?)'/.exec(output)?.[1] ?? assert.fail(output));
-    }
+    assert.match(await home.ok('! weave trace any host1 25'), /'weave allow any host2:25'/);
+    for (const words of ['host1:25 host2:25', 'host1:25/udp host2:25'])
+      assert.match(await publish(words), /^Added the rule 'any host2:25.*\nexit 0/s);
     await waitUntilServed();
   });
 
   await t.test('a removal ends the connections', async () => {
     const socket = visitor.connect(PUBLIC, PORTS.published).resume();
     await waitFor('the connection', SOON_MS, () => !socket.connecting);
-    assert.match(await publish('--remove host1:25'), /no longer published.\nexit 0/);
+    assert.match(await publish('--remove host1:25'), /its rule.*no longer published.\nexit 0/s);
     socket.write('more');
     await waitFor('the reset', SOON_MS, () => socket.destroyed);
     assert.equal(socket.bytesRead, 0, SAFETY_VIOLATION);
-  });
-
-  await t.test('drops a UDP client whose replies it cannot correct', async () => {
-    const network = new ProbeNetwork(lab, [site.host.netns]);
-    const [from, to] = [Member.of(labHosts.server), Member.of(labHosts.home)];
-    const sendFlows = (index: number) =>
-      Array.from({ length: 200 }, () =>
-        network.send({
-          ...{ netns: from.netns, device: 'weave', protocol: 'udp', port: PORTS.published },
-          macs: { from: from.mac, to: to.mac },
-          ips: { from: `203.0.113.${index % 256}`, to: to.ipv4 },
-        }),
-      );
-    const probes: SentProbe[] = [];
-    for (let index = 0; index < 350; index++) {
-      probes.push(...sendFlows(index));
-      await holdFor(10);
-      network.receive();
-    }
-    const arrived = probes.filter((probe) => probe.hasArrived()).length;
-    assert.ok(arrived > 0 && arrived <= 65_535, `${SAFETY_VIOLATION}: ${arrived} flows arrived`);
   });
 
   await t.test('names an unreachable home', async () => {

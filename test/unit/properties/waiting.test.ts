@@ -459,7 +459,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/rollout-coordinator.ts while',
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
     'features/membership/hand-over-service.ts while',
-    'features/publications/publication-checker.ts #waiting',
+    'features/publications/publication-channel.ts #waiting',
     'host/firewall/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/waiting.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',

@@ -33,6 +33,8 @@ import {
 } from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
 import { encodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../../features/multicast/multicast-table.js';
+import { verdictOf } from '../../../../features/publications/verdict.js';
+import { encodeVerdicts, VerdictBoard } from '../../../../features/publications/verdict-board.js';
 import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
 import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
 import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
@@ -496,6 +498,19 @@ const ruleFaults: Consumer = {
   },
 };
 
+const verdicts: Consumer = {
+  name: 'the verdicts on publications',
+  records: recordsOf('verdicts', () =>
+    fc
+      .constantFrom('connected' as const, 'not-listening' as const)
+      .map((finding) => encodeVerdicts([['a publication', verdictOf(finding)]])),
+  ),
+  start({ mesh }) {
+    const board = new VerdictBoard(testContext({ mesh }).mesh);
+    return { observe: () => PUBLISHERS.map((host) => board.find(host, 'a publication')) };
+  },
+};
+
 const versionLimits: Consumer = {
   name: 'the limits on topology versions',
   records: recordsOf('versionLimit', () =>
@@ -601,6 +616,7 @@ export const RECORD_CONSUMERS: Record<RecordType, readonly [Consumer, ...Consume
   exitNode: [exitNodes],
   podPorts: [podAddresses],
   ruleNames: [rules],
+  verdicts: [verdicts],
   host: [presence],
   absent: [presence],
   containers: [dns, rules],

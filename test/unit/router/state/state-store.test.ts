@@ -45,6 +45,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     guardedAddresses: [],
     protectedTargets: [],
     publications: { caKey: null, entries: [] },
+    ipv6Forwarding: null,
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },
     ruleNames: {

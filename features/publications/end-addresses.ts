@@ -1,0 +1,73 @@
+/** Finds the overlay addresses of the publications' ends. */
+import { isHostAddressEntry } from '../../dns/host-name-guard.js';
+import type { DnsNameEntry } from '../../dns/name-entry.js';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
+import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.js';
+import { isVmId } from '../../workloads/vms/vm-registry.js';
+import type { ListContext, MemberContext } from './context.js';
+import type { Publication, PublicationEnd } from './publication.js';
+
+/** Returns the A records of a name. */
+export function lookUpName({ names }: ListContext, name: string): DnsNameEntry[] {
+  const entries = names?.table.lookUp(`${name}.${names.domain}`) ?? [];
+  return [...entries].filter(({ type }) => type === 'A');
+}
+
+/** Returns whether the router of a record's host can change the routes of its workload. */
+export const isContainerEntry = (entry: DnsNameEntry): boolean =>
+  !isHostAddressEntry(entry) &&
+  entry.containerId !== EXTERNAL_ADDRESS_ID &&
+  !isVmId(entry.containerId);
+
+/** Returns the address of an end's container, if it runs in one of this host's subnets. */
+export function findWorkloadAddress(context: ListContext, end: PublicationEnd): Ip | null {
+  if (end.workload === undefined) return null;
+  const subnets = context.host.exposedCidrs();
+  const addresses = lookUpName(context, end.workload)
+    .filter((entry) => entry.origin === end.host && isContainerEntry(entry))
+    .map(({ data }) => parseIp(data))
+    .filter((address) => subnets.some((subnet) => cidrContains(subnet, address)));
+  return addresses.sort()[0] ?? null;
+}
+
+export const identifyEnd = ({ host, workload = '' }: PublicationEnd): string =>
+  `${host} ${workload}`;
+
+export class EndAddresses {
+  readonly #context: MemberContext;
+  /** The IPv4 addresses of the current publications' ends. */
+  #addresses: ReadonlyMap<string, Ip> = new Map();
+
+  constructor(context: MemberContext) {
+    this.#context = context;
+  }
+
+  /**
+   * Reads the addresses again. A host's names disappear while it is unreachable, but its connections
+   * should outlast that. A stopped container's address is forgotten, because another can get it.
+   */
+  update(publications: readonly Publication[]): void {
+    const { names, mesh, localPeer } = this.#context;
+    const hosts = new Map((names?.hosts ?? []).map(({ peer, address }) => [peer, address]));
+    const find = (end: PublicationEnd): Ip | null | undefined => {
+      const former = this.#addresses.get(identifyEnd(end));
+      if (end.workload === undefined) return (hosts.get(end.host) as Ip | undefined) ?? former;
+      const isReachable = end.host === localPeer || mesh.canReach(end.host);
+      return findWorkloadAddress(this.#context, end) ?? (isReachable ? null : former);
+    };
+    const ends = publications.flatMap(({ server, target }) => [server, target]);
+    this.#addresses = new Map(
+      [...new Map(ends.map((end) => [identifyEnd(end), end]))].flatMap(([id, end]) => {
+        const address = find(end);
+        return address ? [[id, address] as const] : [];
+      }),
+    );
+  }
+
+  /** Returns null if the address is unknown, or if this host has no overlay in that family. */
+  find(end: PublicationEnd, family: Family): Ip | null {
+    const ipv4 = this.#addresses.get(identifyEnd(end));
+    if (ipv4 === undefined || family === 4) return ipv4 ?? null;
+    return this.#context.hostDeps.ipv6Mapping.toIpv6(toHostCidr(ipv4))?.address ?? null;
+  }
+}

@@ -1,0 +1,116 @@
+/** Builds the policy routes that lead replies to a publication's server, on a host or in a container. */
+import { MARKS } from '../../host/firewall/layout.js';
+import { PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
+import {
+  ANY_ADDRESS,
+  createRoutingRule,
+  NO_SOURCE,
+  POLICY_ROUTING,
+  type PolicyRoutingSpec,
+} from '../../host/linux/policy-routing.js';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import { type Cidr, type Family, networkOf, parseCidr, toHostCidr } from '../../lib/core/ip.js';
+import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
+import { type FamilyPlan, listNonClientNetworks, type Served } from './family-plan.js';
+import type { Publication } from './publication.js';
+
+const { priority: BY_MARK } = POLICY_ROUTING.publications;
+/** These rules precede an exit node's, which may refuse IPv6. */
+const BY_ADDRESS = POLICY_ROUTING.containers.priority - 1;
+/** These rules follow the main table (32766). */
+const LAST_RESORT = 32_768;
+
+/** Returns one routing table for each server of this host. */
+export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingSpec {
+  const receiving = plans.filter(({ received }) => received.length > 0);
+  const rules = receiving.flatMap((plan) => [
+    ...plan.servers.map((_, index) =>
+      createRoutingRule(plan.family, {
+        priority: BY_MARK,
+        table: PUBLICATION_ROUTING_TABLES[index] as number,
+        mark: MARKS.firstPublicationServer + index,
+      }),
+    ),
+    ...(plan.family === 6 ? listFirstLookupRules(plan) : []),
+  ]);
+  return toSpec(plans, receiving, rules, ({ bridge }) => bridge.index);
+}
+
+/**
+ * The kernel looks up a reply's route before nftables can mark the reply, and that lookup fails on
+ * a line without IPv6.
+ */
+function listFirstLookupRules(plan: FamilyPlan): RoutingRule[] {
+  const { address } = plan;
+  if (address === null) return [];
+  return plan.received.flatMap((each) => [
+    createPortRule(plan, each, BY_ADDRESS, toHostCidr(address)),
+    ...(isUdp(each) ? [createPortRule(plan, each, LAST_RESORT, ANY_ADDRESS[6])] : []),
+  ]);
+}
+
+/**
+ * Returns the routes for one container. They select replies by port, and so need no nftables there.
+ * @param listPublications Returns the container's publications in a family.
+ */
+export function compileWorkloadRouting(
+  plans: readonly FamilyPlan[],
+  interfaceIndex: number,
+  listPublications: (family: Family) => readonly Served[],
+): PolicyRoutingSpec {
+  const receiving = plans.filter(({ family }) => listPublications(family).length > 0);
+  const rules = receiving.flatMap((plan) =>
+    listPublications(plan.family).flatMap((each) => {
+      // A UDP socket that is bound to all addresses takes its source from the route.
+      const unbound = plan.family === 4 ? NO_SOURCE : ANY_ADDRESS[6];
+      return [
+        createPortRule(plan, each, BY_ADDRESS, toHostCidr(each.to)),
+        ...(isUdp(each) ? [createPortRule(plan, each, BY_MARK, unbound)] : []),
+      ];
+    }),
+  );
+  return toSpec(plans, receiving, rules, () => interfaceIndex);
+}
+
+const isUdp = ({ target }: Publication): boolean => target.ports.protocol === 'udp';
+
+function createPortRule(
+  { family, servers }: FamilyPlan,
+  { server, target: { ports } }: Publication,
+  priority: number,
+  source: Cidr,
+): RoutingRule {
+  const table = PUBLICATION_ROUTING_TABLES[servers.findIndex(({ host }) => host === server.host)];
+  const sourcePorts = { first: ports.first, last: ports.last };
+  return createRoutingRule(family, { priority, table: table as number, source, sourcePorts });
+}
+
+function toSpec(
+  plans: readonly FamilyPlan[],
+  receiving: readonly FamilyPlan[],
+  rules: readonly RoutingRule[],
+  interfaceOf: (plan: FamilyPlan) => number,
+): PolicyRoutingSpec {
+  const nowhere = { interfaceIndex: 0, gateway: null };
+  const listRoutes = (plan: FamilyPlan, index: number) => {
+    const { family, servers, internalNetworks } = plan;
+    if (index >= servers.length) return [];
+    const gateway = servers[index]?.address ?? null;
+    const hop = gateway === null ? nowhere : { interfaceIndex: interfaceOf(plan), gateway };
+    // Other hosts, and a container to which Docker has translated a request, keep their routes.
+    const others =
+      family === 4
+        ? [...PRIVATE_NETWORKS.map(parseCidr), ...internalNetworks]
+        : listNonClientNetworks(6, internalNetworks);
+    return [
+      ...others.map((network) => ({ ...nowhere, destination: networkOf(network), isThrow: true })),
+      { ...hop, destination: ANY_ADDRESS[family] },
+    ];
+  };
+  const routes = PUBLICATION_ROUTING_TABLES.map((table, index) => [
+    table,
+    receiving.flatMap((plan) => listRoutes(plan, index)),
+  ]);
+  const families = plans.map(({ family }) => family);
+  return { purpose: 'publications', families, routes: Object.fromEntries(routes), rules };
+}

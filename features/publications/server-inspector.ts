@@ -1,0 +1,78 @@
+/** Answers the questions to the server of a publication, and sends the inside probes. */
+import { MARKS } from '../../host/firewall/layout.js';
+import { isConntrackFull } from '../../host/linux/kernel-table-monitor.js';
+import { listMeshSourcePorts } from '../../host/linux/underlay-routes.js';
+import { getOrInsert } from '../../lib/core/caches.js';
+import type { Family } from '../../lib/core/ip.js';
+import type { MemberContext } from './context.js';
+import { isLoopback, isOnPorts, type Listener, readListeners } from './listeners.js';
+import { type ProbeResult, probePort } from './probe-port.js';
+import type { Ports, Publication } from './publication.js';
+import type { ServerState } from './publication-channel.js';
+import type { PublicationService } from './publication-service.js';
+
+export class ServerInspector {
+  readonly #context: MemberContext;
+  readonly #service: PublicationService;
+  /** The running probes. Questions share them, so there is at most one per publication and family. */
+  readonly #probes = new Map<string, Promise<ProbeResult>>();
+
+  constructor(context: MemberContext, service: PublicationService) {
+    this.#context = context;
+    this.#service = service;
+  }
+
+  async inspect(publications: readonly Publication[], shouldProbe: boolean) {
+    const { netns } = this.#context.hostDeps;
+    const service = this.#service;
+    // A failure shows as a publication that is not applied, and is reported by its host.
+    await service.commit().catch(() => {});
+    const counter = service.readCounters();
+    const isFull = isConntrackFull(netns.readTableUsage(netns.host));
+    const unapplied = publications.filter(({ text }) => !service.isApplied(text));
+    const listeners = readListeners(
+      netns.host,
+      unapplied.map(({ server }) => server.ports),
+    );
+    const ipv6 = service.ipv6Forwarding.describe();
+    const inspectOne = async (publication: Publication): Promise<ServerState> => {
+      const { ports } = publication.server;
+      const inFamily = async (family: Family) => ({
+        arrived: counter(family, ports, 'arrived'),
+        forwarded: counter(family, ports, 'forwarded'),
+        probe: shouldProbe ? await this.#probe(publication, family) : undefined,
+      });
+      const isApplied = service.isApplied(publication.text);
+      const hasIpv6 = publication.isDualStack && ipv6 !== 'no-address';
+      const [state4, state6] = await Promise.all([inFamily(4), hasIpv6 ? inFamily(6) : null]);
+      return {
+        ...{ ...state4, isApplied, isFull },
+        usedPort: isApplied ? null : this.#findUsedPort(ports, listeners),
+        ...(state6 && { ipv6: { ...state6, isForwarding: ipv6 === 'forwarding' } }),
+      };
+    };
+    return await Promise.all(publications.map(inspectOne));
+  }
+
+  #probe({ text, target }: Publication, family: Family): Promise<ProbeResult> | undefined {
+    const served = this.#service.listServed(family).find((each) => each.text === text);
+    if (served === undefined) return undefined;
+    const key = `${family} ${text}`;
+    return getOrInsert(this.#probes, key, () =>
+      probePort(served.to, target.ports, MARKS.publicationProbe).finally(() =>
+        this.#probes.delete(key),
+      ),
+    );
+  }
+
+  /** Returns a port on which a program or the router can be reached from outside, if any. */
+  #findUsedPort(ports: Ports, listeners: readonly Listener[]): number | null {
+    const used = listeners
+      .filter((each) => isOnPorts(each, ports) && !isLoopback(each.address))
+      .map(({ port }) => ({ first: port, last: port }));
+    const clash = [...listMeshSourcePorts(this.#context.config.port), ...used].find(
+      (range) => range.first <= ports.last && ports.first <= range.last,
+    );
+    return clash === undefined ? null : Math.max(clash.first, ports.first);
+  }
+}

@@ -1,0 +1,77 @@
+/** Installs the reply routes in this host's containers that are the target of a publication. */
+import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.js';
+import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
+import { errorText } from '../../lib/core/errors.js';
+import { type Family, parseCidr } from '../../lib/core/ip.js';
+import type { MemberContext } from './context.js';
+import type { FamilyPlan, Served } from './family-plan.js';
+import { type Listener, readListeners } from './listeners.js';
+import type { Publication } from './publication.js';
+import { compileWorkloadRouting } from './reply-routes.js';
+
+/** The publications that lead to this host's containers. */
+export type WorkloadTargets = Readonly<Record<Family, readonly Served[]>>;
+
+export class WorkloadRouter {
+  readonly #context: MemberContext;
+  /** The namespace of each publication whose routes are installed, by text. */
+  #routed: ReadonlyMap<string, string> = new Map();
+  #mayHaveRoutes: boolean;
+
+  /** @param mayHaveRoutes Whether the previous run may have left routes in a container. */
+  constructor(context: MemberContext, mayHaveRoutes: boolean) {
+    this.#context = context;
+    this.#mayHaveRoutes = mayHaveRoutes;
+  }
+
+  isRouted(text: string): boolean {
+    return this.#routed.has(text);
+  }
+
+  listListeners({ text, target }: Publication): Listener[] {
+    const path = this.#routed.get(text);
+    return (path && this.#inside(path, (netns) => readListeners(netns, [target.ports]))) || [];
+  }
+
+  /** Gives each container the routes of its publications, and removes all others. */
+  async sync(plans: readonly FamilyPlan[], targets: WorkloadTargets): Promise<void> {
+    if (targets[4].length === 0 && !this.#mayHaveRoutes) return;
+    const routed = new Map<string, string>();
+    const attachments = await this.#context.host.attachments();
+    const select = ({ cidrs }: AttachedWorkload, family: Family): Served[] =>
+      targets[family].filter(({ to }) => cidrs.some((cidr) => parseCidr(cidr).address === to));
+    // A container can have several interfaces, but only one set of these routes.
+    const isTarget = (each: AttachedWorkload) => Number(select(each, 4).length > 0);
+    const byNetns = new Map(
+      attachments.toSorted((a, b) => isTarget(a) - isTarget(b)).map((it) => [it.netnsPath, it]),
+    );
+    for (const [path, workload] of byNetns) {
+      this.#inside(path, (netns) =>
+        withNetlink(netns, (netlink) => {
+          const { index } = netlink.link(workload.interfaceName);
+          const spec = compileWorkloadRouting(plans, index, (family) => select(workload, family));
+          syncPolicyRouting(netlink, spec);
+          for (const { text } of select(workload, 4)) routed.set(text, path);
+        }),
+      );
+    }
+    this.#routed = routed;
+    this.#mayHaveRoutes = targets[4].length > 0;
+  }
+
+  /** Returns null on failure, because a container can exit at any time. Its verdict shows that. */
+  #inside<T>(path: string, work: (netns: NetnsHandle) => T): T | null {
+    const { hostDeps, env } = this.#context;
+    let netns: NetnsHandle | null = null;
+    try {
+      netns = hostDeps.netns.open(path);
+      return work(netns);
+    } catch (error) {
+      env.log.debug('failed to enter the container of a publication', { error: errorText(error) });
+      return null;
+    } finally {
+      netns?.close();
+    }
+  }
+}
