@@ -166,6 +166,7 @@ const BENCHMARKS = {
   cni: ['bench/cni/attach.js', { '/usr/lib/cni/bridge': 'containernetworking-plugins' }],
   npc: ['bench/npc/enforcement.js', {}],
   'take-over': ['bench/take-over.js', {}],
+  publish: ['bench/publish.js', { ssh: 'openssh-client' }],
   lanes: ['bench/lanes.js', {}],
   growth: ['bench/growth/run.js', { nebula: 'nebula' }],
   limits: ['bench/limits/run.js', {}],
