@@ -5,18 +5,8 @@
  */
 import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
 import { sh } from '../lib/core/shell.js';
-import { BRIDGE_NAME } from './compose-networks.js';
 import type { Override } from './io/compose-override.js';
 import { type ComposeProject, SETTINGS_LABEL } from './io/compose-project.js';
-
-const GATEWAY_BRIDGE = 'docker_gwbridge';
-/** Source: libnetwork, default_gateway_linux.go. */
-const GATEWAY_OPTIONS = [
-  '-o',
-  `${BRIDGE_NAME}=${GATEWAY_BRIDGE}`,
-  '-o',
-  'com.docker.network.bridge.enable_icc=false',
-];
 
 interface Invocations {
   readonly compose: readonly string[];
@@ -26,7 +16,7 @@ interface Invocations {
 
 /** Returns a shell command, which is empty if there is nothing to do. */
 export function planMove(project: ComposeProject, override: Override, run: Invocations): string {
-  const { existingNetworks, services } = project;
+  const { services } = project;
   const { moved, held, split } = override;
   const isLocal = (service: string): boolean => split?.services.includes(service) ?? true;
   const containers = project.containers.filter(({ service }) => isLocal(service));
@@ -67,17 +57,9 @@ export function planMove(project: ComposeProject, override: Override, run: Invoc
   const up = [...run.compose, 'up', '--no-deps'];
   const step = (command: readonly string[], targets: string[]): string[] =>
     targets.length > 0 ? [sh`${[...command, ...targets]}`] : [];
-  // Docker would create the gateway bridge later, possibly in a removed bridge's subnet.
-  const needsGateway =
-    !existingNetworks.has(GATEWAY_BRIDGE) &&
-    moved.some((key) => project.networks[key]?.ipam?.config);
-  if (split !== null && project.containers.length + replaced.length === 0 && !needsGateway)
+  if (split !== null && project.containers.length + replaced.length === 0)
     return split.services.length > 0 ? sh`${run.compose} up -d` : '';
   return [
-    ...step(
-      ['docker', 'network', 'create', ...GATEWAY_OPTIONS],
-      needsGateway ? [GATEWAY_BRIDGE] : [],
-    ),
     ...step(['docker', 'update', '--restart=no'], leaving),
     ...step(['docker', 'stop'], leaving),
     ...step([...run.compose, '--profile=*', 'stop'], replaced.length > 0 ? outdated : []),

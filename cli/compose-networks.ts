@@ -1,13 +1,15 @@
 /** Decides which networks of a Compose project move to Weave Net, and what replaces them. */
 import { createHash } from 'node:crypto';
 import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
+import { BRIDGE_NAME_OPTION } from '../lib/core/docker-gateway.js';
+import { explainUnusableIpv6 } from '../lib/core/docker-ipv6-subnets.js';
+import { parseCidr } from '../lib/core/ip.js';
 import { sh } from '../lib/core/shell.js';
-import { toSafeWord } from '../lib/core/untrusted-text.js';
+import { parseOrNull, toSafeWord } from '../lib/core/untrusted-text.js';
 import { hostsOf, type Placement } from './compose-placement.js';
 import type { Uplink } from './io/compose-override.js';
 import { type ComposeNetwork, type ComposeProject, SETTINGS_LABEL } from './io/compose-project.js';
 
-export const BRIDGE_NAME = 'com.docker.network.bridge.name';
 /** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
 const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
 
@@ -47,7 +49,7 @@ export function chooseNetworks(
     lines.push(`Network ${key} will span the hosts on which it is named ${network.name}.`);
     if (network.ipam?.config)
       lines.push("  It keeps its subnet, but the host is no longer at the gateway's address.");
-    const bridge = network.driver_opts?.[BRIDGE_NAME];
+    const bridge = network.driver_opts?.[BRIDGE_NAME_OPTION];
     if (bridge)
       lines.push(`  Firewall rules for the interface ${toSafeWord(bridge)} will no longer apply.`);
   }
@@ -68,20 +70,14 @@ function findObstacle(
     (each) => !['bridge', 'default', 'weavemesh'].includes(each),
   );
   if (other) return `Weave Net cannot replace its driver, ${toSafeWord(other)}`;
-  // Other projects may publish ports on an external network.
-  const mayHaveIpv6Clients =
-    network.external ||
-    Object.values(project.services).some(({ ports }) =>
-      ports?.some(({ host_ip = '::' }) => host_ip.includes(':')),
-    );
-  if (network.enable_ipv6 || (existing?.hasIpv6 && mayHaveIpv6Clients))
-    return `IPv6 is not supported. To give up IPv6 clients and destinations, first publish every port on IPv4 only ("0.0.0.0:25:25"), or IPv6 clients will appear as a private address, which servers may trust. Then remove enable_ipv6, each ipv6_address and your AAAA records`;
   // The move deletes the network, and a project can name any network as its own.
   const owner = existing?.owner;
   if (owner && owner !== project.name)
     return `it belongs to the project ${toSafeWord(owner)}; move that first`;
   if (network.external) return explainExternal(name, project);
   if (owner === '') return `this project did not create ${name}; declare it as external`;
+  const ipv6Obstacle = findIpv6Obstacle(network, project);
+  if (ipv6Obstacle !== null) return ipv6Obstacle;
   const option = Object.entries(driver_opts).find((each) => !HARMLESS_OPTION.test(each.join('=')));
   if (option && driver === 'bridge')
     return `Weave Net would ignore its option ${toSafeWord(option[0])}`;
@@ -97,17 +93,34 @@ function findObstacle(
     : null;
 }
 
+function findIpv6Obstacle(network: ComposeNetwork, project: ComposeProject): string | null {
+  if (network.enable_ipv4 === false) return 'Weave Net needs IPv4 on it; remove enable_ipv4';
+  if (network.enable_ipv6) {
+    const list = (key: 'subnet' | 'ip_range') =>
+      (network.ipam?.config ?? []).flatMap((each) => parseOrNull(parseCidr, each[key] ?? '') ?? []);
+    return explainUnusableIpv6(list('subnet'), list('ip_range'));
+  }
+  const hasIpv6Clients = Object.values(project.services).some(({ ports }) =>
+    ports?.some(({ host_ip = '::' }) => host_ip.includes(':')),
+  );
+  // Docker's configuration can give a bridge IPv6 that the project does not ask for.
+  return project.existingNetworks.get(network.name)?.hasIpv6 && hasIpv6Clients
+    ? 'it would lose IPv6, so IPv6 clients would appear as a private address, which servers may trust; add enable_ipv6: true, or publish every port on IPv4 only ("0.0.0.0:25:25")'
+    : null;
+}
+
 /** The containers are disconnected, not stopped, so that the next run knows which to start. */
 function explainExternal(
   name: string,
   { containers, outsiders, existingNetworks }: ComposeProject,
 ): string {
+  const ipv6 = existingNetworks.get(name)?.hasIpv6 ? ['--ipv6'] : [];
   const command = [
     ...[...containers, ...outsiders]
       .filter(({ networks }) => networks.includes(name))
       .map((each) => sh`docker network disconnect ${name} ${each.name}`),
     ...(existingNetworks.has(name) ? [sh`docker network rm ${name}`] : []),
-    sh`docker network create --driver=weavemesh --ipam-driver=weavemesh ${name}`,
+    sh`docker network create --driver=weavemesh --ipam-driver=weavemesh ${[...ipv6, name]}`,
   ].join(' && ');
   return `it is external; move the project that defines it. If none does, run '${command}', adding its --subnet and --internal, if any. That cuts off its containers until you recreate them: use 'weave compose' again in each project`;
 }
@@ -120,7 +133,7 @@ function explainExternal(
  */
 export function listHeldNetworks(project: ComposeProject, moved: readonly string[]) {
   const held = moved.flatMap((key): [string, HeldNetwork][] => {
-    const { name, external, internal, labels, driver_opts, ipam } = project.networks[
+    const { name, external, internal, enable_ipv6, labels, driver_opts, ipam } = project.networks[
       key
     ] as ComposeNetwork;
     const owner = project.existingNetworks.get(name)?.owner ?? project.name;
@@ -128,6 +141,7 @@ export function listHeldNetworks(project: ComposeProject, moved: readonly string
     const settings = {
       Name: name,
       Internal: internal === true,
+      ...(enable_ipv6 && { EnableIPv6: true }),
       Labels: labels ?? {},
       Options: driver_opts ?? {},
       Subnets: (ipam?.config ?? []).map((each) => ({
@@ -151,7 +165,8 @@ export function listHeldNetworks(project: ComposeProject, moved: readonly string
 /**
  * Docker publishes a container's ports through its default route, which it gives to the first
  * network that has a gateway. A network of Weave Net has none, so a macvlan would take over. These
- * services get a bridge of their own that ranks where the moved network did.
+ * services get a bridge of their own that ranks where the moved network did. So do those that
+ * would lose IPv6 to a bridge that has none.
  * Source: libnetwork, sandbox.go, `Endpoint.Less`.
  */
 export function listUplinks(project: ComposeProject, moved: readonly string[]): Uplink[] {
@@ -163,14 +178,29 @@ export function listUplinks(project: ComposeProject, moved: readonly string[]): 
         priority: networks[key]?.gw_priority ?? 0,
       }))
       .filter(({ internal }) => !internal)
-      .sort((a, b) => b.priority - a.priority || (a.name < b.name ? -1 : 1));
+      .sort(
+        (a, b) =>
+          b.priority - a.priority ||
+          Number(b.enable_ipv6 === true) - Number(a.enable_ipv6 === true) ||
+          (a.name < b.name ? -1 : 1),
+      );
     const [first] = outward;
     const hasRival = outward.some(
-      ({ key, external, driver = 'bridge', driver_opts }) =>
-        !moved.includes(key) && (external || driver !== 'bridge' || driver_opts !== undefined),
+      ({ key, external, driver = 'bridge', driver_opts, enable_ipv6 }) =>
+        !moved.includes(key) &&
+        (external ||
+          driver !== 'bridge' ||
+          driver_opts !== undefined ||
+          (first?.enable_ipv6 && !enable_ipv6)),
     );
     if (first === undefined || !moved.includes(first.key) || !hasRival) return [];
     const name = `${first.name}-uplink-${project.name}-${service}`;
-    return { service, name, priority: first.priority };
+    const ipv6Subnet = first.enable_ipv6 ? deriveUniqueLocalSubnet(name) : null;
+    return { service, name, priority: first.priority, ipv6Subnet };
   });
 }
+
+/** Returns an IPv6 subnet for a bridge, because Docker chooses one only from version 27. */
+const deriveUniqueLocalSubnet = (name: string): string =>
+  `fd${createHash('sha256').update(name).digest('hex').slice(0, 14)}`.replace(/.{4}/g, '$&:') +
+  ':/64';

@@ -16,6 +16,7 @@ import {
   EXIT_CODES,
   joinLines,
 } from '../command-interface.js';
+import { planGatewayChange } from '../compose-gateway.js';
 import { arrangeGrants } from '../compose-grants.js';
 import { planMove } from '../compose-move.js';
 import { chooseNetworks, listHeldNetworks, listUplinks } from '../compose-networks.js';
@@ -34,7 +35,7 @@ import {
   toPlaces,
 } from '../compose-placement.js';
 import { type Override, repeat, writeOverride } from '../io/compose-override.js';
-import { type ComposeProject, readProject } from '../io/compose-project.js';
+import { type ComposeProject, readGateway, readProject } from '../io/compose-project.js';
 
 export const compose = defineChangeCommand({
   command: 'compose [PLACE..]',
@@ -104,6 +105,8 @@ export const compose = defineChangeCommand({
       ({ service }) => split?.services.includes(service) ?? true,
     );
     const override: Override = { moved, held, uplinks, split };
+    // Fail before anything is applied.
+    planGatewayChange(project, override, readGateway());
     const isApplied =
       split !== null &&
       (await call({
@@ -126,9 +129,19 @@ export const compose = defineChangeCommand({
         ...(needsSigning ? [] : given),
       ],
     };
-    const next = planMove(project, override, run);
+    // The router may have changed the gateway, when it created a network with IPv6.
+    const gateway = planGatewayChange(project, override, readGateway());
+    const next = [...gateway.commands, planMove(project, override, run)]
+      .filter(Boolean)
+      .join(' && ');
     if (placement !== null) lines.push(...describeData(project, placement, host, running));
-    lines.push(...describeServices(project, moved, split), note, ...notes, ...grantLines);
+    lines.push(
+      ...describeServices(project, moved, split),
+      note,
+      ...notes,
+      ...grantLines,
+      ...gateway.notes,
+    );
     if (next !== '')
       lines.push(
         project.containers.length > 0

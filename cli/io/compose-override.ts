@@ -62,6 +62,8 @@ export interface Uplink {
   readonly service: string;
   readonly name: string;
   readonly priority: number;
+  /** Null if the bridge needs no IPv6. */
+  readonly ipv6Subnet: string | null;
 }
 
 export interface Override {
@@ -217,7 +219,10 @@ function formatOverride(
   return joinLines([
     ...formatSection('networks', [
       ...networks,
-      ...uplinks.map(({ service, name }) => `  "uplink-of-${service}": { ${formatName(name)} }`),
+      ...uplinks.map(({ service, name, ipv6Subnet }) => {
+        const ipv6 = `, enable_ipv6: true, ipam: { config: [{ subnet: "${ipv6Subnet}" }] }`;
+        return `  "uplink-of-${service}": { ${formatName(name)}${ipv6Subnet === null ? '' : ipv6} }`;
+      }),
     ]),
     ...(split === null
       ? []

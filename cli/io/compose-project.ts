@@ -11,6 +11,8 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, realpathSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { toProjectLabel } from '../../lib/core/compose-labels.js';
+import { isContainerId } from '../../lib/core/containers.js';
+import { DOCKER_GATEWAY_BRIDGE, type GatewayNetwork } from '../../lib/core/docker-gateway.js';
 import { sh } from '../../lib/core/shell.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import {
@@ -31,6 +33,7 @@ export interface ComposeNetwork {
   readonly external?: boolean;
   readonly driver?: string;
   readonly driver_opts?: Record<string, string>;
+  readonly enable_ipv4?: boolean;
   readonly enable_ipv6?: boolean;
   readonly internal?: boolean;
   readonly labels?: Record<string, string>;
@@ -267,6 +270,31 @@ function listNetworks() {
         [name, { id, driver, hasIpv6: ipv6 === 'true', owner, settings }] as const,
     ),
   );
+}
+
+/**
+ * Returns the gateway network, or null if there is none. `blockers` lists those of its containers
+ * that cannot be restarted, because they were started with `--rm` or belong to a swarm.
+ */
+export function readGateway() {
+  if (!listNetworks().has(DOCKER_GATEWAY_BRIDGE)) return null;
+  const [network] = JSON.parse(docker(['network', 'inspect', DOCKER_GATEWAY_BRIDGE]).join('')) as [
+    GatewayNetwork & { EnableIPv6: boolean; Containers: object | null },
+  ];
+  const ids = network.EnableIPv6 ? [] : Object.keys(network.Containers ?? {});
+  const inspected = ids.filter(isContainerId);
+  const rows =
+    inspected.length === 0
+      ? []
+      : queryRows<[string, boolean]>(
+          ['container', 'inspect', ...inspected],
+          ['.Name', '.HostConfig.AutoRemove'],
+        );
+  const blockers = [
+    ...rows.flatMap(([name, isRemoved]) => (isRemoved ? name.slice(1) : [])),
+    ...ids.filter((id) => !isContainerId(id)),
+  ];
+  return { network, users: rows.map(([name]) => name.slice(1)), blockers };
 }
 
 function listContainers() {

@@ -9,12 +9,12 @@ import type { AttachedWorkload } from '../../host/linux/link-state.js';
 import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import { parseHostName } from '../../lib/core/domain-name.js';
-import { formatCidr } from '../../lib/core/ip.js';
 import { SerialQueue } from '../../lib/core/promises.js';
 import { parseOrNull } from '../../lib/core/untrusted-text.js';
 import { type DockerContext, isOpen } from './context.js';
 import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';
-import type { DockerLease } from './leases.js';
+import { toPublishedPorts } from './ipv6/published-ports.js';
+import { type DockerLease, formatLeasedCidrs } from './leases.js';
 import type { ResolverManager } from './resolver/resolver-manager.js';
 import type { EndpointDnsSettings, LeaseOwnerContainer } from './state.js';
 import { getEndpointHostVethName } from './veth-manager.js';
@@ -133,7 +133,7 @@ export class ContainerNetworkConfigurator {
     const former = isRenamed
       ? { container: before.name, givenNames: validNames([before.name]) }
       : null;
-    const cidrs = this.#configuredCidrs(present, [formatCidr(cidr)]);
+    const cidrs = this.#configuredCidrs(present, formatLeasedCidrs(lease));
     try {
       await names?.handleWorkloadAttached(container.id, cidrs, valid, former, container.replica);
     } finally {
@@ -141,17 +141,19 @@ export class ContainerNetworkConfigurator {
       const { sandbox } = endpoint;
       const dns = toDnsSettings([container.name, ...chosen, shortId], config);
       const lostAlias = config && findLostAlias(container, network, config);
+      // Only now are the ports known that the engine has chosen.
+      const ports = config ? toPublishedPorts(config.hostPorts) : endpoint.ports;
       if (leases.findByEndpoint(endpoint.id)?.endpoint?.sandbox === sandbox)
-        leases.update(cidr.address, { endpoint: { ...endpoint, dns, lostAlias } });
+        leases.update(cidr.address, { endpoint: { ...endpoint, dns, lostAlias, ports } });
       this.#resolvers.handleConfigured(container, sandbox, attachment.netnsPath);
     }
-    if (hasLeft()) return names?.handleWorkloadDetached(container.id, [formatCidr(cidr)]);
+    if (hasLeft()) return names?.handleWorkloadDetached(container.id, formatLeasedCidrs(lease));
     this.#configuredEndpoints.add(endpoint.id);
     if (isRenamed) leases.update(cidr.address, { container });
   }
 
   /**
-   * Returns the addresses to register in DNS for a container's interface. These are the given IPv4
+   * Returns the addresses to register in DNS for a container's interface. These are the given
    * addresses and their derived IPv6 addresses, excluding any that are not configured on the
    * interface. For example, a container that started before IPv6 was enabled has no IPv6 address.
    */
@@ -207,7 +209,7 @@ function findLostAlias(
 
 function toDnsSettings(
   names: readonly string[],
-  { hostname, links, priority }: Omit<DockerEndpointConfig, 'aliases' | 'createdMs'> = {
+  { hostname, links, priority }: Pick<DockerEndpointConfig, 'hostname' | 'links' | 'priority'> = {
     hostname: '',
     links: [],
     priority: 0,

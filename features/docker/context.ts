@@ -57,7 +57,7 @@ export function getNetworkKind(
   return isDefault ? 'open' : 'explicit';
 }
 
-/** Reports whether an address is on an open network. Closed networks carry only IPv4. */
+/** Reports whether an address is on an open network. */
 export const isOpen = (context: DockerContext, lease: LeasedAddress): boolean =>
   getNetworkKind(context, lease) === 'open';
 
@@ -72,9 +72,10 @@ export const isWatched = ({ workloads }: DockerContext, engine: string): boolean
  */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored
-    .map(({ cidr, allocatedAs, ...lease }) => ({
+    .map(({ cidr, ipv6, allocatedAs, ...lease }) => ({
       ...lease,
       cidr: parseCidr(cidr),
+      ...(ipv6 !== undefined && { ipv6: parseCidr(ipv6) }),
       ...(allocatedAs !== undefined && { allocatedAs: parseIp(allocatedAs) }),
     }))
     .filter((lease) => {
@@ -82,7 +83,8 @@ const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null)
       return ipam === null || ipam.client.findOwner(address) === address;
     });
 
-const storedLease = ({ leasedAtMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
+const storedLease = ({ leasedAtMs: _, cidr, ipv6, ...lease }: DockerLease): StoredLease => ({
   ...lease,
   cidr: formatCidr(cidr),
+  ...(ipv6 && { ipv6: formatCidr(ipv6) }),
 });

@@ -118,6 +118,7 @@ export class DockerService implements WorkloadListener {
   #handleNetworkChange(): void {
     this.#context.saved.markDirty();
     this.#coordinator.handleLocalChange();
+    this.#binder.handleLeasesChanged();
     this.resolvers.handleLeasesChanged();
   }
 

@@ -1,15 +1,17 @@
 /**
  * Watches the interfaces of running containers on the plugin's networks. It restores the multicast
- * route after a link flap, and reports the containers whose lease is missing from `workloads.json`.
+ * route after a link flap, and reports the containers whose lease is missing from `workloads.json`
+ * or whose published ports cannot serve IPv6.
  */
 import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.js';
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
+import { type AttachedWorkload, isDefaultRoute } from '../../host/linux/link-state.js';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
 import type { Problem } from '../../lib/core/problem.js';
+import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
 import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
 import type { DockerContext } from './context.js';
-import type { DockerLease } from './leases.js';
+import { type DockerLease, publishesOverIpv6 } from './leases.js';
 import { COMPOSE_ALIAS_LOST } from './problems.js';
 import { getEndpointHostVethName, isEndpointPort } from './veth-manager.js';
 
@@ -21,11 +23,14 @@ export class EndpointMonitor {
   #containersWithoutLease: readonly AttachedWorkload[] = [];
   /** A cache of the bridge ports that have a lease. It is rebuilt on every miss. */
   #leasedPorts = new Set<string>();
+  /** The names of the containers that have IPv6 and published ports, but no IPv6 default route. */
+  #containersWithoutIpv6Route: readonly string[] = [];
 
   constructor(context: DockerContext) {
     this.#context = context;
     context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
     context.env.health.watch(() => context.leases.list().flatMap(explainLostAlias));
+    context.env.health.watch(() => this.#containersWithoutIpv6Route.map(explainNoIpv6Route));
   }
 
   /** Finds the containers without a lease. Call this before the plugin serves requests. */
@@ -41,6 +46,7 @@ export class EndpointMonitor {
   async check(): Promise<void> {
     await this.#forgetStoppedContainers();
     await this.#restoreMulticastRoutes();
+    await this.#checkIpv6Routes();
   }
 
   /** Returns whether a bridge port belongs to a container whose lease is missing. */
@@ -63,6 +69,27 @@ export class EndpointMonitor {
     this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
       interfaces.has(portName),
     );
+  }
+
+  async #checkIpv6Routes(): Promise<void> {
+    const { host, hostDeps, leases } = this.#context;
+    // Docker has added a container's routes by the time that it has names.
+    const checked = leases
+      .list()
+      .filter((lease) => publishesOverIpv6(lease) && lease.endpoint?.dns);
+    const attachments = checked.length === 0 ? [] : await host.attachments();
+    const names = checked.flatMap(({ endpoint, container }) => {
+      const port = getEndpointHostVethName(endpoint?.id ?? '');
+      const attachment = attachments.find(({ portName }) => portName === port);
+      if (attachment === undefined || container === null) return [];
+      const inside = hostDeps.netns.open(attachment.netnsPath);
+      try {
+        return hostDeps.ip.routes(inside, 6).some(isDefaultRoute) ? [] : container.name;
+      } finally {
+        inside.close();
+      }
+    });
+    this.#containersWithoutIpv6Route = [...new Set(names)];
   }
 
   async #restoreMulticastRoutes(): Promise<void> {
@@ -99,6 +126,13 @@ function explainLostAlias({ container, endpoint }: DockerLease): Problem | [] {
     sh`in its project's directory, run 'docker compose up -d --no-deps --force-recreate ${endpoint.lostAlias}' with your usual -f and -p options`,
   );
 }
+
+const explainNoIpv6Route = (name: string): Problem =>
+  FIREWALL_BLOCKS.create(
+    `Docker/IPv6/${name}`,
+    `container ${name} has no IPv6 default route, so its published ports refuse IPv6 clients, which would otherwise appear as a private address`,
+    'give IPv6 to the network that provides its default route, or publish its ports on IPv4 only, as in "0.0.0.0:25:25"',
+  );
 
 function explainLostLease({ target }: AttachedWorkload): Problem {
   const id = target.slice(0, SHORT_CONTAINER_ID_LENGTH);

@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs';
 import * as z from 'zod';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { DOCKER_GATEWAY_BRIDGE, planGateway } from '../../lib/core/docker-gateway.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
@@ -53,6 +54,7 @@ const network = z.object({
   Options: z.record(z.string(), z.string()).nullish(),
   Labels: z.record(z.string(), z.string()).nullish(),
   Internal: z.boolean().optional(),
+  EnableIPv6: z.boolean().optional(),
   IPAM: z.object({
     Driver: z.string().optional(),
     Config: z
@@ -102,6 +104,10 @@ const inspection = z.object({
   Created: creationTime,
   Config: z.object({ Hostname: z.string().optional() }).optional(),
   NetworkSettings: z.object({
+    /** The published ports, by keys such as `25/tcp`. */
+    Ports: z
+      .record(z.string(), z.array(z.object({ HostIp: z.string(), HostPort: z.string() })).nullish())
+      .nullish(),
     Networks: z
       .record(
         z.string(),
@@ -120,6 +126,13 @@ type Filters = Readonly<Record<string, readonly string[]>>;
 
 export type DockerNetwork = z.infer<typeof network>;
 
+/** A port on the host, as the engine describes it. An empty address stands for all addresses. */
+export interface HostPort {
+  readonly protocol: string;
+  readonly address: string;
+  readonly port: number;
+}
+
 /** A container's settings on one network. */
 export interface DockerEndpointConfig {
   readonly aliases: readonly string[];
@@ -129,6 +142,7 @@ export interface DockerEndpointConfig {
   readonly priority: number;
   /** When the container was created, in Unix milliseconds. */
   readonly createdMs: number;
+  readonly hostPorts: readonly HostPort[];
 }
 
 export interface ListedContainer extends LeaseOwnerContainer {
@@ -254,6 +268,24 @@ export class DockerEngineClient {
   }
 
   /**
+   * Creates the gateway network with IPv6. The engine refuses to delete one that is in use.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async replaceGateway(socket: string, replaced: DockerNetwork | null): Promise<void> {
+    if (replaced !== null) await change(socket, 'DELETE', `/networks/${replaced.Id}`);
+    const { options, subnets } = planGateway(replaced, true);
+    const json = {
+      Name: DOCKER_GATEWAY_BRIDGE,
+      CheckDuplicate: true,
+      Driver: 'bridge',
+      EnableIPv6: true,
+      Options: Object.fromEntries(options),
+      IPAM: { Driver: 'default', Config: subnets.map((Subnet) => ({ Subnet })) },
+    };
+    await change(socket, 'POST', '/networks/create', json, HTTP_CONFLICT);
+  }
+
+  /**
    * Connects a container to a network.
    * @throws {WeaveError} `container-engine-failed`
    */
@@ -356,7 +388,14 @@ export class DockerEngineClient {
   async endpoints(socket: string, id: string): Promise<ReadonlyMap<string, DockerEndpointConfig>> {
     const { data } = inspection.safeParse(await get(socket, `/containers/${id}/json`));
     if (data === undefined) return new Map();
-    const container = { hostname: data.Config?.Hostname ?? '', createdMs: data.Created };
+    const hostPorts = Object.entries(data.NetworkSettings.Ports ?? {}).flatMap(([key, bindings]) =>
+      (bindings ?? []).map(({ HostIp, HostPort }) => ({
+        protocol: key.replace(/.*\//, ''),
+        address: HostIp,
+        port: Number(HostPort),
+      })),
+    );
+    const container = { hostname: data.Config?.Hostname ?? '', createdMs: data.Created, hostPorts };
     return new Map(
       Object.values(data.NetworkSettings.Networks ?? {}).map(
         ({ NetworkID, Aliases, Links, GwPriority = 0 }) => [

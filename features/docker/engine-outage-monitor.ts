@@ -1,14 +1,17 @@
 /**
  * Warns about Docker engines that have containers on the plugin's networks, and that do not answer
- * or have lost their firewall rules.
+ * or lack their firewall rules.
  */
 
 import { HOST_PORTS_LOST } from '../../host/problems.js';
+import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
 import { type DockerContext, isWatched } from './context.js';
+import { publishesOverIpv6 } from './leases.js';
 import { DOCKER_ENGINE_UNREACHABLE } from './problems.js';
 
 /** How long an engine may be unreachable without a warning. This allows for a normal restart. */
 const GRACE_MS = 60_000;
+const NFPROTO_IPV6 = 10;
 
 export class EngineOutageMonitor {
   readonly #context: DockerContext;
@@ -16,6 +19,7 @@ export class EngineOutageMonitor {
   readonly #downSinceMs = new Map<string, number>();
   /** Docker's rules remain `unseen` if it uses legacy iptables, or manages no firewall. */
   #firewallRules: 'unseen' | 'present' | 'lost' = 'unseen';
+  #hasOnlyIpv4Rules = false;
 
   constructor(context: DockerContext) {
     this.#context = context;
@@ -34,6 +38,14 @@ export class EngineOutageMonitor {
         "run 'systemctl restart docker', which stops the containers unless live-restore is enabled",
       );
     });
+    context.env.health.watch(() => {
+      if (!this.#hasOnlyIpv4Rules || !context.leases.list().some(publishesOverIpv6)) return null;
+      return FIREWALL_BLOCKS.create(
+        'Docker/ip6tables',
+        'Docker has no IPv6 firewall rules, so published ports refuse IPv6 clients, which would otherwise appear as a private address',
+        'set "ip6tables": true in /etc/docker/daemon.json, before Docker 27 also "experimental": true, and restart Docker',
+      );
+    });
   }
 
   /** Call this every few seconds. */
@@ -50,18 +62,16 @@ export class EngineOutageMonitor {
 
   #checkFirewallRules(): void {
     const { config, hostDeps } = this.#context;
-    if (
-      !config.engineSockets.some(
-        (socket) => isWatched(this.#context, socket) && this.#hasContainers(socket),
-      )
-    )
-      this.#firewallRules = 'unseen';
-    else if (
-      hostDeps.nft
-        .listChains(hostDeps.netns.host)
-        .some(({ table, name }) => name === 'DOCKER' || table === 'docker-bridges')
-    )
-      this.#firewallRules = 'present';
+    const isUsed = config.engineSockets.some(
+      (socket) => isWatched(this.#context, socket) && this.#hasContainers(socket),
+    );
+    const chains = (isUsed ? hostDeps.nft.listChains(hostDeps.netns.host) : []).filter(
+      ({ table, name }) => name === 'DOCKER' || table === 'docker-bridges',
+    );
+    this.#hasOnlyIpv4Rules =
+      chains.length > 0 && chains.every(({ family }) => family !== NFPROTO_IPV6);
+    if (!isUsed) this.#firewallRules = 'unseen';
+    else if (chains.length > 0) this.#firewallRules = 'present';
     else if (this.#firewallRules === 'present') this.#firewallRules = 'lost';
   }
 

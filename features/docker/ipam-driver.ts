@@ -32,12 +32,9 @@ import {
 } from './address-pool.js';
 import type { DockerContext } from './context.js';
 import { type DeferredStarts, matchReservations } from './deferred-starts.js';
-import { type DockerLease, getAllocatedAddress } from './leases.js';
-import {
-  createBridgeDriverError,
-  createIpv6PoolError,
-  createNeedsSubnetError,
-} from './network-advice.js';
+import { chooseIpv6Address, createIpv6Pool, isIpv6PoolId } from './ipv6/ipv6-pools.js';
+import { type DockerLease, formatLeasedCidrs, getAllocatedAddress } from './leases.js';
+import { createBridgeDriverError, createNeedsSubnetError } from './network-advice.js';
 import { addStandIns, toAllocatedAddress } from './networks/automatic-subnets.js';
 import type { NetworkCoordinator } from './networks/network-coordinator.js';
 import type { PlacementGuard } from './placements/placement-guard.js';
@@ -112,8 +109,11 @@ export class IpamDriver {
   }
 
   requestPool({ Pool, SubPool, V6 }: DockerPoolRequest) {
-    if (V6) throw createIpv6PoolError();
     if (this.#context.ipam === null) throw createIpamOffError();
+    if (V6) {
+      const { id, subnet } = createIpv6Pool(this.#context, Pool, SubPool);
+      return { PoolID: id, Pool: subnet, Data: { [GATEWAY]: subnet } };
+    }
     if (Pool === '') {
       const token = createPoolToken();
       const PoolID = formatAutomaticPoolId(token);
@@ -148,6 +148,7 @@ export class IpamDriver {
    * @throws {RequestError} If the address is invalid or in use, or if the request times out.
    */
   async requestAddress({ PoolID, Address, Options }: DockerAddressRequest): Promise<string> {
+    if (isIpv6PoolId(PoolID)) return formatCidr(chooseIpv6Address(this.#context, PoolID, Address));
     const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
     if (Address !== '' && findTokenInPoolId(PoolID) !== null)
       throw createNeedsSubnetError('a fixed IP address', this.#requireAllocator.universe);
@@ -214,8 +215,7 @@ export class IpamDriver {
    */
   async releaseAddress({ PoolID, Address }: Omit<DockerAddressRequest, 'Options'>): Promise<void> {
     const address = parseIp(Address);
-    // IPv6 addresses need no release. Each one is derived from an IPv4 address, and only the IPv4
-    // address is allocated.
+    // An IPv6 address is not allocated. It ends with the lease of its endpoint's IPv4 address.
     if (isIpv6(address)) return;
     const { defaultSubnet, universe } = this.#requireAllocator;
     const token = findTokenInPoolId(PoolID);
@@ -251,7 +251,7 @@ export class IpamDriver {
       return;
     }
     if (!lease.isReleased && lease.container !== null)
-      names?.handleWorkloadDetached(lease.container.id, [formatCidr(lease.cidr)]);
+      names?.handleWorkloadDetached(lease.container.id, formatLeasedCidrs(lease));
     if (lease.container === null || lease.isExternal) await this.dropLease(address);
     else leases.update(address, { isReleased: true, endpoint: null });
   }

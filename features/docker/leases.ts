@@ -27,8 +27,9 @@ const RETENTION_MS = 60 * 60_000;
 /** Maximum number of reservations that are waiting to expire. */
 const MAX_EXPIRING = 256;
 
-export interface DockerLease extends Omit<StoredLease, 'cidr'> {
+export interface DockerLease extends Omit<StoredLease, 'cidr' | 'ipv6'> {
   readonly cidr: Cidr;
+  readonly ipv6?: Cidr | undefined;
   /** The allocated address that stands for `cidr`, if that is in an automatic subnet. */
   readonly allocatedAs?: Ip | undefined;
   /**
@@ -48,6 +49,17 @@ export const getOwnerKey = ({
 /** Returns the address under which the allocator knows a lease. */
 export const getAllocatedAddress = (lease: Pick<DockerLease, 'cidr' | 'allocatedAs'>): Ip =>
   lease.allocatedAs ?? lease.cidr.address;
+
+/** Returns the addresses that the engine has given to a lease's endpoint. */
+export const listLeasedCidrs = ({ cidr, ipv6 }: DockerLease): Cidr[] =>
+  ipv6 === undefined ? [cidr] : [cidr, ipv6];
+
+export const formatLeasedCidrs = (lease: DockerLease): string[] =>
+  listLeasedCidrs(lease).map(formatCidr);
+
+/** Reports whether a lease's container has IPv6, and publishes ports for IPv6 clients. */
+export const publishesOverIpv6 = ({ ipv6, endpoint }: DockerLease): boolean =>
+  ipv6 !== undefined && (endpoint?.ports ?? []).length > 0;
 
 export class DockerLeases {
   /**

@@ -24,16 +24,6 @@ export const createBridgeDriverError = (network: string): RequestError =>
     `the network ${network} takes its addresses from Weave Net but uses Docker's bridge driver, so it cannot reach other hosts. ${RECREATE}\n${DRIVERS}`,
   );
 
-export const createIpv6PoolError = (): RequestError =>
-  new RequestError(
-    'pool-invalid',
-    [
-      'IPv6 pools are not supported. To run this network without IPv6 clients or destinations:',
-      '1. Publish every port on IPv4 only, as in "0.0.0.0:25:25". Otherwise Docker relays IPv6 clients from a private IPv4 address, which mail servers and proxies may trust.',
-      "2. Remove 'enable_ipv6' (--ipv6), the IPv6 subnet, each 'ipv6_address', and the services' public AAAA records.",
-    ].join('\n'),
-  );
-
 const REMOVE_SUBNET =
   "In a Compose file, remove the network's 'config', and with 'docker network create', omit --subnet. Weave Net then chooses a subnet.";
 

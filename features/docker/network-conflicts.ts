@@ -1,5 +1,5 @@
 /** Finds the networks whose name and subnet do not match one to one across hosts. */
-import { cidrsOverlap, formatCidr } from '../../lib/core/ip.js';
+import { cidrsOverlap, formatCidr, isIpv6 } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
@@ -34,7 +34,7 @@ export const findOverlapping = (
 const yieldsTo = (claim: SubnetClaim, other: SubnetClaim): boolean =>
   claim.kind === other.kind ? claim.network > other.network : claim.kind === 'automatic';
 
-/** Returns the worst conflict of each network that has containers on this host. */
+/** Returns the worst conflict of each subnet that has containers on this host. */
 export function findConflicts(
   claims: readonly SubnetClaim[],
   localPeer: PeerName,
@@ -51,6 +51,7 @@ export function findConflicts(
       const other = used.find(
         ({ origin, network, subnet }) =>
           network === local.network &&
+          isIpv6(subnet.address) === isIpv6(local.subnet.address) &&
           formatCidr(subnet) !== formatCidr(local.subnet) &&
           isReachable(origin),
       );
@@ -76,9 +77,11 @@ export function explainConflict(
       : `${here}, but ${other.network} has ${there}, so the containers on ${blocked.network} are blocked`;
   const isMovable =
     local.kind === 'automatic' &&
+    !isIpv6(local.subnet.address) &&
     (kind === 'split' ? other.kind === 'automatic' : kind === 'blocked');
   const fix = isMovable
     ? sh`on only one of the hosts, stop all containers of that network and then start them; here, run 'docker stop ${containers} && docker start ${containers}'`
     : undefined;
-  return DOCKER_NETWORK_CONFLICT.create(`Docker/${local.network}`, text, fix);
+  const subject = `Docker/${local.network}${isIpv6(local.subnet.address) ? '/IPv6' : ''}`;
+  return DOCKER_NETWORK_CONFLICT.create(subject, text, fix);
 }

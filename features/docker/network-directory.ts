@@ -7,14 +7,25 @@ import type { DockerNetworkReport } from '../../lib/api/status-report.js';
 import { equalBytes } from '../../lib/core/bytes.js';
 import { getOrInsert } from '../../lib/core/caches.js';
 import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.js';
-import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  cidrsOverlap,
+  formatCidr,
+  type Ip,
+  isIpv6,
+  networkOf,
+} from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { RecordStore } from '../../mesh/records/record-store.js';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
 import { getMacRange } from './container-macs.js';
 import {
+  decodeIpv6Record,
   decodeNetworkRecord,
+  encodeIpv6Record,
   encodeNetworkEntries,
+  IPV6_RECORD_NUMBER,
+  joinNetworkRecords,
   MAX_NETWORK_RECORDS,
   type NetworkEntry,
   type NetworkKind,
@@ -25,7 +36,7 @@ interface ListedNetworkEntry extends NetworkEntry {
   readonly origin: PeerName;
 }
 
-/** A network's subnet on one host. */
+/** A network's IPv4 subnet on one host, or an IPv6 subnet that the user has given it. */
 export interface SubnetClaim {
   readonly origin: PeerName;
   readonly network: string;
@@ -37,6 +48,8 @@ export interface SubnetClaim {
 
 interface NetworkDirectoryDeps {
   readonly localPeer: PeerName;
+  /** The overlay's IPv6 prefix. A subnet in it follows its IPv4 subnet, and cannot be claimed. */
+  readonly derivedRange?: Cidr | null;
   readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
   /** Called when another host's entries have changed. */
   readonly onRemoteChange: () => void;
@@ -55,6 +68,7 @@ interface Index {
   /** The admins' part of `byName`. */
   readonly adminsByName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
   readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
+  readonly dualStack: readonly ListedNetworkEntry[];
 }
 
 export class NetworkDirectory {
@@ -66,6 +80,7 @@ export class NetworkDirectory {
   readonly #keptByHost = new Map<PeerName, readonly NetworkEntry[]>();
   /** The contents of this host's records, by record number. */
   #localRecords: readonly Uint8Array[] = [];
+  #localIpv6Record: Uint8Array = new Uint8Array(0);
   #cachedIndex: Index | null = null;
 
   constructor(deps: NetworkDirectoryDeps) {
@@ -77,7 +92,9 @@ export class NetworkDirectory {
     const { localPeer, records, onRemoteChange } = this.#deps;
     records.subscribe(HOST_RECORD_TYPE.dockerNetworks, {
       decode: (content, { number }) =>
-        decodeNetworkRecord(number < MAX_NETWORK_RECORDS ? content : new Uint8Array(0)),
+        number === IPV6_RECORD_NUMBER
+          ? decodeIpv6Record(content)
+          : decodeNetworkRecord(number < MAX_NETWORK_RECORDS ? content : new Uint8Array(0)),
       isPartial: ({ hasUnknownKind, hasUnreadableEnd }) => hasUnknownKind || hasUnreadableEnd,
       onRecords: (host, decoded) => {
         // Peers send back the records of this router's previous run, which may need withdrawing.
@@ -88,10 +105,7 @@ export class NetworkDirectory {
           : (this.#keptByHost.get(host) ?? this.#entriesByHost.get(host) ?? []);
         if (isComplete) this.#keptByHost.delete(host);
         else this.#keptByHost.set(host, kept);
-        this.#store(host, [
-          ...kept.map(withoutNames),
-          ...decoded.flatMap(({ entries }) => entries),
-        ]);
+        this.#store(host, [...kept.map(withoutNames), ...joinNetworkRecords(decoded)]);
         onRemoteChange();
       },
     });
@@ -113,8 +127,11 @@ export class NetworkDirectory {
       .map(({ network: name, kind, subnet }) => ({
         name,
         subnet,
-        addresses: entries.flatMap((each) => (each.network === name && each.address) || []),
-        macs: kind === 'automatic' ? getMacRange({ kind, network: name }, subnet) : null,
+        addresses: entries.flatMap((each) => (each.network === name ? listAddresses(each) : [])),
+        macs:
+          kind === 'automatic' && !isIpv6(subnet.address)
+            ? getMacRange({ kind, network: name }, subnet)
+            : null,
       }));
   }
 
@@ -178,6 +195,11 @@ export class NetworkDirectory {
     return this.#index.byAddress.get(address) ?? null;
   }
 
+  /** Lists the containers on all hosts that have IPv6. */
+  listDualStack(): readonly ListedNetworkEntry[] {
+    return this.#index.dualStack;
+  }
+
   report(): DockerNetworkReport[] {
     const networks = new Map<string, DockerNetworkReport>();
     for (const entry of [...this.#entriesByHost.values()].flat()) {
@@ -196,12 +218,17 @@ export class NetworkDirectory {
   /** Replaces this host's entries. Only the records that change are sent. */
   publish(entries: readonly NetworkEntry[]): void {
     const records = encodeNetworkEntries(entries);
-    if (equalBytes(Buffer.concat(records), Buffer.concat(this.#localRecords))) return;
+    const ipv6Record = encodeIpv6Record(entries);
+    const isUnchanged =
+      equalBytes(Buffer.concat(records), Buffer.concat(this.#localRecords)) &&
+      equalBytes(ipv6Record, this.#localIpv6Record);
+    if (isUnchanged) return;
     this.#localRecords = records;
+    this.#localIpv6Record = ipv6Record;
     // Decoding gives this host the same sanitised text as its peers.
     this.#store(
       this.#deps.localPeer,
-      records.flatMap((content) => decodeNetworkRecord(content).entries),
+      joinNetworkRecords([...records.map(decodeNetworkRecord), decodeIpv6Record(ipv6Record)]),
     );
     this.#publishChangedRecords();
   }
@@ -210,8 +237,11 @@ export class NetworkDirectory {
     const { localPeer, records } = this.#deps;
     const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.dockerNetworks);
     const empty = new Uint8Array(0);
-    for (let number = 0; number < MAX_NETWORK_RECORDS; number++) {
-      const content = this.#localRecords[number] ?? empty;
+    for (let number = 0; number <= IPV6_RECORD_NUMBER; number++) {
+      const content =
+        number === IPV6_RECORD_NUMBER
+          ? this.#localIpv6Record
+          : (this.#localRecords[number] ?? empty);
       const before = published.find((record) => record.number === number)?.content ?? empty;
       if (!equalBytes(content, before))
         records.publish(HOST_RECORD_TYPE.dockerNetworks, number, content);
@@ -227,8 +257,9 @@ export class NetworkDirectory {
   }
 
   get #index(): Index {
-    this.#cachedIndex ??= buildIndex(this.#listCounted(), (host) =>
-      this.#deps.isGranted(host, EVERY_SUBJECT),
+    const { isGranted, derivedRange = null } = this.#deps;
+    this.#cachedIndex ??= buildIndex(this.#listCounted(), derivedRange, (host) =>
+      isGranted(host, EVERY_SUBJECT),
     );
     return this.#cachedIndex;
   }
@@ -271,8 +302,12 @@ export class NetworkDirectory {
   }
 }
 
+const listAddresses = ({ address, ipv6 }: NetworkEntry): Ip[] =>
+  [address, ipv6?.address].flatMap((each) => each ?? []);
+
 function buildIndex(
   entries: readonly ListedNetworkEntry[],
+  derivedRange: Cidr | null,
   isAdmin: (host: PeerName) => boolean,
 ): Index {
   const adminsByName = new Map<string, ListedNetworkEntry[]>();
@@ -280,16 +315,20 @@ function buildIndex(
   const byName = new Map<string, ListedNetworkEntry[]>();
   const byAddress = new Map<Ip, ListedNetworkEntry>();
   for (const entry of entries) {
-    const { origin, network, kind, subnet, address, names } = entry;
-    const claim = `${origin} ${network} ${formatCidr(subnet)}`;
-    const isInUse = address !== null || claims.get(claim)?.isInUse === true;
-    claims.set(claim, { origin, network, kind, subnet, isInUse });
+    const { origin, network, kind, address, ipv6, names } = entry;
+    const hasOwnIpv6 = ipv6 !== undefined && !(derivedRange && cidrsOverlap(derivedRange, ipv6));
+    for (const subnet of hasOwnIpv6 ? [entry.subnet, networkOf(ipv6)] : [entry.subnet]) {
+      const claim = `${origin} ${network} ${formatCidr(subnet)}`;
+      const isInUse = address !== null || claims.get(claim)?.isInUse === true;
+      claims.set(claim, { origin, network, kind, subnet, isInUse });
+    }
     if (address === null) continue;
-    byAddress.set(address, entry);
+    for (const each of listAddresses(entry)) byAddress.set(each, entry);
     for (const key of names.map((name) => `${network} ${name}`)) {
       getOrInsert(byName, key, () => []).push(entry);
       if (isAdmin(origin)) getOrInsert(adminsByName, key, () => []).push(entry);
     }
   }
-  return { claims: [...claims.values()], byName, adminsByName, byAddress };
+  const dualStack = entries.filter(({ ipv6 }) => ipv6 !== undefined);
+  return { claims: [...claims.values()], byName, adminsByName, byAddress, dualStack };
 }

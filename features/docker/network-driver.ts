@@ -13,6 +13,10 @@ import { cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
 import { deriveMac } from './container-macs.js';
 import { type DockerContext, getNetworkKind, isOpen } from './context.js';
 import type { IpamDriver } from './ipam-driver.js';
+import type { HostPort } from './engine-client.js';
+import { DualStackGateway } from './ipv6/dual-stack-gateway.js';
+import { assertUsablePools } from './ipv6/ipv6-pools.js';
+import { toPublishedPorts } from './ipv6/published-ports.js';
 import type { DockerLease } from './leases.js';
 import {
   createDockerIpamError,
@@ -27,14 +31,17 @@ import type { PlacementGuard } from './placements/placement-guard.js';
 import type { DockerEndpoint } from './state.js';
 import { getContainerVethName } from './veth-manager.js';
 
+interface DockerPool {
+  readonly AddressSpace: string;
+  readonly Pool: string;
+  readonly Gateway: string;
+}
+
 export interface DockerCreateNetworkRequest {
   readonly NetworkID: string;
   readonly Options: Readonly<Record<string, unknown>>;
-  readonly IPv4Data: readonly {
-    readonly AddressSpace: string;
-    readonly Pool: string;
-    readonly Gateway: string;
-  }[];
+  readonly IPv4Data: readonly DockerPool[];
+  readonly IPv6Data: readonly DockerPool[];
 }
 
 export interface DockerEndpointRequest {
@@ -44,6 +51,7 @@ export interface DockerEndpointRequest {
 
 export interface DockerInterfaceAddresses {
   readonly Address: string;
+  readonly AddressIPv6: string;
   readonly MacAddress: string;
 }
 
@@ -60,6 +68,7 @@ export class NetworkDriver {
   readonly #coordinator: NetworkCoordinator;
   readonly #binder: PortBinder;
   readonly #placementGuard: Pick<PlacementGuard, 'assertMayJoin'>;
+  readonly #gateway: DualStackGateway;
 
   constructor(
     context: DockerContext,
@@ -73,15 +82,16 @@ export class NetworkDriver {
     this.#coordinator = coordinator;
     this.#binder = binder;
     this.#placementGuard = placementGuard;
+    this.#gateway = new DualStackGateway(context);
   }
 
   /**
    * Validates and stores the options of a new network.
    * @param scope The driver's scope. If it is global, a Docker cluster can coordinate addresses.
-   * @throws {RequestError} `option-invalid`, `ipam-driver-missing`
+   * @throws {RequestError} `option-invalid`, `pool-invalid` or `ipam-driver-missing`.
    */
   async createNetwork(
-    { NetworkID, Options, IPv4Data }: DockerCreateNetworkRequest,
+    { NetworkID, Options, IPv4Data, IPv6Data }: DockerCreateNetworkRequest,
     scope: 'local' | 'global',
   ): Promise<void> {
     const { ipam, engines, networks, env } = this.#context;
@@ -94,7 +104,16 @@ export class NetworkDriver {
     const isInternal = Options[INTERNAL_OPTION] === true;
     if (isInternal && IPv4Data.some(({ Pool }) => isOpen(this.#context, { cidr: parseCidr(Pool) })))
       throw createOpenInternalError();
-    const settings = { ...parseNetworkOptions(given, IPv4Data[0]?.Gateway), isInternal };
+    const pools = [...IPv4Data, ...IPv6Data].map(({ Pool, Gateway }) => ({
+      Subnet: Pool,
+      Gateway,
+    }));
+    const settings = { ...parseNetworkOptions(given, pools), isInternal };
+    if (settings.dualStackPools !== undefined && !usesDockerIpam) {
+      assertUsablePools(this.#context, settings.dualStackPools);
+      // The project's other containers could occupy the gateway first. An endpoint reports a failure.
+      if (!isInternal) await this.#gateway.prepare().catch(() => {});
+    }
     for (const option of Object.keys(given)) {
       if (option === MULTICAST_OPTION || option === MTU_OPTION) continue;
       env.log.warn('ignoring an unknown Docker network option', { option });
@@ -130,8 +149,11 @@ export class NetworkDriver {
     try {
       const given = wanted.MacAddress === '' ? null : wanted.MacAddress;
       const mtu = networks.get(NetworkID)?.mtu ?? null;
+      const ipv6 = wanted.AddressIPv6 === '' ? undefined : parseCidr(wanted.AddressIPv6);
       const own = cidr && leases.findByAddress(cidr.address);
-      if (own !== null) await this.#coordinator.assertMayJoin(NetworkID, own);
+      if (own !== null) await this.#coordinator.assertMayJoin(NetworkID, { ...own, ipv6 });
+      if (ipv6 !== undefined && isAllocated && !networks.get(NetworkID)?.isInternal)
+        await this.#gateway.prepare();
       const mac = await veths.create(
         EndpointID,
         own === null ? given : this.#chooseMac(NetworkID, own, given),
@@ -139,6 +161,7 @@ export class NetworkDriver {
       );
       if (cidr !== null) {
         leases.update(cidr.address, {
+          ipv6,
           endpoint: {
             id: EndpointID,
             network: NetworkID,
@@ -184,7 +207,11 @@ export class NetworkDriver {
   }
 
   /** @throws {RequestError} `service-misplaced` or `subnets-overlap`. */
-  async join({ NetworkID, EndpointID }: DockerEndpointRequest, sandbox: string) {
+  async join(
+    { NetworkID, EndpointID }: DockerEndpointRequest,
+    sandbox: string,
+    hostPorts: readonly HostPort[],
+  ) {
     const { leases, networks } = this.#context;
     await this.#placementGuard.assertMayJoin(NetworkID, EndpointID);
     this.#assertNoOverlap(EndpointID, sandbox);
@@ -193,9 +220,12 @@ export class NetworkDriver {
     // for only one of those networks. Docker would fail to add the same route twice.
     const isTaken = others.some((other) => other.sandbox === sandbox && other.hasMulticastRoute);
     const hasMulticastRoute = (networks.get(NetworkID)?.hasMulticast ?? true) && !isTaken;
-    this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute });
+    // Docker publishes no ports through an internal network.
+    const ports = networks.get(NetworkID)?.isInternal ? [] : toPublishedPorts(hostPorts);
+    this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute, ports });
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     const lease = leases.findByEndpoint(EndpointID);
+    if (lease?.ipv6 !== undefined && ports.length > 0) await this.#binder.waitUntilBound();
     return {
       InterfaceName: {
         SrcName: getContainerVethName(EndpointID),
@@ -223,7 +253,7 @@ export class NetworkDriver {
   }
 
   leave(id: string): void {
-    this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false, dns: undefined });
+    this.#updateEndpoint(id, { sandbox: '', hasMulticastRoute: false, dns: undefined, ports: [] });
   }
 
   #updateEndpoint(id: string, change: Partial<DockerEndpoint>): void {

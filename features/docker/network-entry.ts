@@ -5,7 +5,11 @@
  *   kind u8 ‖ subnet 4 ‖ prefix length u8 ‖ network ‖ address 4 ‖ container ID ‖
  *   count u8 ‖ count × name
  *
- * Each string has an 8-bit length prefix. Source: docs/protocol.md 8.2.
+ * Each string has an 8-bit length prefix. One more record lists the containers that have IPv6:
+ *
+ *   IPv4 address 4 ‖ IPv6 address 16 ‖ prefix length u8
+ *
+ * Source: docs/protocol.md 8.2.
  */
 import {
   ByteReader,
@@ -14,6 +18,7 @@ import {
   decodeUtf8,
   encodeUtf8,
 } from '../../lib/core/bytes.js';
+import { isIpv6UnicastSubnet } from '../../lib/core/docker-ipv6-subnets.js';
 import { DecodeError } from '../../lib/core/errors.js';
 import { type Cidr, type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.js';
 import { toSafeWord } from '../../lib/core/untrusted-text.js';
@@ -25,6 +30,9 @@ const MAX_TEXT_CHARS = 255;
 const MAX_NAMES = 120;
 /** Maximum number of records per host. They hold 2,000 bytes for each port of a Linux bridge. */
 export const MAX_NETWORK_RECORDS = 64;
+/** The number of the record with the IPv6 addresses. It has room for every port of a bridge. */
+export const IPV6_RECORD_NUMBER = 64;
+const IPV6_ENTRY_BYTES = 21;
 const NO_ADDRESS = new Uint8Array(4);
 
 /**
@@ -40,6 +48,8 @@ export interface NetworkEntry {
   readonly subnet: Cidr;
   /** The container's address, or null if the entry only reserves the subnet. */
   readonly address: Ip | null;
+  /** The container's IPv6 address, with the prefix length of its subnet. */
+  readonly ipv6?: Cidr | undefined;
   /** Empty until the engine has identified the container. */
   readonly containerId: string;
   /** The names by which the network's containers resolve it, in lower case. Its own comes first. */
@@ -81,8 +91,41 @@ function encodeEntry(entry: NetworkEntry): Uint8Array {
   return writer.finish();
 }
 
+export function encodeIpv6Record(entries: readonly NetworkEntry[]): Uint8Array {
+  const writer = new ByteWriter();
+  for (const { address, ipv6 } of entries) {
+    if (address !== null && ipv6 !== undefined)
+      writer.bytes(ipBytes(address)).bytes(ipBytes(ipv6.address)).u8(ipv6.prefixLength);
+  }
+  return writer.finish();
+}
+
+/** Leaves out the subnets that no network can have, such as a link-local one. */
+export function decodeIpv6Record(content: Uint8Array): NetworkRecord {
+  const reader = new ByteReader(content);
+  const ipv6ByAddress = new Map<Ip, Cidr>();
+  while (reader.remainingBytes >= IPV6_ENTRY_BYTES) {
+    const address = ipFromBytes(reader.bytes(4));
+    const ipv6 = { address: ipFromBytes(reader.bytes(16)), prefixLength: reader.u8() };
+    if (ipv6.prefixLength <= 128 && isIpv6UnicastSubnet(ipv6)) ipv6ByAddress.set(address, ipv6);
+  }
+  return { entries: [], ipv6ByAddress, hasUnknownKind: false, hasUnreadableEnd: false };
+}
+
+/** Returns the entries of one host's records, with their IPv6 addresses. */
+export function joinNetworkRecords(records: readonly NetworkRecord[]): NetworkEntry[] {
+  const ipv6ByAddress = records.find((record) => record.ipv6ByAddress)?.ipv6ByAddress;
+  return records
+    .flatMap(({ entries }) => entries)
+    .map((entry) => {
+      const ipv6 = entry.address && entry.kind !== 'open' && ipv6ByAddress?.get(entry.address);
+      return ipv6 ? { ...entry, ipv6 } : entry;
+    });
+}
+
 interface NetworkRecord {
   readonly entries: readonly NetworkEntry[];
+  readonly ipv6ByAddress?: ReadonlyMap<Ip, Cidr>;
   /** Whether an entry has an unknown kind. Its subnet is closed, and its names are left out. */
   readonly hasUnknownKind: boolean;
   /** Whether the bytes after the last entry are unreadable. */

@@ -8,7 +8,7 @@ import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.js';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { errorText, RequestError } from '../../lib/core/errors.js';
-import { formatCidr } from '../../lib/core/ip.js';
+import { formatCidr, parseCidr } from '../../lib/core/ip.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import { findTokenInGateway } from './address-pool.js';
@@ -150,7 +150,7 @@ export class DockerNetworkManager {
 
   async #load(socket: string): Promise<void> {
     for (const { Id, Name, Internal, Options, IPAM } of await this.listInEngine(socket)) {
-      const known = this.get(Id) ?? parseNetworkOptions(Options ?? {}, IPAM.Config?.[0]?.Gateway);
+      const known = this.get(Id) ?? parseNetworkOptions(Options ?? {}, IPAM.Config ?? []);
       if (known.name === null)
         this.set(Id, { ...known, name: toPublishedName(Name), isInternal: Internal === true });
     }
@@ -222,17 +222,20 @@ export class DockerNetworkManager {
 }
 
 /**
- * Parses the driver options of `docker network create`.
+ * Parses the driver options and the pools of `docker network create`.
  * @throws {RequestError} `option-invalid`
  */
 export function parseNetworkOptions(
   given: Readonly<Record<string, unknown>>,
-  gateway: string | undefined,
+  pools: NonNullable<DockerNetwork['IPAM']['Config']>,
 ): Omit<DockerNetworkSettings, 'isInternal'> {
-  const token = findTokenInGateway(gateway);
+  const token = pools.map(({ Gateway }) => findTokenInGateway(Gateway)).find(Boolean) ?? null;
+  const subnets = pools.flatMap(({ Subnet }) => (Subnet ? formatCidr(parseCidr(Subnet)) : []));
+  const ipv6 = subnets.some((subnet) => subnet.includes(':')) && { dualStackPools: subnets };
   // Multicast works on Docker's bridges, whereas Weave Net 2's custom networks had to ask for it.
   const hasMulticast = parseMulticast(given[MULTICAST_OPTION] ?? token !== null);
-  return { hasMulticast, mtu: parseMtu(given[MTU_OPTION]), name: null, token, subnet: null };
+  const mtu = parseMtu(given[MTU_OPTION]);
+  return { hasMulticast, mtu, name: null, token, subnet: null, ...ipv6 };
 }
 
 function parseMtu(value: unknown): number | null {

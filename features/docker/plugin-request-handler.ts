@@ -45,18 +45,16 @@ const NetworkID = id('expected a network ID');
 const EndpointID = id('expected an endpoint ID');
 
 const endpoint = z.object({ NetworkID, EndpointID });
-const createNetwork = z.object({
-  NetworkID,
-  Options: options,
-  IPv4Data: z
-    .array(z.object({ AddressSpace: text, Pool: text, Gateway: text }))
-    .nullish()
-    .transform((value) => value ?? []),
-});
+const pools = z
+  .array(z.object({ AddressSpace: text, Pool: text, Gateway: text }))
+  .nullish()
+  .transform((value) => value ?? []);
+const createNetwork = z.object({ NetworkID, Options: options, IPv4Data: pools, IPv6Data: pools });
 const createEndpoint = endpoint.extend({
   Interface: z
     .object({
       Address: text,
+      AddressIPv6: text,
       MacAddress: text.refine((mac) => mac === '' || /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(mac), {
         error: 'expected a MAC address like 0e:77:0a:20:00:01',
       }),
@@ -64,7 +62,21 @@ const createEndpoint = endpoint.extend({
     .nullish()
     .transform((value) => value ?? null),
 });
-const join = endpoint.extend({ SandboxKey: text });
+const PORT_MAP = 'com.docker.network.portmap';
+const PROTOCOL_NAMES: Readonly<Record<number, string>> = { 6: 'tcp', 17: 'udp' };
+const port = z.int().min(0).max(65_535);
+/** A published port. It is 0 if the engine has yet to choose it. Source: libnetwork, types.go. */
+const portBinding = z
+  .object({ Proto: z.number(), HostIP: text, HostPort: port, HostPortEnd: port.default(0) })
+  .transform(({ Proto, HostIP, HostPort, HostPortEnd }) => ({
+    protocol: PROTOCOL_NAMES[Proto] ?? '',
+    address: HostIP,
+    port: HostPortEnd > HostPort ? 0 : HostPort,
+  }));
+const join = endpoint.extend({
+  SandboxKey: text,
+  Options: z.object({ [PORT_MAP]: z.array(portBinding).nullish() }).nullish(),
+});
 const requestPool = z.object({ Pool: text, SubPool: text, V6: z.boolean().nullish() });
 const address = z.object({ PoolID: text, Address: text });
 const requestAddress = address.extend({ Options: options });
@@ -107,7 +119,7 @@ function networkRoutes(
     ),
     '/NetworkDriver.Join': handler(join, async (request) => ({
       Err: '',
-      ...(await network.join(request, request.SandboxKey)),
+      ...(await network.join(request, request.SandboxKey, request.Options?.[PORT_MAP] ?? [])),
     })),
     '/NetworkDriver.EndpointOperInfo': () => ({ Err: '', Value: {} }),
     '/NetworkDriver.Leave': handler(endpoint, (request) => network.leave(request.EndpointID)),

@@ -16,6 +16,14 @@ const dns = z.object({
   priority: z.number(),
 });
 
+/** Consecutive ports that Docker publishes on an IPv6 address of the host, or on `::` for all. */
+const publishedPorts = z.object({
+  protocol: z.enum(['tcp', 'udp']),
+  address: z.ipv6(),
+  first: z.number(),
+  last: z.number(),
+});
+
 /** A Docker endpoint, which is a container's interface on one network. */
 const endpoint = z.object({
   id: z.string(),
@@ -33,6 +41,8 @@ const endpoint = z.object({
   dns: dns.optional(),
   /** The name of the container's Compose service, if it should be an alias here but is not. */
   lostAlias: z.string().optional(),
+  /** The container's published ports that IPv6 clients can reach. */
+  ports: z.array(publishedPorts).readonly().optional(),
 });
 
 const container = z.object({
@@ -47,6 +57,8 @@ const container = z.object({
 
 const lease = z.object({
   cidr: z.string(),
+  /** The endpoint's IPv6 address in CIDR notation, if its network has IPv6. */
+  ipv6: z.string().optional(),
   allocatedAs: z.ipv4().optional(),
   /** An address that is held in addition to `cidr`. See `addStandIns`. */
   standIn: z.ipv4().transform(parseIp).optional(),
@@ -80,6 +92,8 @@ const network = z.object({
   token: z.string().nullable().default(null),
   /** The subnet that was last chosen for such a network, in CIDR notation, or null. */
   subnet: z.cidrv4().nullable().default(null),
+  /** The pools of both families as the engine knows them. Absent if the network has no IPv6. */
+  dualStackPools: z.array(z.string()).readonly().optional(),
 });
 
 /** A container that is waiting to be reconnected to its network. See container-reconnector.ts. */
@@ -120,6 +134,7 @@ const subnet = z.object({
 const heldNetwork = z.object({
   Name: z.string(),
   Internal: z.boolean(),
+  EnableIPv6: z.boolean().optional(),
   Labels: texts,
   Options: texts,
   Subnets: z.array(subnet).readonly(),
@@ -143,6 +158,7 @@ const schema = z.object({
 });
 
 export type EndpointDnsSettings = Readonly<z.infer<typeof dns>>;
+export type PublishedPorts = Readonly<z.infer<typeof publishedPorts>>;
 export type DockerEndpoint = Readonly<z.infer<typeof endpoint>>;
 export type LeaseOwnerContainer = Readonly<z.infer<typeof container>>;
 export type StoredLease = Readonly<z.infer<typeof lease>>;

@@ -14,6 +14,7 @@
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
 import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.js';
 import { renderForeignSource } from './foreign-source-flags.js';
 import { buildForwardingChains, renderForwardingJump } from './forwarding-rules.js';
@@ -40,7 +41,7 @@ import type { NftChains, NftTableSpec } from './nft-table-spec.js';
 import { buildNodeTrafficChains, renderNodeVethRules } from './node-traffic-rules.js';
 import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
 import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.js';
-import { DOCKER_GATEWAY_BRIDGE, type HostRulesetInput } from './ruleset-input.js';
+import type { HostRulesetInput } from './ruleset-input.js';
 import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.js';
 
 export function buildHostTable(host: HostRulesetInput): NftTableSpec {

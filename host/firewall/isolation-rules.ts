@@ -10,6 +10,7 @@
  */
 
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
 import type { Cidr } from '../../lib/core/ip.js';
 import { renderForeignSource } from './foreign-source-flags.js';
 import { MARK_BITS } from './layout.js';
@@ -21,12 +22,7 @@ import {
   matchNetworks,
   matchOverlaySubnets,
 } from './rule-syntax.js';
-import {
-  DOCKER_GATEWAY_BRIDGE,
-  type ExposedHostAddress,
-  type HostRulesetInput,
-  NON_PUBLIC_SET,
-} from './ruleset-input.js';
+import { type ExposedHostAddress, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import { matchServedLans } from './unmasqueraded-lan-rules.js';
 import { allow } from './zones.js';
 

@@ -118,6 +118,7 @@ const STAGES = {
   // (99: IPVS takes the packets for Services; 100: NAT restores the source of replies)
   'ip.input.host': 110,
   'ip.input.network-policies': 110,
+  'ip.input.docker-ports': 120,
   'ip.input.publication-unicast': 149,
   'ip.input.publications': 150,
   'ip.input.flush-guard': 902,

@@ -1,4 +1,5 @@
 /** Declares the facts about a host from which its firewall rules are generated. */
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
 
 export interface ExposedHostAddress {
@@ -20,8 +21,6 @@ export interface UnmasqueradedLan {
   readonly isServedLocally: boolean;
 }
 
-/** The bridge that gives the containers on plugin networks their default route. */
-export const DOCKER_GATEWAY_BRIDGE = 'docker_gwbridge';
 /** Docker's fixed bridges, which the rules cover even before they exist. */
 export const DOCKER_BRIDGES = ['docker0', DOCKER_GATEWAY_BRIDGE];
 

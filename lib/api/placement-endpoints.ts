@@ -21,6 +21,7 @@ export interface PlacementReport {
 export interface HeldNetwork {
   readonly Name: string;
   readonly Internal: boolean;
+  readonly EnableIPv6?: boolean | undefined;
   readonly Labels: Readonly<Record<string, string>>;
   readonly Options: Readonly<Record<string, string>>;
   readonly Subnets: readonly {

@@ -45,7 +45,10 @@ export function listOpenings(
     // Any workload may get an address in the allocation range.
     ...(ipam && cidrsOverlap(network.subnet, ipam.universe)
       ? { addresses: new Set(network.addresses) }
-      : { networks: [network.subnet], ...(network.macs && { confinedMacs: network.macs }) }),
+      : {
+          networks: hostDeps.ipv6Mapping.withDerived([network.subnet]),
+          ...(network.macs && { confinedMacs: network.macs }),
+        }),
   }));
   const routes = (lans.directory.listOffers().get(admin) ?? [])
     .map(parseCidr)

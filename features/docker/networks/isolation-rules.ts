@@ -2,7 +2,7 @@
  * Builds the nftables table that closes Docker networks to each other. All networks share one
  * Ethernet segment, so every host filters frames as they enter and leave its bridge ports:
  *
- *   port on a closed network   sends and receives only IPv4 and ARP within the network's subnet
+ *   port on a closed network   sends and receives only IP, ARP and NDP within the network's subnets
  *   port on an open network    receives nothing from an explicit subnet that it is not in
  *   any other port             neither sends nor receives the MAC addresses of automatic subnets
  *
@@ -36,6 +36,7 @@ const AUTOMATIC: NetworkIdentity = { kind: 'automatic', network: null };
 interface IsolatedPort extends NetworkIdentity {
   readonly name: string;
   readonly cidr: Cidr;
+  readonly ipv6?: Cidr | undefined;
   readonly isBlocked: boolean;
 }
 
@@ -66,9 +67,10 @@ export function buildIsolationTable(
       continue;
     }
     const subnet = networkOf(port.cidr);
-    const id = hashForNftName(`${port.kind} ${port.network} ${formatCidr(subnet)}`);
+    const ipv6 = port.ipv6 === undefined ? null : formatCidr(networkOf(port.ipv6));
+    const id = hashForNftName(`${port.kind} ${port.network} ${formatCidr(subnet)}${ipv6 ?? ''}`);
     const host = access?.containers.includes(port.cidr.address) ? access.host : null;
-    Object.assign(chains, buildNetworkChains(id, port, subnet, host));
+    Object.assign(chains, buildNetworkChains(id, port, subnet, ipv6, host));
     for (const side of ['from', 'to'] as const)
       verdicts[side].push(`${name} : ${port.isBlocked ? 'drop' : `goto ${side}-${id}`}`);
   }
@@ -135,6 +137,7 @@ function buildNetworkChains(
   id: string,
   identity: NetworkIdentity,
   subnet: Cidr,
+  ipv6: string | null,
   host: Ip | null,
 ): NftChains {
   const own = formatCidr(subnet);
@@ -160,25 +163,45 @@ function buildNetworkChains(
         `ip saddr ${own} ip daddr ${own} accept`,
         `ip saddr ${own} ip daddr { 224.0.0.0/4, 255.255.255.255 } accept`,
         acceptArp,
+        ...(ipv6 === null ? [] : acceptSentIpv6(ipv6)),
         drop('other-network'),
       ],
     },
     [`to-${id}`]: {
       rules: [
         ...(host === null ? [] : translateFromHost(subnet)),
-        // Routers send IGMP (protocol 2) queries, and ARP probes for `weave ping`.
-        ...['ip protocol 2', 'arp saddr ip 0.0.0.0'].map(
+        // Routers send IGMP (protocol 2) and MLD queries, and ARP probes for `weave ping`.
+        ...['ip protocol 2', 'arp saddr ip 0.0.0.0', ...(ipv6 === null ? [] : [MLD_QUERY])].map(
           (match) =>
             `${match} ether saddr != ${ownMacs} ether saddr != ${EXPLICIT_MACS} goto outside`,
         ),
         ...checkFrame,
         `ip saddr ${own} accept`,
         acceptArp,
+        ...(ipv6 === null ? [] : [`ip6 saddr ${ipv6} accept`, ...ACCEPT_LINK_LOCAL_NDP]),
         drop('other-network'),
       ],
     },
   };
 }
+
+const MLD_QUERY = 'icmpv6 type mld-listener-query';
+/**
+ * Linux probes its neighbours from its link-local address. No grant guards such an address, so it
+ * carries nothing else, and cannot advertise any address but a link-local one.
+ */
+const ACCEPT_LINK_LOCAL_NDP = [
+  'ip6 saddr fe80::/64 icmpv6 type nd-neighbor-solicit accept',
+  'ip6 saddr fe80::/64 icmpv6 type nd-neighbor-advert @th,64,16 0xfe80 accept',
+];
+
+const acceptSentIpv6 = (subnet: string): string[] => [
+  `ip6 saddr ${subnet} ip6 daddr { ${subnet}, ff00::/8 } accept`,
+  `ip6 saddr ${subnet} ip6 daddr fe80::/64 icmpv6 type nd-neighbor-advert accept`,
+  ...ACCEPT_LINK_LOCAL_NDP,
+  // These are MLD's reports and its "done" message.
+  'ip6 saddr fe80::/64 icmpv6 type { 131, 132, 143 } accept',
+];
 
 // A host reaches its own containers, although it has no address on their networks. It sends from
 // its overlay address, which the container's port translates to the subnet's lowest address:

@@ -30,10 +30,10 @@ import {
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { type DockerContext, getNetworkKind, isOpen } from '../context.js';
-import type { DockerLease } from '../leases.js';
+import { type DockerLease, listLeasedCidrs } from '../leases.js';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
 import { explainConflict, findConflicts, findOverlapping } from '../network-conflicts.js';
-import { NetworkDirectory } from '../network-directory.js';
+import { NetworkDirectory, type SubnetClaim } from '../network-directory.js';
 import type { NetworkEntry } from '../network-entry.js';
 import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
 import { getEndpointHostVethName } from '../veth-manager.js';
@@ -43,6 +43,8 @@ import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './is
 const SYNC_POLL_MS = 50;
 /** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */
 const HAS_ZERO_BROADCAST = /^5\.([0-9]|1[0-3])\./.test(release());
+
+const listSubnets = (lease: DockerLease): Cidr[] => listLeasedCidrs(lease).map(networkOf);
 
 export class NetworkCoordinator {
   /** The addresses on closed networks that this host can connect to. */
@@ -64,6 +66,7 @@ export class NetworkCoordinator {
     this.#protectAtBoot = context.host.bootProtector.register('Docker networks');
     this.directory = new NetworkDirectory({
       localPeer: context.localPeer,
+      derivedRange: context.hostDeps.ipv6Mapping.range,
       records: context.mesh.records,
       onRemoteChange: () => this.#plan.update(),
       isGranted: (host, subject) => this.#isGranted(host, subject),
@@ -93,12 +96,19 @@ export class NetworkCoordinator {
       watch: () => this.#needsTables() && [this.#mayLackClaims, this.#listBlocked()],
       plan: () => ({ tables: this.#needsTables() ? this.#buildTables() : [] }),
     });
-    context.env.health.watch(() => [...this.#explainConflicts(), ...this.#bridgeConflicts]);
+    context.env.health.watch(() => [
+      ...this.#explainConflicts(),
+      ...this.#explainDuplicates(),
+      ...this.#bridgeConflicts,
+    ]);
     const { state } = this.#plan;
     this.#hasInheritedTables = state.kind === 'inherited' && state.hasTables;
     this.handleLocalChange();
     this.directory.start();
-    context.names?.server.avoid((ip) => this.directory.findByAddress(ip)?.kind === 'automatic');
+    context.names?.server.avoid((ip) => {
+      const entry = this.directory.findByAddress(ip);
+      return entry !== null && (entry.kind === 'automatic' || isIpv6(ip));
+    });
   }
 
   /** Lists the parts of the allocation range from which closed networks take their addresses. */
@@ -108,7 +118,7 @@ export class NetworkCoordinator {
       kind: getNetworkKind(this.#context, lease),
       subnet: networkOf(lease.cidr),
     }));
-    return [...local, ...this.directory.claims].flatMap(({ kind, subnet }) => {
+    return [...local, ...this.#ipv4Claims].flatMap(({ kind, subnet }) => {
       if (kind === 'open' || ipam === null) return [];
       if (kind === 'explicit')
         return addStandIns({ subnet, range: subnet }, ipam.universe).standIns ?? subnet;
@@ -125,6 +135,10 @@ export class NetworkCoordinator {
     this.#protectAtBoot({ networks: subnets.sort().map(parseCidr) });
     this.directory.publish(entries);
     this.#plan.update();
+  }
+
+  get #ipv4Claims(): SubnetClaim[] {
+    return this.directory.claims.filter(({ subnet }) => !isIpv6(subnet.address));
   }
 
   get #mayLackClaims(): boolean {
@@ -199,7 +213,7 @@ export class NetworkCoordinator {
       localPeer,
       universe: ipam.universe,
       ranges: ipam.client.status().entries,
-      claims: this.directory.claims,
+      claims: this.#ipv4Claims,
       isRouted: (range) => host.routes.describeOverlaps(range).length > 0,
     });
     const settings = networks.get(id);
@@ -209,9 +223,9 @@ export class NetworkCoordinator {
   }
 
   /**
-   * Checks that this host may run a network, and that its first container here would not join
-   * another network.
-   * @throws {RequestError} `grant-missing` or `subnets-overlap`.
+   * Checks that this host may run a network, that its first container here would not join another
+   * network, and that the container's IPv6 address is free.
+   * @throws {RequestError} `grant-missing`, `subnets-overlap` or `address-in-use`.
    */
   async assertMayJoin(networkId: string, lease: DockerLease): Promise<void> {
     const { networks, localPeer, members } = this.#context;
@@ -225,18 +239,54 @@ export class NetworkCoordinator {
       const text = `this host is a worker, and has no grant for the network ${network}; run '${command}' on an admin, and try again`;
       throw new RequestError('grant-missing', text, 409);
     }
+    const rival = this.#findIpv6Rival(lease);
+    if (rival !== null) throw new RequestError('address-in-use', rival);
     const { claims } = this.directory;
     const isRunning = claims.some(
       (claim) => claim.origin === localPeer && claim.network === network && claim.isInUse,
     );
     if (network === undefined || isRunning) return;
-    const subnet = networkOf(lease.cidr);
-    const [other] = findOverlapping(
-      { network, kind: getNetworkKind(this.#context, lease), subnet },
-      claims,
-    );
-    if (other !== undefined)
-      throw createSubnetTakenError(subnet, other, this.#describeHost(other.origin));
+    const kind = getNetworkKind(this.#context, lease);
+    for (const subnet of listSubnets(lease)) {
+      const [other] = findOverlapping({ network, kind, subnet }, claims);
+      if (other !== undefined)
+        throw createSubnetTakenError(subnet, other, this.#describeHost(other.origin));
+    }
+  }
+
+  /**
+   * Describes another container that has a lease's IPv6 address, or returns null. An unreachable
+   * host does not count, so that a fixed address can move away from a dead host.
+   */
+  #findIpv6Rival({ cidr, ipv6 }: DockerLease): string | null {
+    if (ipv6 === undefined) return null;
+    const { localPeer, mesh, leases, veths } = this.#context;
+    const rival = this.directory.listDualStack().find(({ origin, address, ipv6: other }) => {
+      if (other?.address !== ipv6.address || address === null) return false;
+      if (origin !== localPeer) return mesh.findPeer(origin) !== undefined;
+      // After a reboot, a lease may still have the endpoint of a container that no longer runs.
+      const endpoint = leases.findByAddress(address)?.endpoint;
+      return address !== cidr.address && endpoint != null && veths.exists(endpoint.id);
+    });
+    return rival === undefined
+      ? null
+      : `address ${ipv6.address} is already in use on ${this.#describeHost(rival.origin)} by ${rival.names[0] ?? rival.address}`;
+  }
+
+  /** Two hosts can fix the same IPv6 address while they cannot reach each other. */
+  #explainDuplicates(): Problem[] {
+    const entries = this.directory.listDualStack();
+    if (new Set(entries.map(({ ipv6 }) => ipv6?.address)).size === entries.length) return [];
+    return this.#context.leases.list().flatMap((lease) => {
+      const rival = lease.endpoint && this.#findIpv6Rival(lease);
+      const name = lease.container?.name ?? lease.cidr.address;
+      if (rival === null) return [];
+      return DOCKER_NETWORK_CONFLICT.create(
+        `Docker/container/${name}`,
+        `container ${name} shares its IPv6 address: ${rival}`,
+        "stop one of the containers, or give it another 'ipv6_address' (--ip6)",
+      );
+    });
   }
 
   /**
@@ -279,6 +329,7 @@ export class NetworkCoordinator {
           kind: getNetworkKind(this.#context, lease),
           subnet: networkOf(cidr),
           address: cidr.address,
+          ipv6: lease.ipv6,
           containerId,
           names,
         },
@@ -307,15 +358,17 @@ export class NetworkCoordinator {
     const { leases, networks } = this.#context;
     const blocked = this.#listBlocked();
     const ports = leases.list().flatMap((lease) => {
-      const { cidr, endpoint } = lease;
+      const { cidr, ipv6, endpoint } = lease;
       if (endpoint === null) return [];
       const network = networks.get(endpoint.network)?.name ?? null;
       const isBlocked = blocked.some(
         ({ local }) =>
-          local.network === network && local.subnet.address === networkOf(cidr).address,
+          local.network === network &&
+          listSubnets(lease).some(({ address }) => address === local.subnet.address),
       );
       const name = getEndpointHostVethName(endpoint.id);
-      return [{ name, network, kind: getNetworkKind(this.#context, lease), cidr, isBlocked }];
+      const kind = getNetworkKind(this.#context, lease);
+      return [{ name, network, kind, cidr, ipv6, isBlocked }];
     });
     const access = this.#findHostAccess();
     return [

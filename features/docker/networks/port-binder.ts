@@ -9,11 +9,11 @@
 import { basename } from 'node:path/posix';
 import { TABLES } from '../../../host/firewall/layout.js';
 import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { DOCKER_GATEWAY_BRIDGE } from '../../../host/firewall/ruleset-input.js';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
 import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
+import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.js';
 import { errorText, WeaveError } from '../../../lib/core/errors.js';
 import { waitAtMost } from '../../../lib/core/io/waiting.js';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
@@ -29,6 +29,7 @@ import {
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
 import { type DockerContext, isOpen } from '../context.js';
 import type { DockerNetwork } from '../engine-client.js';
+import { buildProxyRules } from '../ipv6/published-ports.js';
 import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
 import {
   buildBindingTables,
@@ -42,6 +43,8 @@ interface GatewayEndpoint {
   readonly siblings: readonly string[];
 }
 
+type GatewayBinding = PortAddresses & Pick<GatewayEndpoint, 'siblings'>;
+
 /** Polling is fast while containers start, to bind a port before its program runs. */
 const FAST_POLL = { intervalMs: 20, durationMs: 5000 };
 /** How long a new endpoint waits for the engine, which may itself be waiting for the plugin. */
@@ -52,7 +55,7 @@ const MAX_UNIDENTIFIED_MS = 30_000;
 export class PortBinder {
   readonly #context: DockerContext;
   readonly #plan: ReconciledPlan<KernelPlan>;
-  #gateway: GatewayBridge = {
+  #gateway: GatewayBridge<GatewayBinding> = {
     name: DOCKER_GATEWAY_BRIDGE,
     address: null,
     ports: [],
@@ -102,6 +105,11 @@ export class PortBinder {
     });
     this.#seenChanges = -1;
     void this.poll();
+  }
+
+  /** Call this when a lease has changed, because it may have other published ports. */
+  handleLeasesChanged(): void {
+    if (this.#isEnforcing && this.#isReady) this.#plan.update();
   }
 
   /**
@@ -211,8 +219,7 @@ export class PortBinder {
       const network = await engines.network(socket, DOCKER_GATEWAY_BRIDGE);
       if (network === null) continue;
       // A user who creates the network may leave out this option.
-      const name =
-        network.Options?.['com.docker.network.bridge.name'] ?? `br-${network.Id.slice(0, 12)}`;
+      const name = network.Options?.[BRIDGE_NAME_OPTION] ?? `br-${network.Id.slice(0, 12)}`;
       return { name, endpoints: await this.#listEndpoints(socket, network) };
     }
     return { name: DOCKER_GATEWAY_BRIDGE, endpoints: [] };
@@ -262,13 +269,27 @@ export class PortBinder {
     for (const lease of leases.list()) {
       const { endpoint, cidr } = lease;
       if (endpoint?.mac === undefined) continue;
-      const ipv6 = isOpen(this.#context, lease)
-        ? (hostDeps.ipv6Mapping.toIpv6(cidr)?.address ?? null)
-        : null;
+      const derived = isOpen(this.#context, lease) ? hostDeps.ipv6Mapping.toIpv6(cidr) : null;
+      const ipv6 = (lease.ipv6 ?? derived)?.address ?? null;
       const addresses = { mac: parseMac(endpoint.mac), ipv4: cidr.address, ipv6 };
       endpoints.set(getEndpointHostVethName(endpoint.id), addresses);
     }
-    return buildBindingTables(endpoints, this.#gateway);
+    return buildBindingTables(endpoints, this.#gateway, this.#listProxyRules());
+  }
+
+  /** Covers the containers that have IPv6 on a network, or only on the gateway bridge. */
+  #listProxyRules(): string[] {
+    const { name, bindings } = this.#gateway;
+    const leases = this.#context.leases.list();
+    const sandboxes = new Set(leases.map(({ ipv6, endpoint }) => ipv6 && endpoint?.sandbox));
+    const onGateway = new Set(
+      [...bindings.values()].flatMap(({ ipv6, siblings }) => (ipv6 === null ? [] : siblings)),
+    );
+    const rules = this.#context.leases.listEndpoints().flatMap(({ id, sandbox, ports = [] }) => {
+      const hasIpv6 = sandboxes.has(sandbox);
+      return hasIpv6 || onGateway.has(id) ? buildProxyRules(ports, name, hasIpv6) : [];
+    });
+    return [...new Set(rules)].sort();
   }
 
   /**
@@ -316,14 +337,14 @@ function matchPorts(
   endpoints: readonly GatewayEndpoint[],
   links: readonly LinkState[],
   bridge: string,
-): [string, PortAddresses][] {
+): [string, GatewayBinding][] {
   const moved = links.filter(({ peerNetnsId }) => peerNetnsId !== null);
-  return endpoints.flatMap(({ addresses, siblings }): [string, PortAddresses][] => {
+  return endpoints.flatMap(({ addresses, siblings }): [string, GatewayBinding][] => {
     const names = siblings.flatMap(listPossiblePortNames);
     const netnsId = moved.find(({ name }) => names.includes(name))?.peerNetnsId;
     const port = moved.find(
       ({ master, peerNetnsId }) => master === bridge && peerNetnsId === netnsId,
     );
-    return port === undefined ? [] : [[port.name, addresses]];
+    return port === undefined ? [] : [[port.name, { ...addresses, siblings }]];
   });
 }

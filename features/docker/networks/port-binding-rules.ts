@@ -33,13 +33,13 @@ export interface PortAddresses {
 /** The addresses of bridge ports, by port name. */
 type PortBindings = ReadonlyMap<string, PortAddresses>;
 
-export interface GatewayBridge {
+export interface GatewayBridge<Binding extends PortAddresses = PortAddresses> {
   readonly name: string;
   /** The host's IPv4 address, or null until Docker has created the bridge. */
   readonly address: Cidr | null;
   /** The names of all its ports, including unbound ones. */
   readonly ports: readonly string[];
-  readonly bindings: PortBindings;
+  readonly bindings: ReadonlyMap<string, Binding>;
   /** The addresses of containers that are there because of another driver, such as a swarm's. */
   readonly foreign: readonly PortAddresses[];
 }
@@ -47,12 +47,16 @@ export interface GatewayBridge {
 /** Matches Docker's veths, named `veth` and seven hex digits. Ours start with `vethw`. */
 const matchDockerVeth = (key: string): string => `${key} != "vethw*" ${key} "veth*"`;
 
-/** @param endpoints The ports on Weave's bridge. */
+/**
+ * @param endpoints The ports on Weave's bridge.
+ * @param proxyRules The input rules that keep IPv6 clients away from docker-proxy.
+ */
 export function buildBindingTables(
   endpoints: PortBindings,
   gateway: GatewayBridge,
+  proxyRules: readonly string[],
 ): NftTableSpec[] {
-  return [buildBridgeTable(endpoints, gateway), buildHostTable(gateway)];
+  return [buildBridgeTable(endpoints, gateway), buildHostTable(gateway, proxyRules)];
 }
 
 function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftTableSpec {
@@ -130,13 +134,21 @@ function buildBridgeTable(endpoints: PortBindings, gateway: GatewayBridge): NftT
   return { ...TABLES.dockerPorts[0], sets, chains };
 }
 
-function buildHostTable({ name, bindings, foreign }: GatewayBridge): NftTableSpec {
+function buildHostTable(
+  { name, bindings, foreign }: GatewayBridge,
+  proxyRules: readonly string[],
+): NftTableSpec {
   const elements = [...bindings.values(), ...foreign].map(({ mac }) => formatMac(mac));
   const rules = [`iifname "${name}" ether saddr != @macs ${drop('forged')}`];
   return {
     ...TABLES.dockerPorts[1],
     sets: { macs: { declaration: 'type ether_addr;', elements } },
-    chains: { enter: { hook: stage('ip.prerouting.docker-ports'), rules } },
+    chains: {
+      enter: { hook: stage('ip.prerouting.docker-ports'), rules },
+      ...(proxyRules.length > 0 && {
+        'to-proxy': { hook: stage('ip.input.docker-ports'), rules: proxyRules },
+      }),
+    },
   };
 }
 

@@ -19,6 +19,7 @@ export interface JoinedNetwork {
   readonly isOpen: boolean;
   /** The container's address. */
   readonly cidr: Cidr;
+  readonly ipv6?: Cidr | undefined;
   /** Each link's alias and the name of its target, in lower case. */
   readonly links: readonly (readonly [string, string])[];
 }
@@ -37,7 +38,6 @@ export interface DnsClientContainer {
 type Match = { readonly addresses: readonly DnsNameEntry[] } | { readonly fullName: string };
 
 const FORWARD = { kind: 'forward' } as const;
-const REVERSE_NAME = /^(\d+)\.(\d+)\.(\d+)\.(\d+)\.in-addr\.arpa\.$/;
 
 /** All queried names are in lower case and end with a dot. */
 export class ContainerZone {
@@ -62,8 +62,17 @@ export class ContainerZone {
       return this.#resolveReverse(name, type) ?? this.#zone.resolve(name, type);
     }
     if ('addresses' in match) {
-      const selected = type === 'A' || type === 'ANY' ? this.#select(match.addresses) : [];
-      return this.#answer('A', [...new Set(selected.map(({ data }) => data))]);
+      const selected = ['A', 'AAAA', 'ANY'].includes(type) ? this.#select(match.addresses) : [];
+      const addresses = [...new Set(selected.map(({ data }) => data))];
+      if (type !== 'AAAA') return this.#answer('A', addresses);
+      const ipv6 = addresses.flatMap(
+        (each) => this.#directory.findByAddress(each as Ip)?.ipv6?.address ?? [],
+      );
+      // Another host may have created the network with another IPv6 subnet.
+      return this.#answer(
+        'AAAA',
+        ipv6.filter((each) => this.isOverlayAddress(each)),
+      );
     }
     const answer = this.#zone.resolve(match.fullName, type);
     // The overlay's SOA record does not cover the name as it was queried.
@@ -80,7 +89,10 @@ export class ContainerZone {
   }
 
   isOverlayAddress(address: Ip): boolean {
-    return this.client.networks.some(({ cidr }) => cidrContains(cidr, address));
+    return this.client.networks.some(
+      ({ cidr, ipv6 }) =>
+        cidrContains(cidr, address) || (ipv6 !== undefined && cidrContains(ipv6, address)),
+    );
   }
 
   /** Tries the name on each network, and then as `NAME.NETWORK`. Links come first. */
@@ -147,7 +159,7 @@ export class ContainerZone {
 
   /** Answers for a container's address. Returns null if the overlay's zone must answer. */
   #resolveReverse(name: string, type: string): DnsZoneLookupResult | null {
-    const address = parseIpOrNull(REVERSE_NAME.exec(name)?.slice(1).reverse().join('.') ?? '');
+    const address = parseReverseName(name);
     const owner = address && this.#directory.findByAddress(address);
     if (owner === null) return null;
     if (owner.kind === 'open') return this.isOverlayAddress(address as Ip) ? null : FORWARD;
@@ -157,7 +169,7 @@ export class ContainerZone {
     return this.#answer('PTR', type === 'PTR' ? [`${containerName}.${owner.network}.`] : []);
   }
 
-  #answer(type: 'A' | 'PTR', values: readonly string[]): DnsZoneLookupResult {
+  #answer(type: 'A' | 'AAAA' | 'PTR', values: readonly string[]): DnsZoneLookupResult {
     const common = { owner: null, type, class: 'IN', ttl: this.#names.server.ttlSeconds };
     const records = values.map((data) => ({ ...common, data }) as DnsZoneRecord);
     const empty = { cnameChain: [], authorities: [], additionals: [] };
@@ -176,4 +188,12 @@ export class ContainerZone {
     // A replica that is not healthy yet may need all of its peers to form a quorum.
     return candidates.some(isClient) && !healthy.some(isClient) ? candidates : healthy;
   }
+}
+
+/** Returns the address for which a reverse lookup asks, or null for any other name. */
+function parseReverseName(name: string): Ip | null {
+  const labels = name.split('.').slice(0, -3).reverse();
+  if (/^(\d+\.){4}in-addr\.arpa\.$/.test(name)) return parseIpOrNull(labels.join('.'));
+  if (!/^([\da-f]\.){32}ip6\.arpa\.$/.test(name)) return null;
+  return parseIpOrNull(labels.join('').replace(/.{4}(?!$)/g, '$&:'));
 }

@@ -150,11 +150,12 @@ export class ResolverManager {
         const { name = null, isInternal = false } =
           networks.get(lease.endpoint?.network ?? '') ?? {};
         const { links = [], priority = 0 } = lease.endpoint?.dns ?? {};
-        const { cidr } = lease;
+        const { cidr, ipv6 } = lease;
         return {
           name: name ?? '',
           isOpen: isOpen(this.#context, lease),
           cidr,
+          ipv6,
           links,
           priority,
           isInternal,

@@ -1,6 +1,6 @@
 /**
  * Runs a network like Mailcow's on two hosts: a subnet outside the allocation range, with fixed and
- * dynamic addresses, for which the user would also like IPv6.
+ * dynamic addresses.
  *
  * @suite release
  * @safety
@@ -44,11 +44,9 @@ e2e('a Docker subnet outside the allocation range', [], async (lab, t) => {
   const [link1, link2] = labHosts as [Host, Host];
   await Promise.all(hosts.map((host) => host.importBusyboxImages()));
   await connectHosts(hosts);
-  const refusal = await host1.ok(`! ${CREATE} --ipv6 --subnet=fd4d::/64 mail 2>&1`);
-  const [, advisedPort] = /as in "(.*?)"/.exec(refusal) ?? [];
   await Promise.all(hosts.map((host) => host.ok(`${CREATE} mail`)));
   const [web, db] = await Promise.all([start(host1, 'web'), start(host2, 'db')]);
-  const smtp = await start(host1, 'smtp', `--ip=172.22.1.253 -p ${advisedPort} -p 26:25`);
+  const smtp = await start(host1, 'smtp', '--ip=172.22.1.253');
 
   await t.test('fixed and dynamic addresses work by name across hosts', async () => {
     await Promise.all([waitReaches(web, db), waitReaches(db, smtp)]);
@@ -80,27 +78,6 @@ e2e('a Docker subnet outside the allocation range', [], async (lab, t) => {
     assert.equal(addresses.size, 4, SAFETY_VIOLATION);
     const copy = start(host2, 'late-copy', `--ip=${left.address}`);
     await assert.rejects(copy, /cannot reserve/, SAFETY_VIOLATION);
-  });
-  link1.heal();
-  link2.heal();
-
-  // This comes last, because `block` does not cover the IPv6 addresses that it adds.
-  await t.test('after the advice on IPv6, no client appears as a private address', async () => {
-    for (const [index, host] of hosts.entries()) {
-      await host.ok(`set -- $(ip -o address show to 192.0.2.0/24)
-        sysctl -qw net.ipv6.conf.$2.disable_ipv6=0
-        ip address add 2001:db8::${index + 1}/64 dev $2 nodad`);
-    }
-    const server = 'net.createServer((c) => c.end(c.remoteAddress)).listen(25, "0.0.0.0")';
-    const pid = await smtp.ok(
-      `${process.execPath} -e '${server}' </dev/null &>/dev/null & echo $!`,
-    );
-    const ask = (target: string) => host2.ok(`timeout 5 bash -c 'cat </dev/tcp/${target}'`);
-    assert.equal(await waitFor('the server', SOON_MS, () => ask('192.0.2.1/25')), '192.0.2.2');
-    // Port 26 ignores the advice.
-    assert.match(await waitFor('IPv6', SOON_MS, () => ask('2001:db8::1/26')), /^172\.\d+\.0\.1$/);
-    await assert.rejects(ask('2001:db8::1/25'), /refused/, SAFETY_VIOLATION);
-    await host1.ok(`kill ${pid}`);
   });
   await removeContainers(hosts);
 });

@@ -49,7 +49,7 @@ services:
 networks:
   second: {}
   mac: {}
-  six: { enable_ipv6: true }
+  six: { enable_ipv6: true, ipam: { config: [{ subnet: 'fd00:6::/124' }] } }
   busy: { name: busy }
   lan: { driver: macvlan }
   proxy: { external: true }
@@ -248,7 +248,7 @@ networks:
     await mail('sed -i /enable_ipv6/d compose.yaml');
     assert.match(
       await mail('! weave compose 2>&1'),
-      /default stays.*IPv4 only.*\n.*dual stays.*IPv4 only/,
+      /default stays.*IPv4 only.*\n.*dual stays.*--ipv6 dual/,
     );
     await mail('sed -i s/2525/0.0.0.0:2525/ compose.yaml');
     assert.match(await mail('weave compose'), /default will.*dual stays/s);
@@ -267,7 +267,10 @@ networks:
     const output = await odd('weave compose');
     assert.doesNotMatch(output, /evil/);
     assert.match(output, /busy stays.*guest.*lan stays.*macvlan.*loopback stays.*host_binding/s);
-    assert.match(output, /mac stays.*proxy stays.*external.*six stays.*IPv4 only.*agent.*host/s);
+    assert.match(
+      output,
+      /mac stays.*proxy stays.*external.*six stays.*fewer addresses.*agent.*host/s,
+    );
     await odd('weave compose default');
     assert.deepEqual(await listWritten(), ['default', 'second']);
     assert.match(await odd('docker network disconnect busy guest; weave compose'), /busy will/);

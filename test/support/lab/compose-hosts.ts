@@ -39,14 +39,21 @@ export function requireCompose(t: TestContext, version = '5'): string | null {
   return null;
 }
 
-/** Boots hosts at 192.0.2.1 and the following addresses, and starts Docker on them. */
-export async function bootDockerHosts(lab: Lab, count: number) {
+/**
+ * Boots hosts at 192.0.2.1 and the following addresses, and starts Docker on them.
+ * @param settings The contents of each host's `daemon.json`.
+ */
+export async function bootDockerHosts(lab: Lab, count: number, settings: readonly object[] = []) {
   const { hosts, switchNetns } = switchedHosts(lab, count, {
     network: { ...NEAR, ipv4: '192.0.2.' },
     underlay: '4',
   });
-  const boots = hosts.map(async (host) => {
+  const boots = hosts.map(async (host, index) => {
     const machine = await WholeHost.boot(host, {});
+    if (settings[index] !== undefined) {
+      mkdirSync(machine.pathOf('/etc/docker'), { recursive: true });
+      writeFileSync(machine.pathOf('/etc/docker/daemon.json'), JSON.stringify(settings[index]));
+    }
     await machine.startDocker();
     return machine;
   });

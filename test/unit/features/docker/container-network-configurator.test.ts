@@ -13,7 +13,9 @@ const WEB = 'c'.repeat(64);
 const NETWORK = 'n'.repeat(64);
 const CIDR = parseCidr('10.36.0.1/21');
 const withAliases = (aliases: string[]) =>
-  new Map([[NETWORK, { aliases, hostname: 'Www', links: ['db', '/a:/web/B'], priority: 1 }]]);
+  new Map([
+    [NETWORK, { aliases, hostname: 'Www', links: ['db', '/a:/web/B'], priority: 1, hostPorts: [] }],
+  ]);
 
 test('a restarted container is tracked by its new bridge port, and its DNS names are registered only once', async () => {
   const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { LocalDnsZone } from '../../../../dns/local-zone.js';
 import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { parseAddressRecord } from '../../../../dns/record-data.js';
+import { parseAddressRecord, toReverseLookupName } from '../../../../dns/record-data.js';
 import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
 import { ContainerZone } from '../../../../features/docker/resolver/container-zone.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
@@ -20,8 +20,13 @@ const SUBNETS = {
   shop: '10.48.1.0/24',
   Proxy: '10.48.2.0/24',
   lab: '10.40.0.0/16',
+  mail: '172.22.1.0/24',
 };
 type Network = keyof typeof SUBNETS;
+
+/** Only `mail` has IPv6. Its container 9 is on a host that gave it another subnet. */
+const toIpv6 = (network: Network, digit: string) =>
+  network === 'mail' ? parseCidr(`${digit === '9' ? 'fd09' : 'fd4d'}::${digit}/64`) : undefined;
 
 interface World {
   /** Each is a network, an address and names. */
@@ -65,6 +70,7 @@ function createResolver(joined: readonly Network[], world: World) {
       kind: network === 'weave' ? 'open' : 'explicit',
       subnet: parseCidr(SUBNETS[network]),
       address: parseIp(address),
+      ipv6: toIpv6(network, address.slice(-1)),
       containerId: idOf(address),
       names,
     })),
@@ -92,6 +98,7 @@ function createResolver(joined: readonly Network[], world: World) {
     name,
     isOpen: name === 'weave',
     cidr: parseCidr(SUBNETS[name]),
+    ipv6: toIpv6(name, '1'),
     links: index === joined.length - 1 ? links : [],
   }));
   zone.client = { id: idOf('1'), isOneOff, networks };
@@ -100,6 +107,20 @@ function createResolver(joined: readonly Network[], world: World) {
     return result.kind === 'forward' ? 'forward' : result.records.map(({ data }) => data).join(' ');
   };
 }
+
+test('AAAA records name the same replicas as A records, within the subnet of the client', () => {
+  const world: World = {
+    containers: ['2', '3', '9'].map((digit) => ['mail', `172.22.1.${digit}`, `mx${digit}`, 'mx']),
+    unhealthy: ['172.22.1.3'],
+  };
+  const reverse = toReverseLookupName({ type: 'AAAA', data: 'fd4d::2' });
+  const resolve = createResolver(['mail'], world);
+  assert.equal(resolve('mx.'), '172.22.1.2 172.22.1.9');
+  assert.equal(resolve('mx.', 'AAAA'), 'fd4d::2');
+  assert.equal(resolve(reverse, 'PTR'), 'mx2.mail.');
+  const outsider = createResolver(['shop'], world);
+  assert.deepEqual([outsider('mx.', 'AAAA'), outsider(reverse, 'PTR')], ['forward', 'forward']);
+});
 
 const TWO_NETWORKS: World = {
   containers: [

@@ -19,6 +19,7 @@ import { NONE_FREE } from '../../../../ipam/problems.js';
 import { cidrToHostRange } from '../../../../ipam/space/address-range.js';
 import { RequestError } from '../../../../lib/core/errors.js';
 import { formatCidr, type Ip, parseCidr } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
 import { fake } from '../../../support/context.js';
 import { inject } from '../../../support/inject.js';
@@ -128,6 +129,7 @@ class PluginRig {
       ipam: this.addresses,
       leases: this.leases,
       counters: this.counters,
+      hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(parseCidr('fdff::/96')) },
       engines: {
         isStandalone: async () => this.isStandalone,
         isSilent: async () => this.isRestoring,
@@ -747,7 +749,7 @@ test('the Docker drivers reject malformed requests with a descriptive error', as
       /Interface\.MacAddress: expected a MAC address/,
     ],
     ['IpamDriver.RequestPool', '{"Pool":"10.36.0.1/16"}', /subnet: /],
-    ['IpamDriver.RequestPool', '{"Pool":"fd00::/64","V6":true}', /0\.0\.0\.0:25:25/],
+    ['IpamDriver.RequestPool', '{"Pool":"fdff::/64","V6":true}', /overlaps the overlay's/],
     ['IpamDriver.RequestPool', '{"Pool":"10.36.0.0/16","SubPool":"10.37.0.0/24"}', /not within/],
     ['IpamDriver.RequestAddress', '{"PoolID":"x"}', /Unrecognized pool ID: x/],
     ['IpamDriver.RequestAddress', `{"PoolID":"${POOL}","Address":"x"}`, /invalid IP address/],
