@@ -2,6 +2,7 @@
  * Parses and checks a placement, which says on which hosts each service of a Compose project runs.
  * It is the same on every host, so each host can tell which networks and volumes it would split.
  */
+import { spellHostName } from '../lib/api/host-labels.js';
 import { formatPlaces, type Place } from '../lib/api/placement-endpoints.js';
 import type { RouterStatusReport } from '../lib/api/status-report.js';
 import { REPLICATED_LABEL } from '../lib/core/compose-labels.js';
@@ -31,13 +32,14 @@ const HOST_PATHS = [
 export function choosePlacement(
   given: string[],
   project: ComposeProject,
-  { nickname: host, members, placements }: RouterStatusReport,
+  { nickname: host, members, peers, placements }: RouterStatusReport,
 ) {
   const known = placements?.find((each) => each.project === project.label);
   const signed = known?.isSigned ? known.places : null;
   const isAdmin = members?.role === 'admin';
   const notes: string[] = [];
-  let words = given;
+  const hosts = members?.hosts ?? peers;
+  let words = given.map((word) => word.replace(/^[^=]*/, (typed) => spellHostName(typed, hosts)));
   if (given.length === 0 && signed !== null) {
     const all = Object.keys(project.services);
     const placed = signed.flatMap(({ services }) => services);

@@ -3,6 +3,7 @@
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
+import { trimVariables } from '../lib/core/pasted-text.js';
 import { setPodState } from '../lib/core/pod-advice.js';
 import { createHostActions } from './io/create-host-actions.js';
 import { runCli } from './run.js';
@@ -20,11 +21,12 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
 // Only the Weave Net pod has this file. See features/kubernetes/node/pod-volume.ts.
 setPodState(readTextOrNull('/run/ready/weave')?.split('\n')[1]);
 
+const env = trimVariables(process.env);
 process.exitCode = await runCli(process.argv.slice(2), {
   connect: (endpoint, httpAddress) =>
-    createHttpTransport(listCandidateApiAddresses(endpoint, process.env, httpAddress)),
+    createHttpTransport(listCandidateApiAddresses(endpoint, env, httpAddress)),
   host: createHostActions(),
-  env: process.env,
+  env,
   stdout: (text) => process.stdout.write(text),
   stderr: (text) => process.stderr.write(text),
 });

@@ -7,7 +7,7 @@ import { on } from 'node:events';
 import { hostname } from 'node:os';
 import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
 import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.js';
-import { readPendingJoin } from '../lib/api/join/io/join-files.js';
+import { readKnownPasswords, readPendingJoin } from '../lib/api/join/io/join-files.js';
 import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
 import { equalBytes } from '../lib/core/bytes.js';
 import { systemClock } from '../lib/core/clock.js';
@@ -68,6 +68,7 @@ const parseConfig = (given: UnredactedArgsAndEnv): StartupAction =>
     ...given,
     readFile: readLocalFile,
     readEarlierNetwork,
+    readKnownPasswords,
     hostName: hostname(),
     version,
   });

@@ -19,6 +19,7 @@ import { toHex } from '../../lib/core/bytes.js';
 import { nameSuffixOf } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { unwrapSecret } from '../../lib/core/pasted-text.js';
 import {
   getTargetPortOrDefault,
   isPrivateTarget,
@@ -84,7 +85,7 @@ const revokeJoinToken = defineChangeCommand({
     yargs.positional('ID', required("the ID from 'weave join-token list', or the token itself")),
   resultFields: ['id', 'members', 'unreachableIssuer'],
   async handler({ context, ID: given }) {
-    const token = parseJoinToken(given);
+    const token = parseJoinToken(unwrapSecret(given));
     const id = token === null ? given : toHex(token.id);
     if (!TOKEN_ID_PATTERN.test(id)) {
       const shown =
@@ -367,7 +368,7 @@ async function parseJoinArguments(
   }
   assertRoot(host);
   const token = hasToken
-    ? (rest[0] as string)
+    ? unwrapSecret(rest[0] as string)
     : await host.readJoinToken(findOptionValue('token-file', args));
   return { addresses, token, options, waitMs };
 }

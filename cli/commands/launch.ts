@@ -17,6 +17,7 @@ import {
   ApiResponseError,
   RouterUnreachableError,
 } from '../../lib/api/transport.js';
+import { unwrapGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
 import { waitForFirstPeerConnection } from '../after-launch.js';
 import { list, optional } from '../argument-types.js';
@@ -447,7 +448,8 @@ export function parseLaunchRequest(
   if (password === null) return { options, password, logFile, startsAtBoot };
   // The password travels in the environment, where --password-file would override it.
   const others = removeOptionFromArgs('password-file', options);
-  if (password !== '') return { options: others, password, logFile, startsAtBoot };
+  if (password !== '')
+    return { options: others, password: unwrapGeneratedPassword(password), logFile, startsAtBoot };
   // The user asked for an empty password. Pass it as `--password=`, because an empty WEAVE_PASSWORD
   // variable would not override a password in the config file.
   return { options: ['--password=', ...others], password: null, logFile, startsAtBoot };

@@ -5,7 +5,7 @@
  */
 
 import type { Argv } from 'yargs';
-import { quoteNickname } from '../../lib/api/host-labels.js';
+import { quoteNickname, spellHostName } from '../../lib/api/host-labels.js';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   type ChangeMembersRequest,
@@ -236,11 +236,12 @@ function matchHost(query: string, report: RouterStatusReport) {
       .filter(({ address, hostname }) => [address, hostname.replace(/\.$/, '')].includes(query))
       .map(({ peer }) => peer),
   );
+  const name = spellHostName(query, [...hosts, ...members.removed]);
   const matches = [...hosts, ...members.removed].some(isIdentified)
     ? hosts.filter(isIdentified)
-    : hosts.filter(({ peer, nickname }) => nickname === query || addressed.has(peer));
+    : hosts.filter(({ peer, nickname }) => nickname === name || addressed.has(peer));
   const revoked = members.removed
-    .filter((host) => isIdentified(host) || host.nickname === query)
+    .filter((host) => isIdentified(host) || host.nickname === name)
     .map(({ peer }) => ({ peer, hasReturned: hosts.some((host) => host.peer === peer) }));
   const peer = matches[0]?.peer ?? null;
   if (matches.every((match) => match.peer === peer)) return { peer, revoked };

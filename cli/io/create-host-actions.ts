@@ -1,9 +1,9 @@
 /** Implements `HostActions` for the real host. */
+
 import { spawnSync } from 'node:child_process';
 import { lookup, Resolver } from 'node:dns/promises';
-import { createReadStream, existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
+import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { text as readStream } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../lib/api/io/http-transport.js';
@@ -23,6 +23,7 @@ import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.j
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
 import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.js';
+import { comesFromClone } from './installation-origin.js';
 import {
   isLoggingTo,
   removeLaunchSettings,
@@ -33,7 +34,7 @@ import {
   waitForStartingService,
 } from './launch-daemon.js';
 import { withLaunchLock } from './launch-lock.js';
-import { confirm, readJoinToken } from './prompts.js';
+import { confirm, readJoinToken, readText } from './prompts.js';
 import { askToJoin } from './request-join.js';
 import { hasStateOfOnlyAdmin } from './stopped-admin.js';
 import { detectUnderlayAddresses } from './underlay-address.js';
@@ -63,7 +64,7 @@ export function createHostActions(): HostActions {
   return {
     isRoot: process.getuid?.() === 0,
     isTerminal: process.stderr.isTTY === true,
-    isPackaged: (process.env['PATH'] ?? '').split(':').some(hasInstalledCli),
+    isPackaged: !comesFromClone() || (process.env['PATH'] ?? '').split(':').some(hasInstalledCli),
     version: readPackageVersion(import.meta.url),
     installCniPlugin: (dir, options) =>
       installCniPlugin(
@@ -106,7 +107,7 @@ export function createHostActions(): HostActions {
     interfaceAddress,
     underlayAddresses: detectUnderlayAddresses,
     readJoinToken,
-    readText: (file) => readStream(file === null ? process.stdin : createReadStream(file)),
+    readText,
     askToJoin,
     confirm,
     inspector: { ...hostInspector, configErrors },

@@ -1,9 +1,11 @@
 /** Writes the network password to a file that only root can read, and retires it after a reset. */
+
 import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
 import { errorText } from '../../lib/core/errors.js';
 import { replaceFileSync } from '../../lib/core/io/replace-file.js';
+import { unwrapSecret } from '../../lib/core/pasted-text.js';
 import { CliCommandError, EXIT_CODES } from '../command-interface.js';
 import type { RetiredPasswordFile } from '../host-actions.js';
 
@@ -33,7 +35,7 @@ export function savePassword(password: string | null, path: string): void {
  */
 export function retirePasswordFile(path: string): RetiredPasswordFile {
   try {
-    const password = readFileSync(path, 'utf8').trim();
+    const password = unwrapSecret(readFileSync(path, 'utf8'));
     if (!isGeneratedPassword(password)) return { path, movedTo: null };
     let movedTo = `${path}.old`;
     for (let number = 2; existsSync(movedTo); number++) movedTo = `${path}.old.${number}`;

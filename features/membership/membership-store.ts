@@ -37,6 +37,7 @@ import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
 import { DurableFile } from '../../lib/core/io/durable-file.js';
 import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { unwrapSecret } from '../../lib/core/pasted-text.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import { orWipeNode } from '../../lib/core/pod-advice.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -425,7 +426,8 @@ export class MembershipStore {
     if (members.rotatedBy === members.name || members.classifyPassword(password) !== 'retired')
       return;
     // The operator may already have put the new password into the file.
-    if (readTextOrNull(file)?.trim() === decodeUtf8(password.text)) this.#writePasswordFile('');
+    const saved = unwrapSecret(readTextOrNull(file) ?? '');
+    if (saved === unwrapSecret(decodeUtf8(password.text))) this.#writePasswordFile('');
   }
 
   #saveSync(content: MembersFileContent): void {

@@ -67,3 +67,13 @@ export function formatLocalRole(members: MembershipReport): string {
   const admin = createMemberLabeler(members)(members.demotedBy);
   return `worker since ${admin} changed the password; to make this host an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
 }
+
+/**
+ * Returns the network's spelling of a host name that a user typed, in which case does not matter.
+ * The text is returned unchanged unless the matching hosts have exactly one spelling.
+ */
+export function spellHostName(typed: string, hosts: readonly { nickname: string }[]): string {
+  const names = hosts.map(({ nickname }) => nickname);
+  const matches = new Set(names.filter((name) => name.toLowerCase() === typed.toLowerCase()));
+  return matches.size === 1 ? ([...matches][0] as string) : typed;
+}

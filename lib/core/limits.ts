@@ -28,3 +28,8 @@ export const MAX_PEERS = 10_000;
 
 /** The maximum length of an element comment in nftables. */
 export const MAX_NFT_COMMENT_CHARS = 127;
+
+/** Maximum depth of lists and objects in a request's JSON and in the configuration file. */
+export const MAX_NESTING_DEPTH = 32;
+/** Maximum number of ports of a Linux bridge (BR_MAX_PORTS, less the reserved port 0). */
+export const MAX_BRIDGE_PORTS = 1023;

@@ -116,6 +116,11 @@ export function joinLabels(labels: readonly string[], limit: number): string {
   return distinct.length > limit ? `${shown} and ${distinct.length - limit} more` : shown;
 }
 
+/** Returns whether parsed JSON has more levels than `depth`. Recursive code could overflow on it. */
+export const isNestedDeeperThan = (value: unknown, depth: number): boolean =>
+  value instanceof Object &&
+  (depth === 0 || Object.values(value).some((item) => isNestedDeeperThan(item, depth - 1)));
+
 /** Parses JSON, or returns null if the text is not valid JSON. */
 export function parseJsonOrNull(text: string): unknown {
   return parseOrNull(JSON.parse, text);

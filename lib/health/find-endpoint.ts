@@ -4,6 +4,7 @@
  * Source: docs/weave-net-2/cli.md 5.
  */
 
+import { spellHostName } from '../api/host-labels.js';
 import type { WorkloadState } from '../api/network-overview.js';
 import type { RouterStatusReport } from '../api/status-report.js';
 import {
@@ -175,8 +176,9 @@ export function findEndpoint(
 function findHost(nameOrId: string, report: RouterStatusReport): ResolvedEndpoint | null {
   const { peers } = report;
   const identified = peers.filter(({ name }) => name === nameOrId.toLowerCase());
+  const spelled = spellHostName(nameOrId, peers);
   const named =
-    identified.length > 0 ? identified : peers.filter(({ nickname }) => nickname === nameOrId);
+    identified.length > 0 ? identified : peers.filter(({ nickname }) => nickname === spelled);
   if (named.length > 1) {
     const names = named.map(({ name }) => name).join(', ');
     throw new RequestError(

@@ -13,8 +13,10 @@
  */
 
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
+import type { KnownPasswords } from '../../lib/api/join/io/join-files.js';
 import { encodeUtf8 } from '../../lib/core/bytes.js';
 import { ConfigError } from '../../lib/core/errors.js';
+import { resolvePassword } from './resolve-password.js';
 
 export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
@@ -57,10 +59,25 @@ interface LoadedPassword {
 const VISIBLE =
   '--password: the password was briefly visible to all local users in the process list; use --password-file or WEAVE_PASSWORD instead';
 
+const DAMAGED =
+  "the password is a damaged copy of a generated one, which is 'weave3-' and 64 characters; copy all of it again";
+const AMBIGUOUS =
+  'the password has surrounding quotes or whitespace, an invisible character such as a byte-order mark, or a decomposed accent';
+
+export interface PasswordContext {
+  /** Whether this host belongs to an encrypted network, and so needs no password. */
+  readonly isMember?: boolean;
+  readonly known?: KnownPasswords | undefined;
+  /**
+   * Whether the password is that of an existing network which this host is about to enter. Its
+   * quotes and invisible characters then count, as they do on the other hosts.
+   */
+  readonly isForExistingNetwork?: boolean;
+}
+
 /**
  * Reads and validates the network password.
  * @param source The setting that supplies the password, or null if none was given.
- * @param isMember Whether this host belongs to an encrypted network, and so needs no password.
  * @throws {ConfigError} If the password is invalid, or if its file is missing or empty. Throwing
  *   prevents the router from falling back to running unencrypted. An empty file is not an error on
  *   a member, or if it is /etc/weave/password, where it tells the router to generate a password.
@@ -68,70 +85,62 @@ const VISIBLE =
 export function readPassword(
   source: PasswordSource | null,
   readFile: FileReader,
-  isMember = false,
+  context: PasswordContext = {},
 ): LoadedPassword {
   if (source === null) return { password: null, file: null, warnings: [] };
+  const { settingName, value } = source;
   if (source.kind === 'text') {
-    checkEncoding(source.value, source);
-    const password = source.value === '' ? null : encodeUtf8(source.value);
-    if (password !== null && password.length > MAX_PASSWORD_BYTES) {
-      throw new ConfigError(
-        source.settingName,
-        `the password must not be longer than ${MAX_PASSWORD_BYTES} bytes`,
-      );
-    }
-    const warnings = password !== null && source.settingName === '--password' ? [VISIBLE] : [];
-    return { password, file: null, warnings };
+    if (value === '') return { password: null, file: null, warnings: [] };
+    // Node has already decoded arguments and variables, and replaced each invalid byte with this
+    // character. Different passwords could therefore compare equal.
+    if (value.includes('\ufffd'))
+      throw new ConfigError(settingName, 'the password is not valid UTF-8');
+    const { text, warnings } = interpret(value, source, context);
+    if (settingName === '--password') warnings.push(VISIBLE);
+    return { password: encodeUtf8(text), file: null, warnings };
   }
-  const reading = readFile(source.value);
-  if (!reading.ok) throw new ConfigError(source.settingName, reading.text);
-  checkEncoding(reading.text, source);
-  const file = source.kind === 'file' ? source.value : null;
-  if (
-    isMember ? reading.text.trim() === '' : reading.text === '' && file === DEFAULT_PASSWORD_PATH
-  ) {
-    return { password: null, file, warnings: [] };
+  const reading = readFile(value);
+  if (!reading.ok) throw new ConfigError(settingName, reading.text);
+  const file = source.kind === 'file' ? value : null;
+  if (reading.text.trim() === '') {
+    if (context.isMember || (reading.text === '' && file === DEFAULT_PASSWORD_PATH))
+      return { password: null, file, warnings: [] };
+    const found = /^[\r\n]*$/.test(reading.text) ? '0 bytes' : 'only whitespace';
+    throw new ConfigError(settingName, `expected a password in ${value}, got ${found}`);
   }
-  const line = reading.text.replace(/(\r?\n)+$/, '');
-  if (/[\r\n]/.test(line)) {
+  const { text, warnings } = interpret(reading.text.replace(/(\r?\n)+$/, ''), source, context);
+  if (/[\r\n]/.test(text)) {
     throw new ConfigError(
-      source.settingName,
-      `expected ${source.value} to contain only the password, on a single line`,
+      settingName,
+      `expected ${value} to contain only the password, on a single line`,
     );
   }
-  const password = encodeUtf8(line);
-  if (password.length === 0 || password.length > MAX_PASSWORD_BYTES) {
-    throw new ConfigError(
-      source.settingName,
-      `expected a password of 1 to ${MAX_PASSWORD_BYTES} bytes in ${source.value}, ` +
-        `got ${password.length} bytes`,
-    );
-  }
-  if (line.trim() === '') {
-    throw new ConfigError(
-      source.settingName,
-      `expected a password in ${source.value}, got only whitespace`,
-    );
-  }
-  const open = (reading.mode & 0o077) !== 0;
-  const warnings = open ? [`${source.value} is readable by other users; set its mode to 0600`] : [];
-  // Warn about leading or trailing whitespace. It is usually accidental, and makes this host's
-  // password differ from the password on the other hosts.
-  if (line !== line.trim()) {
-    warnings.push(
-      `the password in ${source.value} begins or ends with whitespace, which is treated as part of the password`,
-    );
-  }
-  return { password, file, warnings };
+  if ((reading.mode & 0o077) !== 0)
+    warnings.push(`${value} is readable by other users; set its mode to 0600`);
+  return { password: encodeUtf8(text), file, warnings };
 }
 
-/**
- * Throws if the password is not valid UTF-8. Decoding replaces every invalid byte with U+FFFD, so
- * different passwords could otherwise compare equal.
- */
-function checkEncoding(text: string, { settingName }: PasswordSource): void {
-  if (!text.includes('\ufffd')) return;
-  throw new ConfigError(settingName, 'the password is not valid UTF-8');
+/** Returns the password that `given` stands for. No message quotes any part of it. */
+function interpret(
+  given: string,
+  { settingName, kind, value }: PasswordSource,
+  { known = { text: null, caKeys: [] }, isForExistingNetwork }: PasswordContext,
+): { text: string; warnings: string[] } {
+  const field = kind === 'text' ? settingName : `${settingName}: ${value}`;
+  const bytes = Buffer.byteLength(given);
+  if (bytes > MAX_PASSWORD_BYTES) {
+    const text = `the password must not be longer than ${MAX_PASSWORD_BYTES} bytes, got ${bytes} bytes`;
+    throw new ConfigError(field, text);
+  }
+  const resolved = resolvePassword(given, known);
+  if (resolved.kind === 'password') return { text: resolved.text, warnings: [] };
+  if (resolved.kind === 'damaged') throw new ConfigError(field, DAMAGED);
+  if (isForExistingNetwork)
+    return { text: given, warnings: [`${field}: ${AMBIGUOUS}, which counts as part of it`] };
+  throw new ConfigError(
+    field,
+    `${AMBIGUOUS}, which would give it another key; type it again. If a network's password really has that, launch a new host with one of its peers`,
+  );
 }
 
 /**

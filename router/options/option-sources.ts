@@ -3,10 +3,12 @@
  * parsed and validated later.
  * Source: docs/weave-net-2/cli.md 6 (syntax), 7 (variables).
  */
-import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
+
+import { formatConfigValue, loadYaml, parseConfigDocument } from '../../lib/api/io/config-file.js';
 import { ConfigError } from '../../lib/core/errors.js';
 import { findClosestWord } from '../../lib/core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
@@ -83,6 +85,9 @@ export function readEnvironmentSettings(env: Readonly<NodeJS.ProcessEnv>) {
   return settings;
 }
 
+/** A file that is not a configuration at all would yield an error for each line. */
+export const MAX_REPORTED_ERRORS = 20;
+
 const COMMAND_LINE_ONLY = 'this option is only allowed on the command line';
 
 /** The options that are not allowed in the configuration file, with their error messages. */
@@ -123,19 +128,28 @@ export function parseConfigFileSettings(text: string, path: string): OptionValue
   else if (!isEmpty && !yaml.isMap(contents))
     fail(path, 'expected lines of the form "option: value"');
   const pairs = errors.length === 0 && yaml.isMap(contents) ? contents.items : [];
-  for (const key of pairs.map((pair) => String(pair.key))) {
+  const seen = new Set<string>();
+  for (const pair of pairs) {
+    if (errors.length > MAX_REPORTED_ERRORS) break;
+    const key = truncateForErrorMessage(String(pair.key));
     const field = `${key} in ${path}`;
-    const value = readConfigValue(document, key);
-    if (value === null) fail(field, 'expected a string, a number, a boolean or a list');
+    const value = formatConfigValue(pair.value);
+    if (seen.has(key)) fail(field, 'keys must be unique');
+    else if (value === null) fail(field, 'expected a string, a number, a boolean or a list');
     else if (key === 'peers') peers = splitPeers(value);
     else if (isSwitch(key) === undefined)
       fail(field, `unknown option; ${suggestSimilarOption(key, '')}`);
     else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
       fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
-    else settings.push({ option: key, value, field });
+    else settings.push({ option: key, value: isSwitch(key) ? toBoolean(value) : value, field });
+    seen.add(key);
   }
   return { settings, peers, peersField: `peers in ${path}`, errors, unknownFlag: null };
 }
+
+/** Converts the booleans of YAML 1.1, which tools such as Ansible still write. */
+const toBoolean = (value: string): string =>
+  value.replace(/^(yes|on)$/i, 'true').replace(/^(no|off)$/i, 'false');
 
 /** Splits the peers, which may be given as a list or as a comma-separated string. */
 const splitPeers = (value: string): string[] =>

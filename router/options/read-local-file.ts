@@ -2,6 +2,7 @@
  * Reads the small files that the router needs at startup, such as the configuration and the
  * password.
  */
+import { isUtf8 } from 'node:buffer';
 import { closeSync, fstatSync, lstatSync, openSync, readFileSync, statSync } from 'node:fs';
 import { errorCode } from '../../lib/core/errors.js';
 import type { FileReadResult } from './load-password.js';
@@ -37,7 +38,11 @@ export function readLocalFile(path: string): FileReadResult {
         text: `${path} is larger than ${MAX_FILE_BYTES} bytes`,
       };
     }
-    return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
+    const bytes = readFileSync(fd);
+    if (!isUtf8(bytes))
+      return { ok: false, isMissing: false, text: `${path} is not valid UTF-8; save it as UTF-8` };
+    // This keeps a byte-order mark, from which an existing network may have derived its key.
+    return { ok: true, text: bytes.toString(), mode: stat.mode & 0o777 };
   } catch (error) {
     const code = errorCode(error);
     // An unprivileged relay may not open a worker's password file, but can see that it is empty.

@@ -13,6 +13,7 @@ import {
 } from '../../features/kubernetes/options.js';
 import { buildHostConfig } from '../../host/options.js';
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
+import type { KnownPasswords } from '../../lib/api/join/io/join-files.js';
 import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js';
 import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
 import { decodeUtf8 } from '../../lib/core/bytes.js';
@@ -25,6 +26,7 @@ import {
   type OptionValuesAndPeers,
   type OptionValueWithSource,
 } from '../../lib/core/option-spec.js';
+import { trimVariables } from '../../lib/core/pasted-text.js';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
 import { toSafeNickname } from '../../lib/core/untrusted-text.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
@@ -46,6 +48,7 @@ import {
   SYSTEMD_CREDENTIAL_NAME,
 } from './load-password.js';
 import {
+  MAX_REPORTED_ERRORS,
   parseCommandLineSettings,
   parseConfigFileSettings,
   readEnvironmentSettings,
@@ -211,6 +214,7 @@ export interface ConfigInput {
   readonly readFile: FileReader;
   /** Returns the kind of network that the state at this path prefix belongs to. */
   readonly readEarlierNetwork?: (dbPrefix: string) => EarlierNetwork;
+  readonly readKnownPasswords?: (dbPrefix: string) => KnownPasswords;
   readonly hostName: string;
   readonly version: string;
 }
@@ -233,7 +237,8 @@ export type StartupAction =
 const OPTION_EXIT_CODE = 125;
 const BAD_INPUT_EXIT_CODE = 2;
 
-export function parseStartupAction(input: ConfigInput): StartupAction {
+export function parseStartupAction(given: ConfigInput): StartupAction {
+  const input = { ...given, env: trimVariables(given.env) };
   const typed = parseCommandLineSettings(input.argv);
   const asked = (option: OptionName): boolean => {
     const value = typed.settings.findLast((setting) => setting.option === option)?.value;
@@ -251,8 +256,9 @@ export function parseStartupAction(input: ConfigInput): StartupAction {
   }
   const { loaded, errors } = loadConfig(input, argv);
   if (loaded === null) {
-    const lines = errors.map((error) => `${error.message}\n`).join('');
-    return exit(BAD_INPUT_EXIT_CODE, '', lines);
+    const lines = errors.slice(0, MAX_REPORTED_ERRORS).map(({ message }) => message);
+    if (errors.length > lines.length) lines.push('and further errors');
+    return exit(BAD_INPUT_EXIT_CODE, '', `${lines.join('\n')}\n`);
   }
   if (asked('print-identity')) {
     const { warnings, overrideWarnings } = loaded;
@@ -335,7 +341,14 @@ function loadConfig(
     const source = passwordSource(file.settings, env, argv.settings, input);
     // On Kubernetes, a password from the cluster, even an empty one, decides about encryption.
     if (values?.kubernetes === true && source !== null) isMember = false;
-    const found = readPassword(source, input.readFile, isMember);
+    const found = readPassword(source, input.readFile, {
+      isMember,
+      known: values && source ? input.readKnownPasswords?.(values['db-prefix']) : undefined,
+      isForExistingNetwork:
+        values?.kubernetes === true ||
+        earlierNetwork === 'weave-net-2' ||
+        (!isMember && peers.length > 0),
+    });
     password = found.password;
     passwordFile = found.file;
     warnings.push(...found.warnings);

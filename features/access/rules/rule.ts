@@ -17,6 +17,7 @@ import {
   parseIpOrNull,
   toHostCidr,
 } from '../../../lib/core/ip.js';
+import { toVisibleText } from '../../../lib/core/pasted-text.js';
 import { sh } from '../../../lib/core/shell.js';
 import {
   escapeUnprintable,
@@ -230,14 +231,20 @@ export function parseRuleFile(
   return [...rules.values()];
 }
 
+/** Matches a rule as `weave allow` lists it. */
+const DISPLAYED_RULE = /^(\S+)\s+->\s+(\S+)(?:\s+([a-z]+)\/(\S+))?(?: \(added by [^()]+\))?$/i;
+
 /**
- * Splits a line of the rule file into source and target. Single quotes around the target are
- * removed, so that arguments can be pasted from a shell command.
+ * Splits a line of the rule file into source and target. The line may be pasted from a list of
+ * rules, or from a shell command with quoted arguments.
  */
 function splitFields(content: string): [from: string, to: string] {
-  const [, from, to] = /^(\S+)\s+(\S+)$/.exec(content) ?? [];
-  if (from !== undefined && to !== undefined) return [from, to.replace(/^'(.*)'$/, '$1')];
-  throw invalid(`expected FROM TO[:PORT], got "${truncateForErrorMessage(content)}"`);
+  const [, from, to, protocol, ports] =
+    DISPLAYED_RULE.exec(content) ?? /^(\S+)\s+(\S+)$/.exec(content) ?? [];
+  if (from === undefined || to === undefined)
+    throw invalid(`expected FROM TO[:PORT], got "${truncateForErrorMessage(content)}"`);
+  const target = ports === undefined ? toVisibleText(to) : `[${to}]:${ports}/${protocol}`;
+  return [toVisibleText(from), target];
 }
 
 /**

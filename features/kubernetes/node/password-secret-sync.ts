@@ -13,7 +13,10 @@
  */
 
 import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';
-import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
+import {
+  parseNetworkPassword,
+  unwrapGeneratedPassword,
+} from '../../../lib/core/crypto/network-password.js';
 import { errorText, RequestError } from '../../../lib/core/errors.js';
 import { formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../../lib/core/problems.js';
@@ -280,7 +283,8 @@ export class PasswordSecretSync {
     const { membership, env } = this.#context;
     const previous = this.#state;
     const nowMs = env.clock.nowMs();
-    const password = stored?.password ?? '';
+    const text = stored?.password ?? '';
+    const password = text === this.#members.password() ? text : unwrapGeneratedPassword(text);
     if (password === '' && !this.#reliesOnSecret && this.#confirmedPassword === null)
       return { kind: 'unused' };
     if (stored === null) return { kind: 'missing' };

@@ -40,6 +40,12 @@ export function formatJoinToken({ id, secret, issuer, replaces }: JoinToken): st
   return PREFIX + Buffer.from(concatBytes(id, secret, issuer, name)).toString('base64url');
 }
 
+/** Returns whether `text` is the beginning of a token, and too short to be a whole one. */
+export const isPartialJoinToken = (text: string): boolean =>
+  text.startsWith(PREFIX) &&
+  text.length < PREFIX.length + REPLACEMENT_BASE64_LENGTH &&
+  parseJoinToken(text) === null;
+
 /** Parses a join token. Returns null if it is malformed. */
 export function parseJoinToken(text: string): JoinToken | null {
   const encoded = text.slice(PREFIX.length);

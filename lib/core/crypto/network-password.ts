@@ -12,6 +12,7 @@
  */
 import { scryptSync } from 'node:crypto';
 import { concatBytes, decodeUtf8, encodeUtf8 } from '../bytes.js';
+import { unwrapSecret } from '../pasted-text.js';
 import type { Random } from '../random.js';
 
 const PSK_BYTES = 16;
@@ -55,6 +56,12 @@ export function generateNetworkPassword(random: Pick<Random, 'bytes'>): string {
 }
 
 export const isGeneratedPassword = (text: string): boolean => GENERATED_PASSWORD.test(text);
+
+/** Returns the generated password that was pasted as `text`. Any other text is left unchanged. */
+export function unwrapGeneratedPassword(text: string): string {
+  const unwrapped = unwrapSecret(text);
+  return isGeneratedPassword(unwrapped) ? unwrapped : text;
+}
 
 export const isGuessablePsk = ([first = 0]: Uint8Array): boolean => (first & GUESSABLE_BIT) !== 0;
 

@@ -95,10 +95,12 @@ test("a host applies the network's placement, and only an admin changes it", () 
       }),
       fake({
         nickname: 'home',
-        members: fake({ role }),
+        members: fake({ role, hosts: places.map(({ host }) => fake({ nickname: host })) }),
         placements: [{ project: 'shop', places, isSigned: true, running: [] }],
       }),
     );
+  const typed = choose('admin', ['Home=a', 'CLOUD=b']).placement;
+  assert.deepEqual([...(typed?.keys() ?? [])], ['home', 'cloud']);
   for (const role of ['admin', 'worker'] as const) {
     const { placement, needsSigning, notes } = choose(role, []);
     assert.deepEqual([placement?.get('home'), needsSigning, notes], [['a'], false, []]);

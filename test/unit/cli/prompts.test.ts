@@ -1,6 +1,6 @@
 /** Types keys at each prompt, on a pseudo-terminal that script(1) provides. */
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { requireTool } from '../../support/requirements.js';
@@ -41,3 +41,19 @@ for (const [call, prompt, answer] of PROMPTS) {
     assert.equal(await typeAt(call, 'y\x04\x04'), `${prompt}y\nnothing was changed\nexit 0`);
   });
 }
+
+const TOKEN = `weave-${'Ab0'.repeat(18)}`;
+const WRAPPED = `"${TOKEN.slice(0, 30)}\n  ${TOKEN.slice(30)}"`;
+
+test('a token is read from a pipe after blank lines, in quotes, and wrapped', () => {
+  const program = `import { readJoinToken } from '${cliModule('io/prompts.js')}';
+    console.log(await readJoinToken(null));`;
+  const input = `\ufeff\r\n\r\n${WRAPPED}\r\nthe next command\n`;
+  const argv = ['--input-type=module', '--eval', program];
+  assert.equal(execFileSync(process.execPath, argv, { input, encoding: 'utf8' }), `${TOKEN}\n`);
+});
+
+test('a wrapped token can be pasted at the prompt', async (t) => {
+  if (!requireTool(t, 'script')) return;
+  assert.ok((await typeAt('readJoinToken(null)', `\n${WRAPPED}\n`)).endsWith(`\n${TOKEN}\nexit 0`));
+});

@@ -7,8 +7,10 @@
  * A second file lets `weave join` be repeated. It holds the last join that succeeded, and the
  * identity in a later request that the issuer may have accepted without this host learning of it.
  */
+
 import { rmSync } from 'node:fs';
 import * as z from 'zod';
+import { decodeUtf8, fromHex } from '../../../core/bytes.js';
 import { WeaveError } from '../../../core/errors.js';
 import { DurableFile } from '../../../core/io/durable-file.js';
 import { silentLogger } from '../../../core/log.js';
@@ -68,12 +70,36 @@ const pendingJoinFile = (dbPrefix: string): DurableFile<PendingJoin> =>
 
 const membershipSchema = z.object({
   caKey: z.string(),
-  password: z.object({}).nullable(),
+  password: z.object({ text: z.string() }).nullable(),
+  psk: z.string(),
+  configuredCaKey: z.string().nullable(),
   retiredCaKeys: z.array(z.string()),
 });
 
 const peekMembership = (dbPrefix: string): z.infer<typeof membershipSchema> | null =>
   openFile(`${dbPrefix}${StateFileName.members}`, membershipSchema).peek();
+
+export interface KnownPasswords {
+  /** The network's current password, or null if this host is not an admin. It is secret. */
+  readonly text: string | null;
+  /** The public CA keys, in hex, of all passwords that this host has run with or has retired. */
+  readonly caKeys: readonly string[];
+  /** The network's pre-shared key in hex, which all of its passwords share. It is secret. */
+  readonly psk?: string | undefined;
+}
+
+/** Reads what the state files say about this host's passwords. No file is changed. */
+export function readKnownPasswords(dbPrefix: string): KnownPasswords {
+  const grant = readPendingJoin(dbPrefix)?.grant;
+  const state = peekMembership(dbPrefix);
+  const stored = state?.password ? decodeUtf8(fromHex(state.password.text)) : null;
+  const caKeys = [state?.caKey, state?.configuredCaKey, ...(state?.retiredCaKeys ?? [])];
+  return {
+    text: grant?.password ?? stored,
+    caKeys: caKeys.flatMap((key) => key ?? []),
+    psk: state?.psk,
+  };
+}
 
 /**
  * Returns the role that this host has after a join, or null if the network is not encrypted. A host

@@ -18,6 +18,13 @@ test('a rule file may have comments, blank lines, duplicates, a byte order mark 
   assert.deepEqual(parse(text).map(formatAllowRule), ['web -> db tcp/5432']);
 });
 
+test('a rule file may have rules as they are listed, and quoted fields', () => {
+  const listed = ['web -> db', 'web -> db udp/53', 'any -> 2001:db8::/64 tcp/80-90'];
+  assert.deepEqual(parse(listed.join('\n  ')).map(formatAllowRule), listed);
+  assert.deepEqual(parse('web -> db (added by h1)').map(formatAllowRule), ['web -> db']);
+  assert.deepEqual(parse('"web"\u00a0“db:80”').map(formatAllowRule), ['web -> db tcp/80']);
+});
+
 test('an exported rule file parses to the same rules even if none of its DNS names resolve', () => {
   const rules = parse(`
     any db.known:53/udp
@@ -34,7 +41,7 @@ test('an exported rule file parses to the same rules even if none of its DNS nam
 
 test('the error for an invalid rule file lists the invalid lines', () => {
   assert.throws(
-    () => parse('web db\nweb -> db\n\nweb db:0\nweb any\n'),
+    () => parse('web db\nweb to db\n\nweb db:0\nweb any\n'),
     /\n {2}line 2: expected FROM.*\n {2}line 4: expected a port.*\n {2}line 5: "any" can/,
   );
   assert.throws(() => parse('x\n'.repeat(25)), /line 10: .*\n {2}and 15 more$/);

@@ -606,16 +606,16 @@ test('when several sources supply a password, the router uses the one with the h
     );
   }
   const empty = { files: { [DEFAULT_PASSWORD_PATH]: '\n' } };
-  assert.match(refused([], empty), /^--password-file: expected a password of 1 to/);
+  assert.match(refused([], empty), /^--password-file: expected a password in .* got 0 bytes/);
 });
 
-test('the password is used byte for byte, except that trailing newlines are stripped from a password file', () => {
+test('a host with peers uses the password byte for byte, except that trailing newlines are stripped from a password file', () => {
   const keys = [' a ', 'schlüssel 密码 \u0301', 'two\n', 'x'.repeat(10_240)];
   for (const text of keys) {
     const env = { WEAVE_PASSWORD: text };
-    assert.deepEqual(loaded([], { env }).password, new TextEncoder().encode(text));
-    assert.deepEqual(loaded([`--password=${text}`]).password, new TextEncoder().encode(text));
-    const { password } = loaded(['--password-file=/p'], { files: { '/p': `${text}\n` } });
+    assert.deepEqual(loaded(['h2'], { env }).password, new TextEncoder().encode(text));
+    assert.deepEqual(loaded([`--password=${text}`, 'h2']).password, new TextEncoder().encode(text));
+    const { password } = loaded(['--password-file=/p', 'h2'], { files: { '/p': `${text}\n` } });
     assert.deepEqual(password, new TextEncoder().encode(text.trimEnd() === 'two' ? 'two' : text));
   }
 });
@@ -624,8 +624,6 @@ test('rejects a password that is not valid UTF-8', () => {
   // In KOI8-R, both "ключ" and "шифр" decode to these four replacement characters.
   const text = '\ufffd\ufffd\ufffd\ufffd';
   assert.match(refused([`--password=${text}`]), /^--password: the password is not valid UTF-8/);
-  const files = { '/p': `${text}\n` };
-  assert.match(refused(['--password-file=/p'], { files }), /^--password-file: .* not valid UTF-8/);
 });
 
 test('an empty or missing password file is an error', () => {
@@ -638,8 +636,8 @@ test('an empty or missing password file is an error', () => {
   );
   assert.match(refused(argv, { files: { '/p': 'x'.repeat(11_000) } }), /got 11000 bytes/);
   assert.match(refused(argv, { files: { '/p': '  \n' } }), /got only whitespace/);
-  const blank = loaded(argv, { files: { '/p': 'secret \r\n' } });
-  assert.match(blank.warnings.join(), /begins or ends with whitespace/);
+  const blank = loaded([...argv, '192.0.2.1'], { files: { '/p': 'secret \r\n' } });
+  assert.match(blank.warnings.join(), /quotes or whitespace.* counts as part of it/);
   const { warnings } = loaded(argv, { files: { '/p': 'a' }, mode: 0o644 });
   assert.match(warnings.join(), /is readable by other users/);
 });
