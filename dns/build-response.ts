@@ -7,7 +7,7 @@
  *
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
-import { type Answer, encode } from 'dns-packet';
+import { type Answer, DNSSEC_OK, encode } from 'dns-packet';
 import { type Random, randomIntBelow } from '../lib/core/random.js';
 import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
 import {
@@ -47,7 +47,11 @@ const isCompressedSrv = ({ type, data }: { type: number; data: Buffer }): boolea
   type === 33 && data.subarray(6).some((byte) => byte >= 0xc0);
 
 /** The contents of a response. An error response has a response code and no records. */
-export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
+export type DnsResponseContent = Omit<DnsZoneAnswer, 'kind' | 'rcode'> & {
+  readonly rcode: Rcode;
+  /** Whether records are missing because an upstream response was truncated. */
+  readonly isTruncated?: boolean;
+};
 
 export type DnsQueryVerdict =
   | {
@@ -109,17 +113,21 @@ export function appendExternalRecords(
   response: Buffer | Rcode,
 ): DnsResponseContent {
   if (typeof response === 'string') return createDnsErrorResponse(response);
+  // A truncated response must not be used (RFC 2181 9). The client repeats its query over TCP.
+  if ((response.readUInt16BE(2) & TC) !== 0) return { ...content, isTruncated: true };
   const all = listRawRecords(response);
   const rcode = (['NOERROR', 'NXDOMAIN'] as const).find(
     (name) => RCODES[name] === ((response[3] as number) & 15),
   );
   if (all === null || rcode === undefined || all.some(isCompressedSrv))
     return createDnsErrorResponse('SERVFAIL');
-  const records = all
-    .slice(0, response.readUInt16BE(6))
+  const answers = all.slice(0, response.readUInt16BE(6));
+  // A flattened record must not be cached for longer than the CNAMEs that led to it.
+  const ttl = Math.min(...answers.map((answer) => answer.ttl));
+  const records = answers
     .filter(({ type }) => COPIED_TYPES.includes(type))
     // `dns-packet` writes the data of an unknown type unchanged.
-    .map(({ type, ttl, data }) => ({ owner: target, type: `UNKNOWN_${type}`, ttl, data }));
+    .map(({ type, data }) => ({ owner: target, type: `UNKNOWN_${type}`, ttl, data }));
   return { ...content, rcode, records: records as DnsZoneRecord[], authorities: [] };
 }
 
@@ -135,7 +143,7 @@ export function encodeDnsResponse(
   limitBytes: number,
   random: Random,
 ): Buffer {
-  const opt = query.edns === null ? [] : [encodeOpt(content.rcode)];
+  const opt = query.edns === null ? [] : [encodeOpt(content.rcode, query.edns.isDnssecOk)];
   const answers: Buffer[] = [];
   let remainingBytes = limitBytes - DNS_HEADER_BYTES - query.question.length - sizeOf(opt);
   let isTruncated = false;
@@ -146,6 +154,7 @@ export function encodeDnsResponse(
     answers.push(bytes);
     remainingBytes -= bytes.length;
   }
+  isTruncated ||= content.isTruncated === true;
   // Authority and additional records are optional, so dropping them does not set TC.
   let authorities = content.authorities.map(encodeRecord);
   let additionals = isTruncated ? [] : content.additionals.map(encodeRecord);
@@ -176,14 +185,15 @@ function rotateRandomly<T>(list: readonly T[], random: Random): T[] {
   return [...list.slice(start), ...list.slice(0, start)];
 }
 
-function encodeOpt(rcode: Rcode): Buffer {
+/** Encodes the OPT record, whose DO bit is copied from the query (RFC 3225 3). */
+function encodeOpt(rcode: Rcode, isDnssecOk: boolean): Buffer {
   const opt = {
     type: 'OPT',
     name: '.',
     udpPayloadSize: UDP_PAYLOAD_BYTES,
     extendedRcode: RCODES[rcode] >>> 4,
     ednsVersion: 0,
-    flags: 0,
+    flags: isDnssecOk ? DNSSEC_OK : 0,
     options: [],
   } as unknown as Answer;
   return encode({ type: 'response', additionals: [opt] }).subarray(DNS_HEADER_BYTES);

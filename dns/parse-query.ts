@@ -2,7 +2,7 @@
  * Decodes and checks a query. A malformed query is either ignored or answered with an error code,
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
-import { decode } from 'dns-packet';
+import { DNSSEC_OK, decode } from 'dns-packet';
 import { canonicalizeDomainName } from '../lib/core/domain-name.js';
 
 export const DNS_HEADER_BYTES = 12;
@@ -38,7 +38,7 @@ export interface DnsQuery {
   readonly class: string;
   /** The raw question section, which is echoed in the response. */
   readonly question: Uint8Array;
-  readonly edns: { readonly udpBytes: number } | null;
+  readonly edns: { readonly udpBytes: number; readonly isDnssecOk: boolean } | null;
 }
 
 export type DnsQueryParseResult =
@@ -59,7 +59,7 @@ export interface RawDnsRecord {
   readonly data: Buffer;
 }
 
-const OPT = 41;
+export const OPT = 41;
 const QR = 0x8000;
 const OPCODE = 0x7800;
 
@@ -99,7 +99,12 @@ export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
     type: asked.type,
     class: asked.class ?? 'IN',
     question: head.subarray(DNS_HEADER_BYTES),
-    edns: opt ? { udpBytes: Math.max(DEFAULT_DNS_UDP_PAYLOAD_BYTES, opt.class) } : null,
+    edns: opt
+      ? {
+          udpBytes: Math.max(DEFAULT_DNS_UDP_PAYLOAD_BYTES, opt.class),
+          isDnssecOk: (opt.ttl & DNSSEC_OK) !== 0,
+        }
+      : null,
   };
   const ednsVersion = ((opt?.ttl ?? 0) >>> 16) & 255;
   if (ednsVersion > 0) return error('BADVERS', query);

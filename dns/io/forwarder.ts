@@ -6,8 +6,10 @@
  * The first successful response is relayed to the client, with the client's query ID restored. The
  * response is truncated if it exceeds the client's size limit.
  */
+
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
+import { ByteWriter } from '../../lib/core/bytes.js';
 import type { Clock } from '../../lib/core/clock.js';
 import { errorCode } from '../../lib/core/errors.js';
 import { type Random, randomIntBelow } from '../../lib/core/random.js';
@@ -15,6 +17,8 @@ import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
+  listRawRecords,
+  OPT,
   RCODES,
   type Rcode,
 } from '../parse-query.js';
@@ -205,23 +209,25 @@ function isRetryableError(answer: Buffer): boolean {
 }
 
 /**
- * Restores the client's query ID in a response. A response that is too large is replaced by an
- * empty one with TC set.
+ * Restores the client's query ID in a response. A response that is too large is replaced by one
+ * with TC set, which keeps only the question and the OPT record (RFC 6891 7).
  */
 function fitToClient(
   answer: Buffer,
   query: Buffer,
   { transport, maxResponseBytes }: DnsClientInfo,
 ): Buffer {
-  const isTooLong = transport === 'udp' && answer.length > maxResponseBytes;
+  query.copy(answer, 0, 0, 2);
+  if (transport !== 'udp' || answer.length <= maxResponseBytes) return answer;
   const hasQuestion = answer.readUInt16BE(4) === 1;
-  const keptBytes = hasQuestion ? findDnsQuestionEnd(answer) : DNS_HEADER_BYTES;
-  const out = isTooLong ? answer.subarray(0, keptBytes) : answer;
-  query.copy(out, 0, 0, 2);
-  if (isTooLong) {
-    out[2] = (out[2] as number) | TC;
-    // Zero the record counts. If the question section was dropped, zero its count too.
-    out.fill(0, hasQuestion ? 6 : 4, DNS_HEADER_BYTES);
-  }
-  return out;
+  const opt = listRawRecords(answer)?.find(({ type }) => type === OPT);
+  const head = answer.subarray(0, hasQuestion ? findDnsQuestionEnd(answer) : DNS_HEADER_BYTES);
+  head[2] = (head[2] as number) | TC;
+  // Zero the record counts. If the question section was dropped, zero its count too.
+  head.fill(0, hasQuestion ? 6 : 4, DNS_HEADER_BYTES);
+  if (opt === undefined) return head;
+  head.writeUInt16BE(1, 10);
+  // The options are left out, because padding alone may exceed the client's limit.
+  const record = new ByteWriter(11).u8(0).u16be(OPT).u16be(opt.class).u32be(opt.ttl).u16be(0);
+  return Buffer.concat([head, record.finish()]);
 }

@@ -5,7 +5,7 @@
  */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { createServer, type Server } from 'node:net';
-import { decode, encode } from 'dns-packet';
+import { type Answer, decode, encode } from 'dns-packet';
 
 export interface UpstreamQuery {
   readonly proto: 'udp' | 'tcp';
@@ -18,6 +18,13 @@ const RCODES: Readonly<Record<string, number>> = { nx: 3, refused: 5, servfail: 
 const TC = 0x0200;
 
 const OTHER_QUESTION = { name: 'other.example', type: 'A' } as const;
+
+const PADDED_OPT = {
+  type: 'OPT',
+  name: '.',
+  udpPayloadSize: 1400,
+  options: [{ code: 12, length: 600 }],
+} as Answer;
 
 export class ScriptedUpstream {
   readonly queries: UpstreamQuery[] = [];
@@ -97,6 +104,7 @@ export class ScriptedUpstream {
       flags: (flags & 0x0110) | 0x0080 | rcode | (isCut ? TC : 0),
       questions: question,
       answers,
+      additionals: word === 'huge' && message.readUInt16BE(10) > 0 ? [PADDED_OPT] : [],
     });
     if (this.delayMs === 0) send(answer);
     else setTimeout(() => !this.#closed && send(answer), this.delayMs).unref();

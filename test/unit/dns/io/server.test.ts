@@ -213,6 +213,8 @@ test('a truncated upstream response is retried over TCP if the client advertises
   // A response too large for the client is truncated, and the client gets all of it over TCP.
   const huge = await rig.ask('huge.example');
   assert.deepEqual([huge.flag_tc, huge.answers?.length, huge.rcode], [true, 0, 'NOERROR']);
+  const cut = await rig.ask('huge.example', 'A', { additionals: [opt] });
+  assert.deepEqual([cut.flag_tc, cut.additionals?.map(({ type }) => type)], [true, ['OPT']]);
   assert.equal((await rig.ask('huge.example', 'A', {}, 'tcp')).answers?.length, 80);
 });
 
