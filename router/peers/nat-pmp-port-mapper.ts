@@ -34,8 +34,8 @@ const WAITS_MS = [250, 500, 1_000];
  */
 const LIFETIME_SECONDS = 3600;
 /**
- * How often the port mapping is renewed. The interval is much shorter than the mapping's lifetime,
- * because a NAT gateway loses its mappings when it restarts.
+ * The longest interval between renewals. It is much shorter than the requested lifetime, because a
+ * NAT gateway loses its mappings when it restarts.
  */
 const RENEW_MS = 5 * 60_000;
 
@@ -53,38 +53,70 @@ export function startPortMapping({ config: { port }, env }: BaseContext, mesh: M
     const router = clock.nowMs() >= renewAtMs && mesh.isBehindNat() ? defaultGateway() : null;
     if (router === null) return;
     renewAtMs = clock.nowMs() + RENEW_MS;
-    const map = (protocol: Protocol, seconds = LIFETIME_SECONDS) =>
-      requestMapping(router, protocol, port, seconds);
-    const [tcp, udp] = await Promise.all([map('tcp'), map('udp')]);
-    const isMapped = tcp === port && udp === port;
-    // Delete the mappings unless both TCP and UDP got the requested external port. Peers only try
-    // that port number, so a mapping to any other port is useless.
-    if (!isMapped)
-      await Promise.all([tcp !== null && map('tcp', 0), udp !== null && map('udp', 0)]);
-    else if (!wasMapped) log.info('NAT-PMP port mapping established', { router, port });
-    wasMapped = isMapped;
+    const lifetimeMs = await mapPort(port, (protocol, seconds) =>
+      requestMapping(router, protocol, port, seconds),
+    );
+    renewAtMs = clock.nowMs() + chooseRenewalDelayMs(lifetimeMs, wasMapped);
+    if (lifetimeMs > 0 && !wasMapped)
+      log.info('NAT-PMP port mapping established', { router, port });
+    wasMapped = lifetimeMs > 0;
   });
+}
+
+/** What the gateway granted, which may differ from the request. */
+export interface PortMapping {
+  readonly externalPort: number;
+  readonly lifetimeSeconds: number;
+}
+
+/**
+ * Maps the port for TCP and UDP, with one request at a time (RFC 6886 3.1). Returns the shorter of
+ * the two lifetimes, or 0 if the port is not mapped.
+ */
+export async function mapPort(
+  port: number,
+  request: (protocol: Protocol, seconds: number) => Promise<PortMapping | null>,
+): Promise<number> {
+  const tcp = await request('tcp', LIFETIME_SECONDS);
+  if (tcp === null) return 0;
+  const udp = await request('udp', LIFETIME_SECONDS);
+  if (tcp.externalPort === port && udp?.externalPort === port)
+    return 1000 * Math.min(tcp.lifetimeSeconds, udp.lifetimeSeconds);
+  // Peers only try the router's own port number, so a mapping to any other port is useless.
+  await request('tcp', 0);
+  if (udp !== null) await request('udp', 0);
+  return 0;
+}
+
+/**
+ * Returns the time until the next request. A mapping is renewed halfway to its expiry (RFC 6886
+ * 3.3), and a renewal that failed is repeated at the next poll.
+ */
+export function chooseRenewalDelayMs(lifetimeMs: number, wasMapped: boolean): number {
+  if (lifetimeMs > 0) return Math.min(RENEW_MS, lifetimeMs / 2);
+  return wasMapped ? 0 : RENEW_MS;
 }
 
 /**
  * Sends a NAT-PMP request to the gateway at address `router`. A lifetime of 0 seconds deletes the
- * mapping. Returns the external port, or null if the gateway refuses or does not respond.
+ * mapping. Returns null if the gateway refuses or does not respond.
  */
 async function requestMapping(
   router: Ip,
   protocol: Protocol,
   localPort: number,
   seconds: number,
-): Promise<number | null> {
+): Promise<PortMapping | null> {
   const operation = PROTOCOLS[protocol];
   const wanted = seconds === 0 ? 0 : localPort;
   const request = new ByteWriter(12).u8(0).u8(operation).u16be(0).u16be(localPort);
   const bytes = request.u16be(wanted).u32be(seconds).finish();
   const socket = DgramAsPromised.createSocket('udp4');
-  const receive = async (): Promise<number | null> => {
+  const receive = async (): Promise<PortMapping | null> => {
     for await (const { msg, rinfo } of socket) {
-      const port = rinfo.address === router ? parseResponse(msg, operation) : undefined;
-      if (port !== undefined) return port;
+      const mapping =
+        rinfo.address === router ? parseResponse(msg, operation, localPort) : undefined;
+      if (mapping !== undefined) return mapping;
     }
     return null;
   };
@@ -95,8 +127,8 @@ async function requestMapping(
       // Ignore send errors. They have the same effect as a request that gets no response.
       await socket.send(bytes, PORT, router).catch(() => {});
       // The library's `setTimeout` is unsuitable: after a timeout, the next `send` fails too.
-      const port = await Promise.race([response, delay(waitMs, undefined, { ref: false })]);
-      if (port !== undefined) return port;
+      const mapping = await Promise.race([response, delay(waitMs, undefined, { ref: false })]);
+      if (mapping !== undefined) return mapping;
     }
     return null;
   } catch {
@@ -108,11 +140,14 @@ async function requestMapping(
 }
 
 /**
- * Parses a NAT-PMP response and returns the external port that the gateway assigned. Returns null
- * if the gateway refused the request. Returns undefined if the datagram is not a response to the
- * given operation.
+ * Parses a NAT-PMP response. Returns null if the gateway refused the request, and undefined if the
+ * datagram is not a response to the given operation and port.
  */
-function parseResponse(response: Uint8Array, operation: number): number | null | undefined {
+export function parseResponse(
+  response: Uint8Array,
+  operation: number,
+  localPort: number,
+): PortMapping | null | undefined {
   if (
     response.length < RESPONSE_BYTES ||
     response[0] !== 0 ||
@@ -123,8 +158,9 @@ function parseResponse(response: Uint8Array, operation: number): number | null |
   const reader = new ByteReader(response, 2);
   const result = reader.u16be();
   reader.u32be();
-  reader.u16be();
-  return result === 0 ? reader.u16be() : null;
+  if (result !== 0) return null;
+  if (reader.u16be() !== localPort) return undefined;
+  return { externalPort: reader.u16be(), lifetimeSeconds: reader.u32be() };
 }
 
 function defaultGateway(): Ip | null {
