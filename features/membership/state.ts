@@ -18,6 +18,11 @@ export const membershipStateSchema = z.object({
     )
     .default([]),
   /**
+   * The signed announcements of members that have left, as stored before `records.json` existed.
+   * They are restored until that file does.
+   */
+  departures: z.array(z.string()).default([]),
+  /**
    * The last public CA key for which this host had the password, or null if it has never been an
    * admin. If that key is retired, a rotation has made this host a worker.
    */

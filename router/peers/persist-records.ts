@@ -14,12 +14,13 @@ import type { RouterContext } from '../context.js';
 const SAVE_INTERVAL_MS = 10_000;
 
 /** Restores the saved records, and keeps the file up to date. Call this before the mesh starts. */
-export function persistRecords({ config, env, scope }: RouterContext, mesh: Mesh): void {
+export function persistRecords(context: RouterContext, mesh: Mesh): void {
+  const { config, env, scope } = context;
   const path = `${config.dbPrefix}${StateFileName.records}`;
   const file = new DurableFile(path, z.array(z.string()), env);
   let saved: string[] = [];
   try {
-    saved = file.load() ?? [];
+    saved = file.load() ?? [...context.store.state.departures];
     mesh.restoreRecords(saved);
   } catch (error) {
     env.log.warn("failed to restore other hosts' records", errorFields(error));

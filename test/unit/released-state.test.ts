@@ -4,9 +4,18 @@
  */
 
 import assert from 'node:assert/strict';
-import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { createHash } from 'node:crypto';
+import {
+  cpSync,
+  existsSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
-import { basename, dirname, join } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
 import { dockerStateSection } from '../../features/docker/state.js';
@@ -23,7 +32,11 @@ import {
   listSpooledRequests,
   readSpooledRequest,
 } from '../../lib/api/io/cni-spool.js';
-import { readJoinHistory, readPendingJoin } from '../../lib/api/join/io/join-files.js';
+import {
+  readJoinHistory,
+  readKnownPasswords,
+  readPendingJoin,
+} from '../../lib/api/join/io/join-files.js';
 import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
 import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
 import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
@@ -49,7 +62,7 @@ const readState = (path: string) => JSON.parse(readFileSync(path, 'utf8')).state
 function copyHost(t: TestContext, host: string): string {
   const directory = mkdtempSync(join(tmpdir(), 'released-'));
   t.after(() => rmSync(directory, { recursive: true }));
-  cpSync(join(FIXTURES, host), directory, { recursive: true });
+  cpSync(resolve(FIXTURES, host), directory, { recursive: true });
   return `${directory}/`;
 }
 
@@ -215,3 +228,76 @@ test('a newer format of any state file stops the start, and is left unchanged', 
     assert.equal(readFileSync(path, 'utf8'), newer);
   }
 });
+
+const DIRECTORIES = join(projectRoot, 'test/vectors/data/state');
+/** The commits whose state directories are kept, each with a hash that must never change. */
+const HASHES_BY_COMMIT = { '0ab76268b': '96aec628d4d9feba', '458db8118': '7f837dfe7d3d5120' };
+
+test('every format version since the first release has a state directory', () => {
+  const versions = Object.keys(HASHES_BY_COMMIT).map(
+    (commit) =>
+      JSON.parse(readFileSync(join(DIRECTORIES, commit, 'admin/weavestate.json'), 'utf8')).schema,
+  );
+  for (let version = 2; version <= STATE_VERSION; version++) assert.ok(versions.includes(version));
+});
+
+/** Replays an IPAM journal without the product's code: the last header and allocations win. */
+function readAllocatorState(dbPrefix: string) {
+  const snapshot = readState(dbPrefix + StateFileName.addresses);
+  const lines = readFileSync(dbPrefix + StateFileName.addressJournal, 'utf8').match(/\{.*/g) ?? [];
+  const changes = lines.map((line) => JSON.parse(line));
+  const { id: _, owned, ...header } = snapshot;
+  const allocations = [...owned, ...changes.flatMap(({ updated = [] }) => updated)];
+  return {
+    ...(changes.findLast((change) => change.snapshotHeader)?.snapshotHeader ?? header),
+    owned: [...new Map(allocations.map((each) => [each.ident, each])).values()],
+  };
+}
+
+for (const [commit, expectedHash] of Object.entries(HASHES_BY_COMMIT)) {
+  const root = join(DIRECTORIES, commit);
+  test(`the state directories of ${commit} are as that commit wrote them`, () => {
+    const hash = createHash('sha256');
+    for (const host of ['admin', 'worker']) {
+      for (const name of readdirSync(join(root, host)).sort())
+        hash.update(name).update(readFileSync(join(root, host, name)));
+    }
+    assert.equal(hash.digest('hex').slice(0, 16), expectedHash);
+  });
+
+  for (const host of ['admin', 'worker']) {
+    test(`every value in the ${host}'s state directory of ${commit} is loaded`, async (t) => {
+      const original = join(root, host, 'weave');
+      const dbPrefix = `${copyHost(t, dirname(original))}weave`;
+      checkStateFiles(dbPrefix, env.log);
+      for (const [kind, load] of Object.entries(LOADERS)) {
+        const path = original + StateFileName[kind as keyof typeof LOADERS];
+        if (load !== null && existsSync(path))
+          assertIncludes(await load(dbPrefix), readState(path));
+      }
+      const allocator = new IpamFileStore({ dbPrefix }, env).load();
+      const asJson = JSON.stringify(allocator, (_, each) =>
+        typeof each === 'bigint' ? `${each}` : each,
+      );
+      assertIncludes(JSON.parse(asJson), readAllocatorState(original));
+
+      const members = loadMembers(dbPrefix, readState(original + StateFileName.router).peerName);
+      // The store keeps the token, and the configured key is that of the current start.
+      const { records, reusableToken, configuredCaKey, ...values } = readState(
+        original + StateFileName.members,
+      );
+      assertIncludes(members.state(), values);
+      assert.deepEqual([...members.state().records].sort(), records.sort());
+      assert.deepEqual([members.status, members.isAdmin], ['member', host === 'admin']);
+      assert.deepEqual(
+        members
+          .policies('rule')
+          .map(({ text }) => text)
+          .sort(),
+        ['db [web]:53/UDP', 'web [db]:5432/TCP'],
+      );
+      const password = readFileSync(join(root, 'password'), 'utf8').trimEnd();
+      assert.equal(readKnownPasswords(dbPrefix).text, host === 'admin' ? password : null);
+    });
+  }
+}

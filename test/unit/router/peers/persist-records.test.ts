@@ -12,7 +12,7 @@ import { waitFor } from '../../../support/wait.js';
 function createDirectory(t: TestContext) {
   const directory = mkdtempSync(join(tmpdir(), 'records-'));
   t.after(() => rmSync(directory, { recursive: true }));
-  const start = () => {
+  const start = (departures: string[] = []) => {
     const mesh = { records: [] as string[], poll: (): unknown => null };
     const every = (_ms: number, _name: string, run: () => unknown) => {
       mesh.poll = run;
@@ -22,6 +22,7 @@ function createDirectory(t: TestContext) {
       config: { dbPrefix: `${directory}/` },
       env: { scheduler: { every } },
     });
+    context.store.update({ departures });
     persistRecords(
       context,
       fake({
@@ -53,6 +54,15 @@ test('changes are saved periodically and at a stop, and nothing else is written'
   idle.mesh.poll();
   await idle.stop();
   assert.deepEqual([idle.mesh.records, statSync(path).ino], [['02'], ino]);
+});
+
+test('the departures that an earlier version stored are restored until the file exists', async (t) => {
+  const { start } = createDirectory(t);
+  const { mesh, stop } = start(['01']);
+  assert.deepEqual(mesh.records, ['01']);
+  mesh.records = ['02'];
+  await stop();
+  assert.deepEqual(start(['01']).mesh.records, ['02']);
 });
 
 test('a damaged file is ignored and replaced', async (t) => {
