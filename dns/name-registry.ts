@@ -24,7 +24,11 @@ import {
   MAX_CONTAINER_ID_CHARS,
   MAX_NAME_ENTRY_VERSION,
 } from './name-entry.js';
-import { DnsNameTable, TOMBSTONE_LIFETIME_SECONDS } from './name-table.js';
+import {
+  DnsNameTable,
+  MAX_DNS_ENTRIES_PER_PEER,
+  TOMBSTONE_LIFETIME_SECONDS,
+} from './name-table.js';
 import type { DnsRecordData } from './record-data.js';
 
 /** Maximum clock skew. Gossip from a peer with a larger skew is rejected. */
@@ -197,7 +201,8 @@ export class DnsNameRegistry {
     const fresh = next.version > MAX_NAME_ENTRY_VERSION ? this.#flipLetterCase(next) : next;
     const { refusedCount, changedEntries } = this.table.merge([fresh]);
     if (refusedCount > 0) {
-      throw new RequestError('names-full', 'too many names are registered on this host', 409);
+      const text = `too many names are registered on this host; the limit is ${MAX_DNS_ENTRIES_PER_PEER} records, one for each name and address`;
+      throw new RequestError('names-full', text, 409);
     }
     if (changedEntries.length > 0) this.#handleLocalChange();
     // Broadcast even if nothing changed, so that registering a name again re-announces it.

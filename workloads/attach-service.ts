@@ -57,6 +57,9 @@ interface AttachContext extends AddressContext {
   readonly names: NameService | null;
 }
 
+const without = (items: readonly string[], others: readonly string[] = []): string[] =>
+  items.filter((item) => !others.includes(item));
+
 export class AttachService {
   readonly #context: AttachContext;
   readonly #addressAssigner: AddressAssigner;
@@ -103,11 +106,17 @@ export class AttachService {
       cidrsWithoutDns: names === null ? cidrs : [],
     });
     const hasNewSpec = !isDeepStrictEqual(specBefore, workloads.registry.getSpec(id));
-    const hasNewNames = await dns?.handleWorkloadAttached(
-      id,
-      hostDeps.ipv6Mapping.withDerivedStrings(cidrs),
-      names ?? [],
-    );
+    const hasNewNames = await dns
+      ?.handleWorkloadAttached(id, hostDeps.ipv6Mapping.withDerivedStrings(cidrs), names ?? [])
+      .catch(async (error: unknown) => {
+        if (!(error instanceof RequestError)) throw error;
+        // Undo what this request added, and keep what earlier ones did.
+        dns.removeGivenNames(id, without(names ?? [], specBefore?.names));
+        const added = changed ? without(cidrs, specBefore?.cidrs) : [];
+        if (added.length > 0) await this.#detach(target, added);
+        if (specBefore !== null) workloads.restoreSpec(id, specBefore);
+        throw error;
+      });
     return { changed: changed || hasNewSpec || hasNewNames === true, addresses: cidrs };
   }
 

@@ -58,7 +58,10 @@ const joinTokenRequest = z.strictObject({
   seconds: z
     .number('expected a number of seconds')
     .min(1, 'expected at least 1 second')
-    .max(MAX_JOIN_TOKEN_TTL_SECONDS, 'expected at most a year'),
+    .max(
+      MAX_JOIN_TOKEN_TTL_SECONDS,
+      `expected at most a year (${MAX_JOIN_TOKEN_TTL_SECONDS} seconds)`,
+    ),
   uses: z
     .int('expected a number of hosts, or null for no limit')
     .min(1, 'expected at least 1 host')

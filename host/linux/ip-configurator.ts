@@ -6,6 +6,7 @@
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import type { Family, Ip } from '../../lib/core/ip.js';
+import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.js';
 import type { Mac } from '../../lib/core/mac.js';
 import { Errno } from '../../lib/sys/libc.js';
 import { hasErrno } from '../../lib/sys/netlink/netlink.js';
@@ -135,7 +136,7 @@ function nameOf(change: NetworkConfigChange): string {
   return 'setLink' in change ? change.setLink : change.dev;
 }
 
-const BRIDGE_FULL = "the bridge has reached the kernel's limit of 1023 ports";
+const BRIDGE_FULL = `the bridge has reached the kernel's limit of ${MAX_BRIDGE_PORTS} ports`;
 
 function ipError(interfaceName: string, error: unknown): WeaveError {
   const reason = hasErrno(error, Errno.EXFULL) ? BRIDGE_FULL : errorText(error);

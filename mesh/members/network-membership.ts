@@ -97,6 +97,8 @@ const USABLE_STORE_FRACTION = 0.9;
 const MAX_SNAPSHOT_REVOCATIONS = 10_000;
 /** Maximum total of active rules, route approvals and grants, so that they fit in a snapshot. */
 const MAX_POLICIES = 2_000;
+/** The part of MAX_POLICIES that is not reserved for rules and the grants that they need. */
+const MAX_POLICIES_BESIDE_RULES = 1_500;
 /** Maximum number of earlier keys that one certificate replaces. */
 const MAX_REPLACED_KEYS = 64;
 /**
@@ -766,31 +768,42 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /**
    * Adds and removes rules, route approvals or grants in one record, which applies atomically.
+   * @param isForRule Whether a rule needs the changes, which may then use the rules' reserve.
    * @throws {RequestError} With code `not-admin` or `membership-full`.
    */
-  setPolicies(changes: readonly PolicyChange[]): void {
+  setPolicies(changes: readonly PolicyChange[], isForRule = false): void {
     const { policies } = this.#store;
     const entries = changes.map(({ type, text, isActive, savedVersion = 0 }): PolicyEntry => {
       const storedVersion = policies.get(formatPolicyKey({ type, text }))?.version ?? 0;
       const version = Math.max(storedVersion, savedVersion) + 1;
       return { type, text, version, isActive, author: this.name };
     });
-    this.#assertPoliciesFit(entries);
+    this.#assertPoliciesFit(entries, isForRule);
     if (entries.some(({ version }) => version > MAX_POLICY_VERSION)) throw storeFullError();
     this.#assertStoreHasRoom();
     if (entries.length > 0) this.#sign(entries);
   }
 
   /** The grants of former members do not count, because a rotation drops them. */
-  #assertPoliciesFit(entries: readonly PolicyChange[]): void {
+  #assertPoliciesFit(entries: readonly PolicyChange[], isForRule = false): void {
     if (!entries.some(({ isActive }) => isActive)) return;
     const counted = [...this.#store.policies.values()].filter(
       (entry) => entry.type !== 'grant' || this.grants.byHolder.has(holderOfGrant(entry)),
     );
     const after = new Map([...counted, ...entries].map((entry) => [formatPolicyKey(entry), entry]));
-    if ([...after.values()].filter(({ isActive }) => isActive).length <= MAX_POLICIES) return;
-    const text = `the network has reached the limit of ${MAX_POLICIES} rules, routes, grants, publications and placed services; remove some first`;
-    throw new RequestError('membership-full', text, 409);
+    const active = [...after.values()].filter(({ isActive }) => isActive);
+    const others = 'routes, grants, publications and placed services';
+    const refuse = (limit: string) =>
+      new RequestError(
+        'membership-full',
+        `the network has reached the limit of ${limit}; remove some first`,
+        409,
+      );
+    if (active.length > MAX_POLICIES) throw refuse(`${MAX_POLICIES} rules, ${others}`);
+    const isOther = ({ type, isActive }: PolicyChange): boolean => isActive && type !== 'rule';
+    const mayUseReserve = isForRule || !entries.some(isOther);
+    if (!mayUseReserve && active.filter(isOther).length > MAX_POLICIES_BESIDE_RULES)
+      throw refuse(`${MAX_POLICIES_BESIDE_RULES} ${others}`);
   }
 
   /** Returns a new password with this network's pre-shared key. Nothing changes yet. */
@@ -1189,6 +1202,6 @@ function restoreRecords(state: StoredMembershipState, hasNewKey: boolean): Trust
 const storeFullError = (): RequestError =>
   new RequestError(
     'membership-full',
-    "the history of members, rules and routes has reached its size limit; run 'weave password rotate' to compact it",
+    `the history of members, rules and routes is close to its limit of ${TRUST_STORE_LIMITS.records} records or ${TRUST_STORE_LIMITS.bytes} bytes; run 'weave password rotate' to compact it`,
     409,
   );

@@ -4,6 +4,7 @@
  * is counted.
  * Source: docs/weave-net-2/http-api.md 1.
  */
+
 import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
 import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
 import {
@@ -22,7 +23,9 @@ import {
   sendText,
 } from '../../lib/core/http/io/route-helpers.js';
 import { runAndCommit } from '../../lib/core/io/commit-barrier.js';
+import { MAX_NESTING_DEPTH } from '../../lib/core/limits.js';
 import type { Logger } from '../../lib/core/log.js';
+import { isNestedDeeperThan } from '../../lib/core/untrusted-text.js';
 import {
   checkCrossSiteRequest,
   isRequestAllowed,
@@ -120,11 +123,17 @@ function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
 function parseBody(text: string, type: string): unknown {
   if (type.startsWith('application/x-www-form-urlencoded')) return new URLSearchParams(text);
   if (!type.startsWith('application/json')) return null;
+  let body: unknown;
   try {
-    return JSON.parse(text);
+    body = JSON.parse(text);
   } catch (error) {
     throw new RequestError('not-json', `the request body is not valid JSON: ${errorText(error)}`);
   }
+  if (!isNestedDeeperThan(body, MAX_NESTING_DEPTH)) return body;
+  throw new RequestError(
+    'bad-body',
+    `the request body has more than ${MAX_NESTING_DEPTH} levels of nesting`,
+  );
 }
 
 function createRequestFilter(

@@ -1,6 +1,8 @@
 /** Lists the generated pages of the documentation. */
+
 import { renderCommandsPage } from './commands.js';
 import { renderHttpApiPage } from './http-api.js';
+import { renderLimitsPage } from './limits.js';
 import { renderMetricsPage } from './metrics.js';
 import { renderOptionsPage } from './options.js';
 import { renderProblemsPage } from './problems.js';
@@ -12,4 +14,5 @@ export const REFERENCE_PAGES: Record<string, (root: string) => string | Promise<
   'docs/reference/http-api.md': renderHttpApiPage,
   'docs/reference/metrics.md': renderMetricsPage,
   'docs/reference/problems.md': renderProblemsPage,
+  'docs/reference/limits.md': renderLimitsPage,
 };

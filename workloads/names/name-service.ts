@@ -357,6 +357,14 @@ export class NameService {
     return changed;
   }
 
+  /** Removes the names that a refused attach has registered. */
+  removeGivenNames(id: string, names: readonly string[]): void {
+    for (const name of names) {
+      const hostname = isSingleLabel(name) ? `${name}${this.domain}` : name;
+      this.#names.remove({ hostname, containerId: id });
+    }
+  }
+
   /** Removes the DNS records for addresses that were detached from a workload. */
   handleWorkloadDetached(id: string, cidrs: readonly string[]): void {
     this.#workloadRegistrar.handleDetached(id, cidrs);

@@ -146,6 +146,7 @@ export class WorkloadRegistryRunner {
     | 'pollAction'
     | 'expectWorkload'
     | 'addSpec'
+    | 'restoreSpec'
     | 'setRoutes'
     | 'detach'
     | 'begin'
@@ -253,6 +254,10 @@ export class WorkloadRegistryRunner {
   /** Merges `spec` into the workload's stored attachment settings. */
   addSpec(id: string, spec: AttachSpec): void {
     this.#drive(() => this.#registry.addSpec(id, spec));
+  }
+
+  restoreSpec(id: string, spec: AttachSpec): void {
+    this.#drive(() => this.#registry.restoreSpec(id, spec));
   }
 
   /** Records the routes for which the workload uses this host as its gateway. */

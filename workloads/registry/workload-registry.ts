@@ -331,6 +331,12 @@ export class WorkloadRegistry {
     this.#actions.push({ type: 'save' });
   }
 
+  /** Undoes `addSpec` after a refused attach. */
+  restoreSpec(id: string, spec: AttachSpec): void {
+    this.#getOrCreate(id).spec = spec;
+    this.#actions.push({ type: 'save' });
+  }
+
   /** Records the routes for which the workload uses this host as its gateway. */
   setRoutes(id: string, routes: readonly GatewayRoute[]): void {
     const entry = this.#entries.get(id);

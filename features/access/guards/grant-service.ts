@@ -143,7 +143,12 @@ export class GrantService {
    * @param host The worker's name or peer name, or `token:ID` for all workers of a join token.
    * @throws {RequestError} `not-admin`, `grant-refused` or `membership-full`.
    */
-  change(host: string, subjects: readonly string[], isActive: boolean): string[] {
+  change(
+    host: string,
+    subjects: readonly string[],
+    isActive: boolean,
+    isForRule = false,
+  ): string[] {
     const { members, assertAdmin } = this.#authority;
     assertAdmin();
     const peer = members.hostNames.resolve(host);
@@ -184,6 +189,7 @@ export class GrantService {
     }
     members.setPolicies(
       changed.map((each) => ({ type: 'grant', text: `${each} ${holder}`, isActive })),
+      isForRule,
     );
     return changed;
   }
@@ -191,7 +197,7 @@ export class GrantService {
   /** Grants names to the workers that run them now. Returns lines such as `web on server`. */
   grantToHolders(names: readonly string[]): string[] {
     return (this.#names?.listHolders(names) ?? []).map(({ host, subject }) => {
-      this.change(formatPeerName(host), [subject], true);
+      this.change(formatPeerName(host), [subject], true, true);
       return `${subject} on ${this.#nameOf(host)}`;
     });
   }

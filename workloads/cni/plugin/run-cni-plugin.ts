@@ -5,6 +5,7 @@
  * waits for the router.
  * Source: CNI specification 1.1.0 sections 2 and 4.
  */
+
 import {
   CNI_CONTAINER_ID_PATTERN,
   CNI_INTERFACE_NAME_PATTERN,
@@ -23,6 +24,8 @@ import {
   SUPPORTED_CNI_VERSIONS,
 } from '../../../lib/api/cni-endpoint.js';
 import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../lib/api/transport.js';
+import { MAX_NESTING_DEPTH } from '../../../lib/core/limits.js';
+import { isNestedDeeperThan } from '../../../lib/core/untrusted-text.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 const RETRY_INTERVAL_MS = 500;
@@ -115,6 +118,10 @@ function parseInput(stdin: string, command: string): Record<string, unknown> {
       'the network configuration is not valid JSON',
       String(error),
     );
+  }
+  if (isNestedDeeperThan(value, MAX_NESTING_DEPTH - 1)) {
+    const text = `the network configuration has ${MAX_NESTING_DEPTH} or more levels of nesting`;
+    throw new CniError(CniErrorCode.decode, text);
   }
   if (typeof value === 'object' && value !== null && !Array.isArray(value)) {
     return value as Record<string, unknown>;

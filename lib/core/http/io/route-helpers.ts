@@ -2,6 +2,7 @@
 
 import type * as z from 'zod';
 import { RequestError } from '../../errors.js';
+import { truncateText } from '../../untrusted-text.js';
 import { CHANGED_HEADER, type GetEndpoint, type PostEndpoint } from '../json-endpoint.js';
 import {
   type HttpRequest,
@@ -161,6 +162,9 @@ export function parseBooleanParameter(request: HttpRequest, name: string): boole
   );
 }
 
+/** A body can have thousands of invalid keys or items, and its error would name each. */
+const MAX_ERROR_CHARS = 1000;
+
 function parseJsonRequestBody<T extends z.ZodType>(schema: T, request: HttpRequest): z.output<T> {
   const type = request.headers['content-type'] ?? '';
   if (!type.startsWith('application/json')) {
@@ -172,7 +176,7 @@ function parseJsonRequestBody<T extends z.ZodType>(schema: T, request: HttpReque
     const field = issue.path.join('.');
     return field === '' ? issue.message : `${field}: ${issue.message}`;
   });
-  throw new RequestError('bad-body', issues.join('; '));
+  throw new RequestError('bad-body', truncateText(issues.join('; '), MAX_ERROR_CHARS));
 }
 
 /** Returns a signal that is aborted if the client disconnects before the response is sent. */

@@ -251,6 +251,16 @@ test('a snapshot with the maximum of hosts, revocations and rules fits in a reco
   assert.equal(members.policies('rule').length, 2_000);
 });
 
+test('other policies leave room for a closing rule, and for the grants that it needs', () => {
+  const members = createHost();
+  const route = (i: number) => ({ type: 'route', text: `${i}`, isActive: true }) as const;
+  members.setPolicies(times(1_500, route));
+  assert.throws(() => members.setPolicies([route(1_500)]), /limit of 1500 routes, grants/);
+  members.setPolicies([route(1_500)], true);
+  members.setPolicies([{ type: 'rule', text: 'nobody [db]', isActive: true }]);
+  assert.equal(members.policies('rule').length, 1);
+});
+
 /** Returns the saved state of a host, with its store filled up to the limit. */
 function fillStore(members: NetworkMembership): StoredMembershipState {
   const saved = members.state();
