@@ -1,9 +1,4 @@
 #!/usr/bin/env node
-/**
- * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
- * scripts. It installs missing tools and packages, builds the project, and runs the compiled
- * program. This file is plain JavaScript because it runs before anything is installed or built.
- */
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -20,30 +15,28 @@ import {
   PACKAGE_TOOLS,
   RUN_TOOLS,
 } from './debian-packages.mjs';
-import { checkRouterTools, provideDemoTools } from './find-required-tools.mjs';
 import { installNode, installPackages } from './install-npm-packages.mjs';
-import { expectsRouter, inspectHost, planStart } from './plan-npm-start.mjs';
-import { runDemo, runLoopbackDemo } from './run-demo.mjs';
+import { fail, prepareStart } from './prepare-start.mjs';
+/**
+ * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
+ * scripts. It installs missing tools and packages, builds the project, and runs the compiled
+ * program. This file is plain JavaScript because it runs before anything is installed or built.
+ */
+import { isSupportedNode } from './supported-node.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const [verb, ...rest] = process.argv.slice(2);
-
-function fail(text) {
-  console.error(text);
-  process.exit(1);
-}
 
 /**
  * Re-executes this script with a newer Node if the current one is too old. Debian 12 ships Node 18.
  */
 async function requireCurrentNode() {
-  const [major, minor] = process.versions.node.split('.').map(Number);
   const { engines, cpu } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   if (!cpu.includes(process.arch)) {
     const why = `This Node binary is for ${process.arch}, but Weave Net supports only ${cpu.join(' and ')}`;
     fail(`${why}. On a Raspberry Pi, install the 64-bit operating system.`);
   }
-  if (major > 20 || (major === 20 && minor >= 19)) return;
+  if (isSupportedNode(engines.node)) return;
   const tooOld = `Node ${process.versions.node} is too old; this program needs ${engines.node}.`;
   console.error(`${tooOld} Downloading a newer version into this directory …`);
   const node = await installNode(root);
@@ -65,6 +58,22 @@ async function installAndBuild(scope) {
   if (process.getuid() === 0 && uid !== 0)
     spawnSync('chown', ['-hR', `${uid}:${gid}`, 'node_modules', 'dist'], { cwd: root });
   if (!isBuilt) fail(problem ?? 'The build failed; see the errors above.');
+}
+
+/**
+ * Reports whether npm runs `prepare` in order to pack or link this directory. It also runs that
+ * script after installing the directory's own dependencies, which needs no build.
+ */
+function isPacking() {
+  const { env } = process;
+  const isGlobal = env.npm_config_global === 'true' || env.npm_config_location === 'global';
+  const isOwnInstall = env.npm_command !== 'pack' && env.npm_config_local_prefix === root;
+  // For a Git URL, npm runs `npm install` in a temporary clone, with this variable. Before npm 12,
+  // it inherits --global, and would replace the package with a link to that short-lived clone.
+  if (env._PACOTE_NO_PREPARE_ === undefined) return isGlobal || !isOwnInstall;
+  if (isGlobal && env.npm_config_install_links !== 'true')
+    fail('npm needs one more option for a global install from Git. Add: --install-links');
+  return false;
 }
 
 /** Runs the linters of `npm run check`, and exits if one fails. */
@@ -127,11 +136,6 @@ function buildAegis() {
   const script = join(root, 'deploy/package/libaegis.sh');
   const { status } = spawnSync('sh', [script, join(root, 'dist')], { stdio: 'inherit' });
   if (status !== 0) console.error('Continuing without the AEGIS-256 cipher.');
-}
-
-async function fallBackToLoopbackDemo(problems) {
-  await installAndBuild('runtime');
-  process.exit(runLoopbackDemo(root, problems));
 }
 
 function runBuilt(script, args, node = process.execPath) {
@@ -260,6 +264,7 @@ if (rest.some((arg) => /^weave-[\w-]{32,}$/.test(arg))) {
     'Do not pass the token as an argument, because other users of this host could see it in the process list. Omit it, and you will be prompted for it.',
   );
 }
+if (verb === 'prepare' && !isPacking()) process.exit();
 await requireCurrentNode();
 if (asksHelp) {
   // The help text of the other commands comes from their compiled programs. Build the project in
@@ -273,21 +278,10 @@ if (asksHelp) {
   // not launched by mistake.
   const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
   const args = [...rest, ...flags.map((flag) => `--${flag}`)];
-  const host = inspectHost();
-  const { mode, messages, inUserNamespace } = planStart(host, args);
-  if (mode === 'impossible') fail(messages.join('\n\n'));
-  if (mode === 'loopback-demo') await fallBackToLoopbackDemo(messages);
-  for (const message of messages) console.error(`${message}\n`);
-  // Only the tour needs ping, so later starts do not wait for apt if it could not be installed.
-  const { ping: _, ...routerTools } = RUN_TOOLS;
-  const tools = host.isConfigured ? routerTools : RUN_TOOLS;
-  if (mode === 'router' && host.packageManager === 'apt-get') installTools(tools);
-  const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
-  if (problem !== null && expectsRouter(host, args)) fail(problem);
-  if (problem !== null) await fallBackToLoopbackDemo([problem]);
+  await prepareStart(root, args, () => installAndBuild('runtime'));
+  runBuilt('scripts/start.js', args);
+} else if (verb === 'prepare') {
   await installAndBuild('runtime');
-  if (mode === 'router') runBuilt('scripts/start.js', args);
-  process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));
 } else if (verb === 'stop') {
   // Do not rebuild if a build exists, so that a compile error cannot prevent the user from stopping
   // the router.

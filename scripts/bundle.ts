@@ -101,6 +101,7 @@ await build({
     { in: 'fastdp/io/data-plane.worker.ts', out: 'router/data-plane.worker' },
     'router/clean-up-main.ts',
     'cli/activate-package-main.ts',
+    'scripts/install.ts',
     'scripts/start.ts',
     'scripts/stop.ts',
     'scripts/demo*.ts',

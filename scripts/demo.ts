@@ -159,7 +159,7 @@ async function demo(server: Server | undefined): Promise<void> {
   console.log(await run(...workload('client', 'measure', web)));
   if (server === undefined) {
     console.log(
-      '\nThe demo has finished. To explore its dashboard, run: npm start -- --demo --keep',
+      `\nThe demo has finished. To explore its dashboard, run: ${process.env['DEMO_COMMAND']} --keep`,
     );
     process.exit(0);
   }

@@ -3,10 +3,12 @@
  * Debian packages without root. In all other cases, the user is shown the command that installs
  * them on this distribution.
  */
+
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, realpathSync, rmSync, writeFileSync } from 'node:fs';
-
+import { homedir } from 'node:os';
 import { join } from 'node:path';
+import { isClone } from './own-commands.mjs';
 
 /**
  * Returns the directories to search for programs. The sbin directories are added, because they
@@ -138,7 +140,8 @@ function unpackPrograms(programs, directory) {
  * to install it.
  */
 export function provideDemoTools(root, host) {
-  const directory = join(root, '.tmp/demo-tools');
+  // A global npm package may belong to root.
+  const directory = join(isClone ? `${root}/.tmp` : `${homedir()}/.cache/weave-net`, 'demo-tools');
   // Resolve symlinks in PATH. The demo mounts over /run, which is where NixOS keeps the symlinks to
   // its programs.
   const system = searchPath().flatMap((path) => (existsSync(path) ? realpathSync(path) : []));

@@ -74,7 +74,9 @@ function npm(root, args) {
   const path = directories
     .filter((directory) => directory !== join(root, 'node_modules/.bin'))
     .join(':');
-  const env = { ...process.env, PATH: path };
+  // `npm install --global` and `npm pack --dry-run` pass their options on to the `prepare` script.
+  const local = { npm_config_global: 'false', npm_config_location: 'user', npm_config_dry_run: '' };
+  const env = { ...process.env, ...local, PATH: path };
   return spawn('npm', args, { cwd: root, env, stdio: ['ignore', 'ignore', 'pipe'] });
 }
 

@@ -2,9 +2,11 @@
  * Decides what `npm start` can do on this machine: launch a router, run one of the demos, or fail.
  * This is plain JavaScript because it runs before anything is installed or built.
  */
+
 import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { findProgram, installAdvice, packageManager } from './find-required-tools.mjs';
+import { formatStartCommand, isClone } from './own-commands.mjs';
 import { unshareOptions } from './run-demo.mjs';
 
 /** Bit numbers in a capability set. Source: capabilities(7). */
@@ -46,7 +48,7 @@ function asRoot(args) {
       ? 'PASSWORD'
       : quote(arg.replace(/^(--?password=).+/s, '$1PASSWORD')),
   );
-  return [SUDO, 'npm start', ...(args.length === 0 ? [] : ['--', ...shown])].join(' ');
+  return `${SUDO} ${formatStartCommand(shown)}`;
 }
 
 function readSysctl(key) {
@@ -182,12 +184,12 @@ export function planStart(host, args) {
     messages: [...problems.filter(Boolean), 'Nothing was started or changed.'],
   });
   if (demoArgs.length > 0 && (!asksDemo || routerArgs.length > 0)) {
-    return impossible('Demo usage: npm start -- --demo [--keep]');
+    return impossible(`Demo usage: ${formatStartCommand(['--demo', '[--keep]'])}`);
   }
   const privilege = asksDemo ? null : privilegeProblem(host, args);
   const tun = tunProblem(host, args);
   if (!asksDemo && privilege === null && tun === null) {
-    const limit = `This process lacks CAP_SYS_ADMIN. The router will run, but 'ip netns add' and './weave attach' will fail.\n${CONTAINER_ADVICE}`;
+    const limit = `This process lacks CAP_SYS_ADMIN. The router will run, but 'ip netns add' and '${isClone ? './' : ''}weave attach' will fail.\n${CONTAINER_ADVICE}`;
     return { mode: 'router', messages: host.hasSysAdmin ? [] : [limit] };
   }
   if (expectsRouter(host, args)) return impossible(privilege, host.isRoot && tun);
@@ -199,7 +201,6 @@ export function planStart(host, args) {
       : tun;
     return { mode: 'loopback-demo', messages: [privilege, device, problem].filter(Boolean) };
   }
-  const instead =
-    'Running the two-host demo instead, in a user namespace. It changes nothing outside this directory.';
+  const instead = `Running the two-host demo instead, in a user namespace. It changes nothing outside ${isClone ? 'this directory' : '~/.cache/weave-net'}.`;
   return { mode: 'demo', inUserNamespace, messages: asksDemo ? [] : [privilege, instead] };
 }

@@ -3,10 +3,12 @@
  * exits, the kernel removes everything that the demo created, so there is nothing to clean up.
  * Where that is impossible, demo-loopback.ts runs instead.
  */
+
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { join } from 'node:path';
+import { formatStartCommand } from './own-commands.mjs';
 
 const DASHBOARD_PORT = 6782;
 
@@ -49,7 +51,7 @@ export async function runDemo(root, { inUserNamespace, keep }) {
   // routers.
   const variables = Object.entries(process.env).filter(([name]) => !name.startsWith('WEAVE_'));
   const child = spawn('unshare', [...unshareOptions(inUserNamespace), ...argv], {
-    env: Object.fromEntries(variables),
+    env: { ...Object.fromEntries(variables), DEMO_COMMAND: formatStartCommand(['--demo']) },
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     // Detach the demo, so that Ctrl+C only reaches this process. The demo exits when the IPC
     // channel closes.

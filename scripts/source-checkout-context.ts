@@ -3,26 +3,30 @@
 import { realpathSync } from 'node:fs';
 import { type CommandContext, toFailureOrRethrow } from '../cli/command-interface.js';
 import { createHostActions } from '../cli/io/create-host-actions.js';
+import { isClone } from '../cli/io/installation-origin.js';
 import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { PACKAGE_HOME } from '../lib/api/io/service-unit.js';
 import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { RouterClient } from '../lib/api/router-client.js';
 import { readOrNull } from '../lib/core/io/tolerant-read.js';
+import { trimVariables } from '../lib/core/pasted-text.js';
 
-/** Makes suggested commands use the clone's script, unless `weave` is installed. */
-const adaptAdvice = (text: string): string =>
-  readOrNull(() => realpathSync('/usr/bin/weave')) === `${PACKAGE_HOME}/weave`
-    ? text
-    : withProgramPath(text, CLONE_PROGRAM_PATH);
+/** Makes suggested commands use the program that the user has, unless `weave` is installed. */
+function adaptAdvice(text: string): string {
+  const path = isClone() ? CLONE_PROGRAM_PATH : process.env['WEAVE_INVOKED_AS'];
+  const isInstalled = readOrNull(() => realpathSync('/usr/bin/weave')) === `${PACKAGE_HOME}/weave`;
+  return isInstalled || path === undefined ? text : withProgramPath(text, path);
+}
 
 /**
  * Creates the context for running `weave` commands from a source checkout.
  * @param socket The value of `--socket`, or null for the default.
  */
 export function createSourceCheckoutContext(socket: string | null): CommandContext {
+  const env = trimVariables(process.env);
   return {
-    router: new RouterClient(createHttpTransport(listCandidateApiAddresses(socket, process.env))),
+    router: new RouterClient(createHttpTransport(listCandidateApiAddresses(socket, env))),
     // Disable the interactive output of commands, because `npm start` and `npm stop` print their
     // own summary.
     host: { ...createHostActions(), isTerminal: false },
@@ -30,7 +34,7 @@ export function createSourceCheckoutContext(socket: string | null): CommandConte
     redraw: (text) => process.stdout.write(adaptAdvice(text)),
     printNote: (text) => console.error(adaptAdvice(text)),
     isJsonOutput: false,
-    env: process.env,
+    env,
     socketOption: socket,
   };
 }

@@ -3,7 +3,7 @@
  * this host's address, the join command and the dashboard URL. Unlike `weave launch`, it prints the
  * same summary whether or not stdout is a terminal.
  */
-import { accessSync, constants, existsSync } from 'node:fs';
+
 import { hostname } from 'node:os';
 import { waitForFirstPeerConnection } from '../cli/after-launch.js';
 import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
@@ -14,9 +14,8 @@ import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.j
 import { readConfiguredDbPrefix } from '../cli/io/configured-db-prefix.js';
 import { explainAddingHosts, inviteFirstHost } from '../cli/request-join-invitation.js';
 import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
-import { installFromSource } from '../deploy/package/source-installation.js';
-import { readServiceUnit, SOURCE_INSTALLATION_DIR } from '../lib/api/io/service-unit.js';
-import { readOrNull } from '../lib/core/io/tolerant-read.js';
+import { installService } from '../deploy/package/source-installation.js';
+import { readKnownPasswords } from '../lib/api/join/io/join-files.js';
 import { joinHostPort } from '../lib/core/ip.js';
 import { formatProblem } from '../lib/core/problem.js';
 import { readEarlierNetwork } from '../router/options/earlier-network.js';
@@ -41,6 +40,7 @@ const createConfigInput = (argv: readonly string[]) => ({
   env: process.env,
   readFile: readLocalFile,
   readEarlierNetwork,
+  readKnownPasswords,
   hostName: hostname(),
   version: context.host.version,
 });
@@ -112,23 +112,10 @@ function addPurgeAdvice(error: unknown): never {
   throw new CliCommandError(`${error.message}\n${advice}`, error.exitCode);
 }
 
-/** Installs or upgrades the service, unless a package or the user has provided one. */
-async function installService(): Promise<void> {
-  const unit = readServiceUnit();
-  if (unit === null || isSwitchOn('check-config', args)) return;
-  if (unit.state !== 'missing' && !existsSync(SOURCE_INSTALLATION_DIR))
-    console.error(
-      `This clone was not installed, because ${unit.path} belongs to another installation, such as a package. Using that one.`,
-    );
-  else if (readOrNull(() => accessSync('/usr/lib', constants.W_OK)) === null)
-    console.error('This clone was not installed, because /usr/lib is read-only.');
-  else await context.host.withLaunchLock(async () => installFromSource(context.host.version));
-}
-
 async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
   if (command === 'join-token') return await dispatchCommand(COMMANDS, args, () => context);
-  await installService();
+  if (!isSwitchOn('check-config', args)) await installService(context.host);
   if (command === 'join') {
     const code = await dispatchCommand(COMMANDS, args, () => context);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;

@@ -1,6 +1,6 @@
 /**
  * `npm stop [-- --purge [--yes]]`: stops the router and disables its service, and optionally removes
- * everything that `npm start` created.
+ * everything that `npm start` created. `weave uninstall [--yes]` runs it for that removal.
  */
 
 import { spawnSync } from 'node:child_process';
@@ -11,8 +11,9 @@ import { dispatchCommand } from '../cli/command-line-parser.js';
 import { confirmAdminLoss } from '../cli/commands/confirm-admin-loss.js';
 import { reset, stop } from '../cli/commands/stop.js';
 import { splitOverride } from '../cli/io/compose-override.js';
+import { comesFromClone, isClone } from '../cli/io/installation-origin.js';
+import { linkFiles } from '../deploy/package/link-files.js';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
-import { linkFiles } from '../deploy/package/source-installation.js';
 import { DockerEngineClient } from '../features/docker/engine-client.js';
 import { removeNetworks } from '../features/docker/remove-networks.js';
 import {
@@ -31,7 +32,8 @@ import { errorCode } from '../lib/core/errors.js';
 import { sh } from '../lib/core/shell.js';
 import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
 
-const args = process.argv.slice(2);
+const isUninstall = process.argv[2] === 'uninstall';
+const args = isUninstall ? ['--purge', ...process.argv.slice(3)] : process.argv.slice(2);
 const hasConsent = args.includes('--yes');
 const context = createSourceCheckoutContext(null);
 const unitState = readServiceUnit()?.state ?? 'missing';
@@ -79,7 +81,7 @@ async function warnIfDockerIsStopped(): Promise<void> {
   const isInstalled = spawnSync('systemctl', ['cat', 'docker.service']).status === 0;
   if (!isInstalled || (await engines.runningSockets()).length > 0) return;
   context.printNote(
-    "Warning: Docker is stopped, so it keeps any Weave networks, and may hang for minutes when it starts. To remove them, run 'npm start' and 'systemctl start docker', and repeat this command.",
+    `Warning: Docker is stopped, so it keeps any Weave networks, and may hang for minutes when it starts. To remove them, run '${comesFromClone() ? 'npm start' : 'weave launch'}' and 'systemctl start docker', and repeat this command.`,
   );
 }
 
@@ -153,7 +155,7 @@ async function purge(isRunning: boolean): Promise<void> {
   const isOwnInstallation = readServiceUnit() !== null && existsSync(LINK_FILES_PATH);
   // A package or a systemd unit uses the same password file as this checkout. Keep the file in that
   // case, because it belongs to that installation.
-  if (!isOwnInstallation && (context.host.isPackaged || unitState !== 'missing')) {
+  if (!isOwnInstallation && ((isClone() && context.host.isPackaged) || unitState !== 'missing')) {
     await dispatchCommand([reset], ['reset', '--force', '--yes'], () => context);
     disableService();
     console.log(
@@ -178,7 +180,9 @@ async function purge(isRunning: boolean): Promise<void> {
 async function main(): Promise<number> {
   const isPurge = args.includes('--purge');
   if (args.some((arg) => !isPurge || !['--purge', '--yes'].includes(arg))) {
-    throw new CliCommandError('Usage: npm stop [-- --purge [--yes]]');
+    throw new CliCommandError(
+      `Usage: ${isUninstall ? 'weave uninstall [--yes]' : 'npm stop [-- --purge [--yes]]'}`,
+    );
   }
   const isRunning = await context.router.isRunning();
   if (!isPurge && !isRunning && !hasService) {
@@ -186,7 +190,10 @@ async function main(): Promise<number> {
     return EXIT_CODES.ok;
   }
   if (!context.host.isRoot) {
-    const command = sh`sudo env "PATH=$PATH" npm ${isPurge ? ['stop', '--', ...args] : 'stop'}`;
+    const words = isUninstall
+      ? [context.env['WEAVE_INVOKED_AS'] ?? 'weave', ...process.argv.slice(2)]
+      : ['npm', 'stop', ...(isPurge ? ['--', ...args] : [])];
+    const command = sh`sudo env "PATH=$PATH" ${words}`;
     throw new CliCommandError(`This command needs root. Run:\n    ${command}`);
   }
   if (hasService) await warnIfDockerIsStopped();

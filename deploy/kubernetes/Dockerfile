@@ -2,7 +2,7 @@
 FROM node:24-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./
-RUN npm ci
+RUN npm ci --ignore-scripts
 # Build the AEGIS-256 library.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev python3-pip
 COPY deploy/package/libaegis.sh ./

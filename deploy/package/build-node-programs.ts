@@ -10,18 +10,20 @@ import {
   chmodSync,
   copyFileSync,
   cpSync,
+  existsSync,
   mkdirSync,
   readdirSync,
   readFileSync,
   rmSync,
   writeFileSync,
 } from 'node:fs';
+import { createRequire } from 'node:module';
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
 import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.js';
 import { fetchNode, fetchPackage } from './fetch-npm-package.js';
-import { readLockedPackages, runtimePackages, writeSbomAndLicences } from './sbom-and-licences.js';
+import { BUILD_TOOL, readLockedPackages, writeSbomAndLicences } from './sbom-and-licences.js';
 
 /** Matches the files in `dist/` that are only used in development and are not packaged. */
 const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.(map|cache)$|^\./;
@@ -38,7 +40,7 @@ const NOT_NEEDED = [
   /\.bare$|^musl_/,
 ];
 /** Matches the packages whose code is in the dashboard's bundle. Only their licences are copied. */
-const IN_DASHBOARD_BUNDLE = /^node_modules\/(preact|uplot)$/;
+const IN_DASHBOARD_BUNDLE = /^(preact|uplot)$/;
 
 /** Returns a shell script that runs `entry`, a path relative to `dist/`, with the bundled Node. */
 const launcherScript = (entry: string): string => `#!/bin/sh
@@ -46,13 +48,29 @@ lib=$(dirname "$(readlink -f "$0")")/lib
 exec "$lib/node" "$lib/dist/${entry}" "$@"
 `;
 
-/** Returns the directories of all npm packages needed at runtime. */
-function neededPackages(root: string): string[] {
-  // Nested packages are copied along with their parents.
-  const isOutermost = /^node_modules\/(@[^/]+\/)?[^/]+$/;
-  return runtimePackages(root)
-    .map(({ directory }) => relative(root, directory))
-    .filter((path) => isOutermost.test(path));
+/**
+ * Returns the directory of each npm package that is needed at runtime, by name. It follows the
+ * dependencies as Node does, because npm may have installed them next to `root` instead of in it.
+ */
+function findNeededPackages(root: string): Map<string, string> {
+  const outermost = new Map<string, string>();
+  const directories = new Set([join(root, '.')]);
+  for (const directory of directories) {
+    const manifest = join(directory, 'package.json');
+    const { dependencies, optionalDependencies } = JSON.parse(readFileSync(manifest, 'utf8'));
+    for (const name of Object.keys({ ...dependencies, ...optionalDependencies })) {
+      const parent = createRequire(manifest)
+        .resolve.paths(`${name}/`)
+        ?.find((path) => existsSync(join(path, name)));
+      // The optional packages for other platforms are missing.
+      if (parent === undefined || BUILD_TOOL.test(name)) continue;
+      directories.add(join(parent, name));
+      // Nested packages are copied along with their parents.
+      const isNested = [...outermost.values()].some((path) => parent.startsWith(`${path}/`));
+      if (!isNested) outermost.set(name, join(parent, name));
+    }
+  }
+  return outermost;
 }
 
 /** Copies an npm package. Source files, tests and other platforms' binaries are left out. */
@@ -81,10 +99,9 @@ export function copyRuntimeFiles(root: string, lib: string, architecture: Archit
     dereference: true,
     filter: (source) => isNeeded(relative(dist, source)),
   });
-  for (const needed of neededPackages(root)) {
-    const from = join(root, needed);
-    const to = join(lib, needed);
-    if (IN_DASHBOARD_BUNDLE.test(needed)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
+  for (const [name, from] of findNeededPackages(root)) {
+    const to = join(lib, 'node_modules', name);
+    if (IN_DASHBOARD_BUNDLE.test(name)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
     else copyPackage(from, to, architecture);
   }
 }

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Does a package manager's work for `npm start`, which copies this script next to two file trees:
-# `new`, which is about to be installed, and `current`. Each has `usr/` and a `postinst` script.
+# Does a package manager's work for source-installation.ts, which copies this script next to two
+# file trees: `new`, which is about to be installed, and `current`. Each has `usr/` and a
+# `postinst` script.
 #
 # The installed files are hard links into a tree. A file therefore belongs to that tree until another
 # tree or a package replaces it, and no list of files is needed.
@@ -47,7 +48,11 @@ case $1 in
     for link in new/usr/bin/*; do
       path=${link#new}
       if [ -e "$path" ] && [ "$(readlink "$path")" != "$(readlink "$link")" ]; then
-        echo "Warning: $path is another program, and was kept. Ours is /usr/lib/weave-net/${link##*/}." >&2
+        case $(readlink "$path") in
+          # With the prefix /usr, npm has linked our own package there.
+          */node_modules/weave-net/*) ;;
+          *) echo "Warning: $path is another program, and was kept. Ours is /usr/lib/weave-net/${link##*/}." >&2 ;;
+        esac
         rm "$link"
       fi
     done

@@ -14,7 +14,7 @@ const LICENCE_FILE = /^(licen[cs]e|copying|notice)/i;
 /** The Python package that provides the source of libaegis. */
 const CIPHER = 'pyaegis';
 /** esbuild is needed only when running from a source checkout, and is not packaged. */
-const BUILD_TOOL = /^@?esbuild\b/;
+export const BUILD_TOOL = /^@?esbuild\b/;
 
 interface SbomComponent {
   'bom-ref': string;
@@ -79,7 +79,7 @@ export const readLockedPackages = (root: string): Record<string, LockedPackage> 
   JSON.parse(readFileSync(join(root, 'package-lock.json'), 'utf8')).packages;
 
 /** Returns the npm packages needed at runtime, excluding optional packages for other platforms. */
-export function runtimePackages(root: string): BundledSoftware[] {
+function runtimePackages(root: string): BundledSoftware[] {
   const packages = readLockedPackages(root);
   return Object.entries(packages).flatMap(([path, { version, license, dev }]) => {
     const name = path.replace(/^.*node_modules\//, '');

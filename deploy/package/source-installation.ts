@@ -1,18 +1,33 @@
 /**
- * Installs a clone for `npm start`. The host gets the package's files at the package's paths, so
- * that it depends neither on the clone nor on its owner, and a package is an ordinary upgrade.
+ * Installs a clone or the npm package. The host gets the deb's files at the deb's paths, so that it
+ * depends neither on the source nor on its owner, and a deb is an ordinary upgrade.
  */
-import { spawnSync } from 'node:child_process';
-import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
+
+import {
+  accessSync,
+  constants,
+  cpSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { CliCommandError } from '../../cli/command-interface.js';
-import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
+import type { HostActions } from '../../cli/host-actions.js';
+import { CLONE_MARKER, isClone } from '../../cli/io/installation-origin.js';
+import {
+  PACKAGE_HOME,
+  readServiceUnit,
+  SOURCE_INSTALLATION_DIR,
+} from '../../lib/api/io/service-unit.js';
 import { errorCode, errorText } from '../../lib/core/errors.js';
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import { assemblePrograms } from './build-node-programs.js';
 import { type Architecture, writeCodeCaches } from './executables.js';
 import { fetchNode } from './fetch-npm-package.js';
+import { linkFiles } from './link-files.js';
 import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.js';
 import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.js';
 
@@ -37,15 +52,35 @@ export function provideNode(cache: string): string {
   }
 }
 
-/** Runs link-files.sh, which undoes an installation that fails. */
-export function linkFiles(action: 'install' | 'remove'): void {
-  // Standard input may contain a join token.
-  if (spawnSync('sh', [LINK_FILES_PATH, action], { stdio: ['ignore', 1, 2] }).status !== 0)
-    throw new CliCommandError(`Failed to ${action} Weave Net; see above.`);
+/** Installs or upgrades the service, unless a package or the user has provided one. */
+export async function installService(host: HostActions): Promise<void> {
+  const unit = readServiceUnit();
+  if (unit === null) return;
+  const source = isClone() ? 'This clone' : 'This npm package';
+  if (unit.state !== 'missing' && !existsSync(SOURCE_INSTALLATION_DIR))
+    console.error(
+      `${source} was not installed, because ${unit.path} belongs to another installation, such as a package. Using that one.`,
+    );
+  else if (readOrNull(() => accessSync('/usr/lib', constants.W_OK)) === null)
+    console.error(`${source} was not installed, because /usr/lib is read-only.`);
+  else await host.withLaunchLock(async () => installFromSource(host.version));
 }
 
-/** Installs this clone unless its version is installed, and replaces a running router. */
-export function installFromSource(version: string): void {
+/** Adds `weave uninstall` to the installed programs, so that it outlives their source. */
+function addUninstaller(root: string, programs: string): void {
+  const script = 'dist/scripts/stop.js';
+  cpSync(root + script, `${programs}/lib/${script}`);
+  const branch = `[ "$1" != uninstall ] || exec "$lib/node" "$lib/${script}" "$@"\n`;
+  const launcher = readFileSync(`${programs}/weave`, 'utf8');
+  writePackageFile(
+    programs,
+    'weave',
+    launcher.replace(/^(?=exec )/m, () => branch),
+  );
+}
+
+/** Installs this program unless its version is installed, and replaces a running router. */
+function installFromSource(version: string): void {
   const root = resolvePackageFile(import.meta.url, '.');
   const tree = `${SOURCE_INSTALLATION_DIR}/new`;
   const installed = readTextOrNull(`${PACKAGE_HOME}/lib/dist/version`)?.trim();
@@ -59,6 +94,8 @@ export function installFromSource(version: string): void {
     writePackageFile('/', LINK_FILES_PATH, readFileSync(`${root}deploy/package/link-files.sh`));
     assemblePrograms(root, programs, provideNode(cache), architecture);
     rmSync(cache, { recursive: true, force: true });
+    addUninstaller(root, programs);
+    if (isClone()) writePackageFile(tree, CLONE_MARKER, '');
     writeCodeCaches(`${programs}/lib/node`, `${programs}/lib/dist`);
     writeSystemFiles(root, tree, 'usr/share/zsh/vendor-completions');
     writePackageFile(tree, 'postinst', renderPostInstallScript(''));
@@ -75,4 +112,8 @@ export function installFromSource(version: string): void {
   console.log(
     `Installed Weave Net ${version} in ${PACKAGE_HOME}, with the 'weave' command and weave.service, which starts the router at boot.`,
   );
+  if (!isClone())
+    console.log(
+      `This copy stays after 'npm rm -g'. To remove it, run '${PACKAGE_HOME}/weave uninstall'.`,
+    );
 }

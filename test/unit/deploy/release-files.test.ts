@@ -106,7 +106,9 @@ test('a downloaded package is used only if it has the pinned hash', async (t) =>
   if (!requireTool(t, 'npm')) return;
   const [source, cache] = [folderOf(t), folderOf(t)];
   writeFileSync(join(source, 'package.json'), '{"name":"input","version":"1.0.0"}');
-  const [{ integrity }] = JSON.parse(await runOk(['npm', 'pack', source, '--dry-run', '--json']));
+  // npm 12 prints an object by package name, and earlier versions a list.
+  const packed = JSON.parse(await runOk(['npm', 'pack', source, '--dry-run', '--json']));
+  const { integrity } = Object.values<{ integrity: string }>(packed)[0] ?? assert.fail();
   assert.ok(existsSync(join(fetchPackage(source, integrity, cache), 'package.json')));
   assert.throws(() => fetchPackage(source, 'sha512-other', cache), /has the hash .*, not sha512-o/);
   assert.equal(readdirSync(cache).length, 1);
