@@ -19,10 +19,12 @@ import type { MemberContext, MembershipContext } from './context.js';
  */
 const ROUTE_TEXT = /^([\da-f.:/]+) ((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32}$/;
 
-/** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
-const PUBLICATION_TEXT =
-  /^((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ ([\d-]+\/\w+) ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+ (\d+)(?: dual)?(?: in=([\w.-]+))?(?: rule=[\w.-]+)?$/;
+const PEER_AND_KEY = String.raw`((?:[\da-f]{2}:){5}[\da-f]{2}) \w+`;
+const PUBLICATION_TEXT = new RegExp(
+  String.raw`^${PEER_AND_KEY} ([\d-]+/\w+) ${PEER_AND_KEY} (\d+)(?: dual)?(?: in=([\w.-]+))?(?: rule=[\w.-]+)?$`,
+);
 const PLACEMENT_TEXT = /^([\w-]+) [\da-f-]+ ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+(?: ([\w.-]+))?$/;
+/** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
 const GRANT_TEXT =
   /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
 

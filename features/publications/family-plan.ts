@@ -37,7 +37,7 @@ export interface FamilyPlan {
   readonly guardedPorts: readonly Ports[];
   /** The proxies that listen on them. */
   readonly proxies: readonly Pick<Listener, 'protocol' | 'port'>[];
-  /** The servers of this host and its containers, each with its overlay address if that is known. */
+  /** The servers of this host and its containers, each with its overlay address if known. */
   readonly servers: readonly { readonly host: PeerName; readonly address: Ip | null }[];
 }
 

@@ -82,7 +82,7 @@ export class Ipv6Forwarding {
     return sysctl.read(netns.host, forceForwardingKey(device));
   }
 
-  /** Returns the interfaces on which clients and replies arrive, or none without a public address. */
+  /** Returns the interfaces of clients and replies, or none without a public address. */
   #listNeeded(): LinkState[] {
     const { hostDeps, config } = this.#context;
     const { ip, netns } = hostDeps;

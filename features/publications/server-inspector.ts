@@ -14,7 +14,7 @@ import type { PublicationService } from './publication-service.js';
 export class ServerInspector {
   readonly #context: MemberContext;
   readonly #service: PublicationService;
-  /** The running probes. Questions share them, so there is at most one per publication and family. */
+  /** The running probes, which questions share: at most one per publication and family. */
   readonly #probes = new Map<string, Promise<ProbeResult>>();
 
   constructor(context: MemberContext, service: PublicationService) {

@@ -43,7 +43,7 @@ export function buildServerChains(plan: FamilyPlan): NftChains {
       hook: stage('ip.postrouting.publication-clients'),
       rules: [
         `meta mark ${MARKS.publicationProbe} oifname "${bridge.name}" snat to ${PROBE_SOURCES[family]}`,
-        // This SNAT leaves the address unchanged, but makes the kernel skip later source NAT chains.
+        // This SNAT keeps the address, but makes the kernel skip later source NAT chains.
         ...perConnection((match, ports) => [
           `${match} ${count(ports, 'forwarded')} snat to ${ip} saddr`,
         ]),

@@ -1,4 +1,4 @@
-/** Decides when the publications that lead to this host are tested, and publishes their verdicts. */
+/** Decides when this host's publications are tested, and publishes their verdicts. */
 import { isDeepStrictEqual } from 'node:util';
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 import type { Clock } from '../../lib/core/clock.js';

@@ -36,7 +36,7 @@ export function decodeVerdicts(content: Uint8Array): Entry[] {
 
 export class VerdictBoard {
   readonly #mesh: Mesh;
-  /** The verdicts by target and hash. The record store limits the hosts and the size of a record. */
+  /** The verdicts by target and hash. The record store limits their number. */
   readonly #verdicts = new Map<PeerName, ReadonlyMap<string, Verdict>>();
   #published: Uint8Array = new Uint8Array(0);
 

@@ -20,7 +20,7 @@ export interface SocketEntry {
   remoteIp(): Ip;
 }
 
-/** Matches the slot, local endpoint, remote endpoint, state, three other columns, UID, timeout and inode. */
+/** Matches the slot, both endpoints, state, three other columns, UID, timeout and inode. */
 const ROW = /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) +\S+ +(\d+)/gm;
 
 /** Parses the contents of one or more socket tables. */

@@ -1,3 +1,4 @@
+/** Sets up the Docker hosts for the tests of the network plugin. */
 import type { TestContext } from 'node:test';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions } from '../../support/lab/docker.js';

@@ -1,3 +1,4 @@
+/** Sets up Docker hosts and sends DNS queries for the tests of the containers' resolver. */
 import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
@@ -14,7 +15,7 @@ import { underLoad, waitFor } from '../../support/wait.js';
 
 export const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
 export const SOON_MS = 20_000;
-export const PROJECT_LABEL = '--label=com.docker.compose.project=';
+const PROJECT_LABEL = '--label=com.docker.compose.project=';
 
 /** Returns the options with which Compose would start a service. */
 export const service = (project: string, name: string, network: string): string[] => [

@@ -30,7 +30,7 @@ const UDP_SERVICE = `for (const [address, port] of JSON.parse(process.argv[1])) 
     from.address.replace('::ffff:', '') + ' ' + data.length, from.port, from.address, () => {}));
   socket.bind(port, address);
 }`;
-/** Prints the answer to a datagram from a new port. It sends again, as a large one may need ICMP. */
+/** Prints the answer to a datagram from a new port. It repeats, as a large one may need ICMP. */
 const UDP_CLIENT = `const [, address, port, bytes] = process.argv;
 const socket = require('dgram').createSocket(address.includes(':') ? 'udp6' : 'udp4');
 socket.on('error', () => {}).on('message', (data) => { console.log(String(data)); process.exit(); });

@@ -19,8 +19,8 @@ import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/
 import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
 import type { Protocol } from '../../../host/filter/filter-rule.js';
 import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
 import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+import { parseMac } from '../../../lib/core/mac.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import { fc } from '../../support/fast-check.js';
 import type { Host } from '../../support/lab/host.js';

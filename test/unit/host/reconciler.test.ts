@@ -1,3 +1,4 @@
+/** Tests how the reconciler applies, keeps and retries the features' plans. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { TABLES } from '../../../host/firewall/layout.js';

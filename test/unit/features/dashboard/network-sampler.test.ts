@@ -1,3 +1,4 @@
+/** Tests when the dashboard samples the whole report, and when only the links. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetworkSampler } from '../../../../features/dashboard/network-sampler.js';
