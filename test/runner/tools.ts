@@ -128,10 +128,12 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
 
   caddy: service({ caddy: 'caddy' }),
   docker: service({ dockerd: 'docker.io', docker: 'docker-cli', ...STATIC_BUSYBOX }),
+  fail2ban: service({ 'fail2ban-client': 'fail2ban' }),
   firewalld: service({ firewalld: 'firewalld', 'dbus-daemon': 'dbus-daemon' }),
   miniupnpd: service({ miniupnpd: 'miniupnpd-nftables' }),
   nginx: service({ nginx: 'nginx' }),
   podman: service({ podman: 'podman', runc: 'runc', '/usr/lib/podman/netavark': 'netavark' }),
+  postfix: service({ postfix: 'postfix' }),
   prometheus: service({ prometheus: 'prometheus', promtool: 'prometheus' }),
   // This package would replace systemd-resolved, so it is treated like a service.
   resolvconf: service({ resolvconf: 'openresolv' }),

@@ -101,7 +101,9 @@ export class Site {
   readonly host: Host;
   readonly #internet: Internet;
   readonly #number: number;
+  readonly #kind: SiteKind;
   readonly #isCloud: boolean;
+  readonly #lanAddress: string;
   readonly #publicAddresses = new Map<Host, string>();
   #ipv6Subnet = 0;
 
@@ -117,8 +119,9 @@ export class Site {
     this.#internet = internet;
     this.#number = number;
     this.#isCloud = kind === 'cloud';
-    const lanAddress = this.#isCloud ? '10.128.0.254' : '192.168.1.1';
-    call('create_gateway', router, kind, lanAddress, ...openPorts);
+    this.#kind = kind;
+    this.#lanAddress = this.#isCloud ? '10.128.0.254' : '192.168.1.1';
+    call('create_gateway', router, kind, this.#lanAddress, ...openPorts);
     this.hosts = Array.from({ length: size }, (_, offset) => {
       const index = number + offset;
       const address = this.#isCloud ? `10.128.0.${index}` : `192.168.1.${2 + offset}`;
@@ -126,13 +129,20 @@ export class Site {
       const { netns, label } = host;
       lab.addVethPair({ netns: router, device: label }, { netns, device: 'eth0' }, 1500);
       lab.ip(router, [`link set ${label} master lan`]);
-      call('use_ipv4_address', kind, address, lanAddress, ...enter(host));
+      this.configureHost(host);
       return host;
     });
     this.host = this.hosts[0] as Host;
     for (const [offset, host] of this.hosts.entries())
       this.changeAddress(host, `198.51.100.${number + (this.#isCloud ? offset : 100)}`);
     if (hasIpv6) this.changeIpv6Prefix();
+  }
+
+  /** Gives a host its addresses and default routes, which it needs again after a reboot. */
+  configureHost(host = this.host): void {
+    this.#internet.lab.ip(host.netns, ['address flush dev eth0 scope global']);
+    call('use_ipv4_address', this.#kind, host.address, this.#lanAddress, ...enter(host));
+    if (this.#ipv6Subnet > 0) call('use_ipv6_address', this.ipv6Address(host), ...enter(host));
   }
 
   publicAddress(host = this.host): string {
