@@ -1,4 +1,10 @@
 #!/usr/bin/env node
+/**
+ * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
+ * scripts. It installs missing tools and packages, builds the project, and runs the compiled
+ * program. This file is plain JavaScript because it runs before anything is installed or built.
+ */
+
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -17,11 +23,6 @@ import {
 } from './debian-packages.mjs';
 import { installNode, installPackages } from './install-npm-packages.mjs';
 import { fail, prepareStart } from './prepare-start.mjs';
-/**
- * Entry point of `npm start`, `npm test` and the `chaos`, `bench`, `soak`, `package` and `release`
- * scripts. It installs missing tools and packages, builds the project, and runs the compiled
- * program. This file is plain JavaScript because it runs before anything is installed or built.
- */
 import { isSupportedNode } from './supported-node.mjs';
 
 const root = dirname(dirname(fileURLToPath(import.meta.url)));

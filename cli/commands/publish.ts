@@ -6,7 +6,7 @@ import { defineChangeCommand, EXIT_CODES } from '../command-interface.js';
 
 export const publish = defineChangeCommand({
   command: 'publish [FROM] [TO]',
-  describe: "lead a server's public port to another host or a container, or list such ports",
+  describe: "lead a server's public port to another host or a container",
   builder: (yargs) =>
     yargs
       .positional('FROM', optional('SERVER:PORT, with /udp for UDP, or FIRST-LAST for a range'))

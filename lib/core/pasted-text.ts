@@ -2,7 +2,10 @@
 
 /** Format characters have no glyph. They include the byte-order mark and the zero-width space. */
 const FORMAT_CHARACTERS = /\p{Cf}/gu;
-const QUOTED = /^["'`“„‘](.*)["'`”“’]$/s;
+/** The quotes of keyboards, and the typographic ones that word processors put in their place. */
+const QUOTE = String.raw`["'\x60\u2018-\u201f]`;
+const QUOTED = new RegExp(`^${QUOTE}(.*)${QUOTE}$`, 's');
+const WRAPPING = new RegExp(String.raw`[\s\p{Cf}]|${QUOTE}`, 'gu');
 
 /** Returns the text that a reader sees, without surrounding whitespace and quotes. */
 export function toVisibleText(text: string): string {
@@ -14,7 +17,7 @@ export function toVisibleText(text: string): string {
  * Unwraps a token or a generated password. Their alphabet has neither whitespace nor quotes, so
  * these are removed everywhere, which also joins the lines of a secret that a terminal has wrapped.
  */
-export const unwrapSecret = (text: string): string => text.replace(/[\s\p{Cf}"'`“”„‘’]/gu, '');
+export const unwrapSecret = (text: string): string => text.replace(WRAPPING, '');
 
 /**
  * Returns the variables without surrounding whitespace, such as the CR that a script from Windows

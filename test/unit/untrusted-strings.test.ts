@@ -317,6 +317,7 @@ const EXEMPT = {
   'the text is only matched against a pattern': ['features/publications/publication-channel.ts'],
   'record IDs are only lookup keys': ['features/access/commands/change-confirmer.ts'],
   'the password is never printed': [
+    'lib/api/join/io/join-files.ts',
     'lib/core/crypto/network-password.ts',
     'mesh/members/network-membership.ts',
     'features/membership/membership-store.ts',

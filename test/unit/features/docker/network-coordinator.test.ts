@@ -23,6 +23,7 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
       scope: { add: () => {} },
       host: { reconciler: IDLE_RECONCILER, bootProtector: { register: () => () => {} } },
       mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },
+      hostDeps: { ipv6Mapping: { range: null } },
       leases: { list: () => [] },
       networks: { list: () => [] },
       engines: {

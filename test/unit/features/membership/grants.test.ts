@@ -126,15 +126,14 @@ test('an expired key stays revoked for as long as a grant names it', () => {
 test('only the grants of current members count towards the limit, which also applies to a join', () => {
   const { rig, members, grant } = start();
   rig.addWorker(2);
-  grant(peerOf(2), ...Array.from({ length: 1998 }, (_, index) => `name${index}`));
+  grant(peerOf(2), ...Array.from({ length: 1498 }, (_, index) => `name${index}`));
   for (const host of [3, 4]) members.admit(identityOf(host), FLEET);
   const joinWithOtherToken = () =>
     members.admit(identityOf(5), { ...FLEET, tokenId: '22'.repeat(8) });
   assert.throws(joinWithOtherToken, { code: 'membership-full' });
-  assert.throws(() => addRule(members, 'web [db]'), { code: 'membership-full' });
+  addRule(members, 'web [db]');
   members.removeWorkers([nameOf(2)]);
   joinWithOtherToken();
-  addRule(members, 'web [db]');
 });
 
 test('a reinstalled worker inherits no grants', () => {

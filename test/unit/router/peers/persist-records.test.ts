@@ -26,6 +26,12 @@ function createDirectory(t: TestContext) {
     persistRecords(
       context,
       fake({
+        records: {
+          get revision() {
+            return Number(mesh.records.join(''));
+          },
+        },
+        topology: { revision: 0 },
         listRecordsToSave: () => mesh.records,
         restoreRecords: (messages) => {
           mesh.records = [...messages];

@@ -39,6 +39,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     targets: ['192.0.2.1', 'host2:6000'],
     neighbours: [],
     configuredTargets: [],
+    departures: [],
     exposures: null,
     externalPorts: [],
     enabledForwarding: null,

@@ -17,6 +17,7 @@ const ID = 'ab'.repeat(32);
 function rig(first: readonly string[] | null) {
   const health = newHealth();
   const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
+  let changes = 0;
   const context = testContext({
     config: { engineSockets: [] },
     workloadStore: {
@@ -25,7 +26,10 @@ function rig(first: readonly string[] | null) {
       markDirty: () => void state.saves++,
     },
     host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
-    hostDeps: { netns: { findNamed: () => null } },
+    hostDeps: {
+      netns: { findNamed: () => null },
+      monitor: { changeCount: () => ++changes },
+    },
     env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
   });
   return {
