@@ -226,6 +226,8 @@ e2e('Docker networks with IPv6', [], async (lab, t) => {
     await soon('the allowed container', () => ask(filter, smtpAddress));
     await assert.rejects(ask(other, smtpAddress), SAFETY_VIOLATION);
     await host1.ok('weave allow --remove --yes filter.mail smtp.mail:25');
+    await host1.ok('weave allow --remove --yes nobody smtp.mail');
+    await waitReaches(filter, smtp);
   });
 
   await t.test('a worker without the grant can neither send nor receive', async () => {

@@ -140,7 +140,13 @@ e2e('published ports serve every kind of client', [], async (lab, t) => {
       const listSet = (name: string) =>
         run(home.netns, 'nft', 'list', 'set', 'ip', 'weave-publish', name);
       assert.doesNotMatch(await listSet('udp-clients-55'), /elements/, 'a bound socket has state');
-      // Filling the set directly is much faster than sending the flows.
+      // Filling the set directly is much faster than sending the flows. The router undoes that
+      // until its first periodic check of the new table.
+      await waitFor('the set to keep an element', 2 * SOON_MS, async () => {
+        lab.nft(home.netns, 'add element ip weave-publish udp-clients-54 { 192.0.2.99 . 1 . 54 }');
+        await holdFor(2_500);
+        return (await listSet('udp-clients-54')).includes('192.0.2.99');
+      });
       const used = (await listSet('udp-clients-54')).match(/expires/g)?.length ?? 0;
       const flows = Array.from(
         { length: MAX_UDP_FLOWS - used },

@@ -100,7 +100,7 @@ e2e("Postfix and fail2ban see each client's address in both families", [], async
   write('/etc/fail2ban/jail.local', JAIL);
   write('/etc/fail2ban/fail2ban.local', '[DEFAULT]\ndbfile = None\nallowipv6 = yes\n');
   await Promise.all([home.startDocker(), server.ok('weave launch')]);
-  const [token] = /weave-[\w-]{54,}/.exec(await server.ok('weave join-token')) ?? [];
+  const [token] = /weave-[\w-]{54,}/.exec(await server.ok('weave join-token --admin')) ?? [];
   await home.ok(`echo ${token} | weave join ${cloud.publicAddress()}`);
   await home.importBusyboxImages();
   await installCompose(home, compose, []);
@@ -137,7 +137,9 @@ e2e("Postfix and fail2ban see each client's address in both families", [], async
   };
 
   await t.test('one command publishes it', async () => {
-    await waitFor('Postfix', SOON_MS, () => /daemon started/.test(readLog()));
+    await waitFor('Postfix', SOON_MS, () =>
+      home.ok('docker exec smtp busybox netstat -ltn | grep :25'),
+    );
     const output = await home.ok('weave publish host1:25 host2:25');
     assert.match(output, /now reaches host2:25.*forwarded from \[2001:db8:.*\]:25\/tcp too/);
     await checkMailServer();
