@@ -1,5 +1,6 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
 
+import { SURVEY_ENDPOINT } from '../lib/api/host-survey.js';
 import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../lib/api/probe-endpoints.js';
 import { ApiResponseError } from '../lib/api/transport.js';
 import { joinLabels } from '../lib/core/untrusted-text.js';
@@ -33,5 +34,17 @@ export async function checkLiveness(
     // Weave Net 2 lacks the endpoint. Any other refusal also affects the command's own requests.
     if (!(error instanceof ApiResponseError)) throw error;
     return {};
+  }
+}
+
+/** Has the router ask the other hosts about themselves. Returns those that have not answered. */
+export async function askOtherHosts({
+  router,
+}: Pick<CommandContext, 'router'>): Promise<readonly string[]> {
+  try {
+    return (await router.call(SURVEY_ENDPOINT, {})).unanswered;
+  } catch (error) {
+    if (!(error instanceof ApiResponseError)) throw error;
+    return [];
   }
 }

@@ -6,6 +6,7 @@
 import { formatLocalRole } from '../lib/api/host-labels.js';
 import type { HostStatusSummary, NetworkOverview } from '../lib/api/network-overview.js';
 import {
+  formatHostState,
   formatLatency,
   formatOpenSubnet,
   formatVerdict,
@@ -46,7 +47,7 @@ export function formatStatusSummary(
     hostTable(overview, probedRttsMs),
     networkTable(overview),
     formatProblemList(overview, MAX_PROBLEMS),
-    settingLines(report),
+    settingLines(report, overview),
     ["'weave status --full' shows all services. 'weave doctor' also tests this host."],
   ];
   // Escape control characters in every line, because nicknames and error texts come from other
@@ -62,7 +63,8 @@ export function formatStatusSummary(
  * do not fit are summarised in a final line.
  */
 function hostTable({ hosts }: NetworkOverview, probedRttsMs: Record<string, number>): string[] {
-  const isConnected = ({ state }: HostStatusSummary): number => Number(state === 'connected');
+  const isConnected = ({ state, check }: HostStatusSummary): number =>
+    Number(state === 'connected' && check !== 'silent');
   const others = hosts
     .slice(1)
     .sort((a, b) => compareSeverities(a.level, b.level) || isConnected(a) - isConnected(b));
@@ -79,17 +81,15 @@ function hostTable({ hosts }: NetworkOverview, probedRttsMs: Record<string, numb
   return [...table, `… and ${omitted.length} more: ${counts.join(', ')}`];
 }
 
-function hostCells(
-  { nickname, address, state, path }: HostStatusSummary,
-  probedRttMs?: number,
-): string[] {
+function hostCells(host: HostStatusSummary, probedRttMs?: number): string[] {
+  const { nickname, address, state, path } = host;
   const isLong = nickname.length > MAX_NICKNAME_CHARS;
   // A relayed host may also have a link that is avoided, whose RTT would be misleading.
   const rttMs = (state === 'relayed' ? null : path?.roundTripMs) ?? probedRttMs;
   return [
     isLong ? `${nickname.slice(0, MAX_NICKNAME_CHARS - 1)}…` : nickname,
     address ?? '-',
-    HOST_STATE_LABELS[state],
+    formatHostState(host),
     rttMs === undefined ? '-' : formatLatency(rttMs),
   ];
 }
@@ -115,15 +115,17 @@ export function formatProblemList({ problems, hosts }: NetworkOverview, limit: n
     .flatMap((problem) =>
       formatProblemLines(problem, problem.host === 0 ? undefined : hosts[problem.host]?.nickname),
     );
-  return problems.length > limit ? [...lines, "… and more problems; run 'weave doctor'"] : lines;
+  return problems.length > limit
+    ? [...lines, "… and more problems; run 'weave status --full'"]
+    : lines;
 }
 
-function settingLines(report: RouterStatusReport): string[] {
+function settingLines(report: RouterStatusReport, { encryption }: NetworkOverview): string[] {
   const { version, ipam, dns, members } = report;
   const range = [ipam?.range, ipam?.summary].filter(Boolean).join(', ');
   return [
     `Version:     ${version}`,
-    `Encryption:  ${report.encryption ? 'enabled' : 'disabled'}`,
+    `Encryption:  ${encryption ?? (report.encryption ? 'enabled' : 'disabled')}`,
     ...(members ? [`Role:        ${formatLocalRole(members)}`] : []),
     `IPAM:        ${range || 'disabled'}`,
     `DNS:         ${dns == null ? 'disabled' : dns.domain.replace(/\.$/, '')}`,

@@ -251,6 +251,7 @@ export class DataPlane {
       frameSealer,
     });
     this.#forwarder = forwarder;
+    forwarder.onUnanswered = () => void this.#events.push({ type: 'unanswered' });
     const loopDetector = new ForwardingLoopDetector();
     const dispatcher = new InboundFrameDispatcher(
       { localPeer, strictSource: options.strictSource ?? true, isLane: lane > 0 },

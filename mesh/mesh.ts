@@ -134,6 +134,8 @@ export class Mesh {
   onPending: () => void = () => {};
   /** Called for each `active` event of a transport. */
   onTraffic: (peer: PeerName, kernelFrames?: number) => void = () => {};
+  /** Called while local workloads repeat their ARP or NDP requests. */
+  onUnanswered: () => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
   readonly endpoints: HostEndpoints;
@@ -952,6 +954,9 @@ export class Mesh {
         this.#relayedPeers.holePuncher?.noteTraffic(event.peer, nowMs);
         this.#neighbours.noteTraffic(event.peer, nowMs);
         this.onTraffic(event.peer, event.kernelFrames);
+        break;
+      case 'unanswered':
+        this.onUnanswered();
         break;
       default:
         event satisfies never;

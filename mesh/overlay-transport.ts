@@ -228,6 +228,8 @@ export type TransportEvent =
    * cannot tell delivery probes from other frames, and so gives the number that it has sent.
    */
   | { readonly type: 'active'; readonly peer: PeerName; readonly kernelFrames?: number }
+  /** Local workloads repeat ARP or NDP requests. The event repeats as `active` does. */
+  | { readonly type: 'unanswered' }
   /**
    * Frames to or from this peer need an end-to-end key. The event repeats every second until there
    * is one.

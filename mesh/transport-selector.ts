@@ -69,7 +69,15 @@ export type TransportSelectorAction =
  */
 export type TransportPeerEvent = Extract<
   TransportEvent,
-  { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' | 'stream-datagram' }
+  {
+    type:
+      | 'active'
+      | 'unanswered'
+      | 'pair-wanted'
+      | 'pair-too-big'
+      | 'branches-wanted'
+      | 'stream-datagram';
+  }
 >;
 
 /** The overlay transport that a connection is using, for status output. */

@@ -7,7 +7,7 @@
 
 import { resolve } from 'node:path';
 import { Enforcement, startAccess } from '../features/access/index.js';
-import { Dashboard, RttExchange } from '../features/dashboard/index.js';
+import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
@@ -109,6 +109,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const context = { ...meshContext, ...workloads };
   const multicast = startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
+  const survey = new SurveyService(context);
   const docker = await startDocker(context, context.linger);
   const { sleeve } = dataPlane;
   const { lans } = gateway;
@@ -152,7 +153,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const api = createRouterHttpApi(context);
   const { reporter, findEndpoint } = await startReporting(context, { dataPlane, policies, api });
   if (policies !== null) context.register({ routes: createPolicyRoutes(policies, findEndpoint) });
-  const dashboard = new Dashboard(context, { reporter, rttExchange });
+  const dashboard = new Dashboard(context, { reporter, rttExchange, survey });
   const peerCommands = startPeerCommands(context, { dataPlane });
   startRejoining(context, { peerCommands, changeIdentity });
   await cni.start();

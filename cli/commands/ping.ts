@@ -18,7 +18,7 @@ import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/host-heal
 import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
 import { flag, numberValue, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
-import { checkLiveness } from '../check-peer-liveness.js';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
 import {
   CliCommandError,
   type CommandContext,
@@ -82,7 +82,9 @@ export const ping = defineCommand({
     sweep,
   }) {
     const { router } = context;
-    const target = await router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName });
+    const lookUp = () => router.call(NAME_LOOKUP_API_ENDPOINT, { name: targetName });
+    // Only its own host knows a workload that has no DNS name.
+    const target = await lookUp().catch(() => askOtherHosts(context).then(lookUp));
     let report = await router.report();
     // Only the first hop to a relayed host is pinged, which says nothing about the host itself.
     if (target.address === null && getLinkDetails(target.peer ?? '', report) === null) {

@@ -10,6 +10,7 @@ import {
   WorkloadEndpoints,
 } from '../../lib/api/workload-endpoints.js';
 import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
+import { joinLabels } from '../../lib/core/untrusted-text.js';
 import {
   findAttachments,
   formatHostLabel,
@@ -18,7 +19,7 @@ import {
 } from '../../lib/health/find-endpoint.js';
 import { listWorkloads } from '../../lib/health/list-workloads.js';
 import { flag, list } from '../argument-types.js';
-import { checkLiveness } from '../check-peer-liveness.js';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
   defineCommand,
@@ -27,6 +28,7 @@ import {
 } from '../command-interface.js';
 import { formatTable } from '../format-table.js';
 
+const MAX_NAMED_HOSTS = 5;
 const COLUMNS = ['NAME', 'PROJECT', 'HOST', 'STATE', 'ADDRESS', 'DNS NAME', 'NETWORKS'];
 
 export const ps = defineCommand({
@@ -39,7 +41,11 @@ export const ps = defineCommand({
   async handler({ context, WORKLOAD: names, legacy = false }) {
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
     if (names.length === 0 && !legacy) {
-      await checkLiveness(context);
+      const [unanswered] = await Promise.all([askOtherHosts(context), checkLiveness(context)]);
+      if (unanswered.length > 0) {
+        const hosts = joinLabels(unanswered, MAX_NAMED_HOSTS);
+        context.printNote(`UNCHECKED: workloads without a DNS name on ${hosts}`);
+      }
       printWorkloads(context, await context.router.report(), attachments);
       return;
     }
@@ -76,11 +82,13 @@ function printWorkloads(
   attachments: readonly WorkloadAttachmentInfo[],
 ): void {
   const labels = new Map<string, string>();
-  const workloads = listWorkloads(report, attachments).map(({ records: _, ...workload }) => {
-    const host = labels.get(workload.peer) ?? formatHostLabel(workload.peer, report);
-    labels.set(workload.peer, host);
-    return { ...workload, host };
-  });
+  const workloads = listWorkloads(report, attachments, report.survey).map(
+    ({ records: _, ...workload }) => {
+      const host = labels.get(workload.peer) ?? formatHostLabel(workload.peer, report);
+      labels.set(workload.peer, host);
+      return { ...workload, host };
+    },
+  );
   const rows = workloads.map(({ name, project, host, state, addresses, dnsNames, networks }) =>
     [name, project, host, state, addresses.join(','), dnsNames[0], networks.join(',')].map(
       (cell) => cell || '-',

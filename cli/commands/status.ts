@@ -3,7 +3,7 @@ import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterClient } from '../../lib/api/router-client.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
 import { flag } from '../argument-types.js';
-import { checkLiveness } from '../check-peer-liveness.js';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
   defineCommand,
@@ -70,7 +70,9 @@ async function printStatus(
   context: CommandContext,
 ): Promise<void> {
   const { router, host, isJsonOutput, stdout } = context;
-  const probedRttsMs = await failIfRouterUnreachable(checkLiveness(context, view === null));
+  const [probedRttsMs] = await failIfRouterUnreachable(
+    Promise.all([checkLiveness(context, view === null), view === null && askOtherHosts(context)]),
+  );
   if (isJsonOutput) {
     stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
     return;

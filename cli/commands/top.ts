@@ -7,13 +7,7 @@ import {
   type NetworkOverview,
   OverviewEndpoints,
 } from '../../lib/api/network-overview.js';
-import {
-  computeThroughput,
-  formatBitRate,
-  formatLatency,
-  HOST_STATE_LABELS,
-  type ThroughputRates,
-} from '../../lib/api/overview-format.js';
+import { formatBitRate, formatHostState, formatLatency } from '../../lib/api/overview-format.js';
 import type { FlowReport } from '../../lib/api/status-report.js';
 import { compareSeverities } from '../../lib/core/problem.js';
 import { numberValue } from '../argument-types.js';
@@ -33,7 +27,7 @@ const SHOWN_FLOWS = 8;
 
 export const top = defineCommand({
   command: 'top',
-  describe: 'show live latency, loss and throughput for all connections',
+  describe: "show each host's live throughput, and the latency and loss from here",
   builder: (yargs) =>
     yargs
       .option(
@@ -59,50 +53,37 @@ export const top = defineCommand({
     const isLive = rows !== null && !isJsonOutput;
     const count = limit ?? (isLive ? Number.POSITIVE_INFINITY : 1);
     let before = await router.call(OverviewEndpoints.overview, {});
-    let beforeMs = host.nowMs();
-    // Each screen update fetches the traffic counters, and computes rates from the change since the
-    // previous fetch.
+    // The router computes the rates from the change since the previous request.
     for (let update = 0; update < count; update++) {
       await host.sleep(1000 * seconds);
       const now = await router.call(OverviewEndpoints.overview, {});
-      const nowMs = host.nowMs();
-      const view = compare(before, now, (nowMs - beforeMs) / 1000);
+      const view = compare(before, now);
       if (isJsonOutput) stdout(`${JSON.stringify(view)}\n`);
       else if (isLive) redraw(render(now, view, rows));
       else stdout(render(now, view, Number.POSITIVE_INFINITY));
       before = now;
-      beforeMs = nowMs;
     }
   },
 });
 
-type TopHost = HostStatusSummary & { readonly rates: ThroughputRates };
-
 interface TopView extends Pick<NetworkOverview, 'summary' | 'problems' | 'flows'> {
-  /** All hosts except the local one. */
-  readonly hosts: readonly TopHost[];
+  readonly hosts: readonly HostStatusSummary[];
   /** Counts of the frames dropped since the previous update, by reason. */
   readonly drops: readonly { readonly text: string; readonly count: number }[];
 }
 
-const IDLE: ThroughputRates = { sent: 0, received: 0 };
-
 /**
- * Builds the data for one screen update from two consecutive snapshots, taken `seconds` apart. The
- * least healthy hosts are listed first, and hosts of equal health are sorted by throughput.
+ * Builds the data for one screen update from two consecutive snapshots. The least healthy hosts
+ * are listed first, and hosts of equal health are sorted by throughput.
  */
-function compare(before: NetworkOverview, now: NetworkOverview, seconds: number): TopView {
-  const rates = computeThroughput(before, now, seconds);
-  const load = ({ rates: { sent, received } }: TopHost): number => sent + received;
+function compare(before: NetworkOverview, now: NetworkOverview): TopView {
+  const load = ({ rates }: HostStatusSummary): number => (rates ? rates.sent + rates.received : 0);
   const dropped = new Map(before.drops.map(({ text, count }) => [text, count]));
   return {
     summary: now.summary,
     problems: now.problems,
     flows: now.flows,
-    hosts: now.hosts
-      .slice(1)
-      .map((host) => ({ ...host, rates: rates.get(host.name) ?? IDLE }))
-      .sort((a, b) => compareSeverities(a.level, b.level) || load(b) - load(a)),
+    hosts: now.hosts.toSorted((a, b) => compareSeverities(a.level, b.level) || load(b) - load(a)),
     drops: now.drops.flatMap(({ text, count, isNormal }) => {
       const more = count - (dropped.get(text) ?? 0);
       return more > 0 && !isNormal ? [{ text, count: more }] : [];
@@ -122,7 +103,7 @@ function render(overview: NetworkOverview, view: TopView, rows: number): string 
   return joinLines([
     `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}`,
     ...problems,
-    ...(hosts.length === 0 ? [] : ['', ...formatTable(COLUMNS, shown.map(hostCells))]),
+    ...(hosts.length < 2 ? [] : ['', ...formatTable(COLUMNS, shown.map(hostCells))]),
     ...(more > 0 ? [`… and ${more} more`] : []),
     ...(view.flows === null ? [] : ['', ...formatTable(FLOW_COLUMNS, flows.map(flowCells))]),
     ...(drops.length > 0 ? ['\nDropped since the last update:'] : []),
@@ -130,17 +111,16 @@ function render(overview: NetworkOverview, view: TopView, rows: number): string 
   ]);
 }
 
-function hostCells({ nickname, address, state, path, rates }: TopHost): string[] {
-  const first = [nickname, address ?? '-'];
-  if (path === null) return [...first, HOST_STATE_LABELS[state]];
-  const { roundTripMs: ms, lossPercent: loss } = path;
+function hostCells(host: HostStatusSummary): string[] {
+  const { nickname, address, path, rates } = host;
+  const { roundTripMs: ms = null, lossPercent: loss = null } = path ?? {};
   return [
-    ...first,
-    HOST_STATE_LABELS[state],
+    nickname,
+    address ?? '-',
+    formatHostState(host),
     ms === null ? '-' : formatLatency(ms),
     loss === null ? '-' : `${loss} %`,
-    formatBitRate(rates.sent),
-    formatBitRate(rates.received),
+    ...(rates ? [rates.sent, rates.received].map(formatBitRate) : ['-', '-']),
   ];
 }
 

@@ -37,13 +37,14 @@ import { appendHostProblem, formatProblemLines } from '../../lib/health/problem-
 import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
 import { optional, required } from '../argument-types.js';
 import { assertOnOverlay } from '../assert-on-overlay.js';
-import { checkLiveness } from '../check-peer-liveness.js';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
 import {
   type CommandContext,
   defineCommand,
   EXIT_CODES,
   printResult,
 } from '../command-interface.js';
+import { describeClosedPort } from '../describe-closed-port.js';
 import { describeReplicas } from '../describe-replicas.js';
 import {
   buildTraceProbe,
@@ -71,7 +72,7 @@ export const trace = defineCommand({
     const port = given || `${DEFAULT_PORT}`;
     const wanted = parsePort(port);
     const { router } = context;
-    await checkLiveness(context);
+    await Promise.all([checkLiveness(context), askOtherHosts(context)]);
     if (from === 'any') {
       setExitCode(
         (await tracePublication(to, wanted, context)) ? EXIT_CODES.ok : EXIT_CODES.failed,
@@ -116,7 +117,7 @@ export const trace = defineCommand({
     );
     const isRefused = refusals.some(({ severity }) => severity !== 'unknown');
     // A publication's check sends the user here for the firewall's rule.
-    const published = isRefused ? null : describePublishedPort(flow);
+    const published = isRefused ? null : describeClosedPort(flow);
     const result = { ...path, fault: path.fault ?? published, policies, refusals };
     if (published !== null) firewall.push(`FAULT: ${published}\n`);
     printResult(context, [text, formatPolicies(policies), ...firewall].join(''), result);
@@ -126,24 +127,6 @@ export const trace = defineCommand({
     setExitCode(isAllowed && !isRefused ? EXIT_CODES.ok : EXIT_CODES.failed);
   },
 });
-
-/** Returns why a server cannot reach a host's port that it publishes, or null for other flows. */
-function describePublishedPort(flow: Parameters<typeof probeFirewall>[0]): string | null {
-  const { source, destination, port, report } = flow;
-  const isHost = (peer: string): boolean =>
-    destination.peer === peer &&
-    (destination.address === null ||
-      (report.hosts ?? []).some(({ address }) => address === destination.address));
-  const publication = report.publications?.find((each) => {
-    const offset = (port.number ?? 0) - each.targetPort;
-    const isInRange = offset >= 0 && offset <= each.last - each.first;
-    const isPort = isInRange && each.protocol === port.protocol.toLowerCase();
-    return isPort && each.server === source.peer && !each.workload && isHost(each.target);
-  });
-  return publication === undefined
-    ? null
-    : `${publication.to} is published, so it accepts only public clients from its server; use another port`;
-}
 
 /** Prints the test of a server's published port. Returns whether it has passed. */
 async function tracePublication(

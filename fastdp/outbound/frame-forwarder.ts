@@ -13,6 +13,7 @@
  * loops while routers disagree about the topology.
  * Source: docs/weave-net-2/wire-protocol.md 12.1 to 12.4, note C15.
  */
+
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -58,6 +59,7 @@ import {
 import type { MulticastLinkSelector } from './multicast-link-selector.js';
 import { SendTarget } from './send-target.js';
 import { TcpSegmentSplitter } from './split-tcp-segment.js';
+import { UnansweredRequestDetector } from './unanswered-request-detector.js';
 
 /** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;
@@ -92,6 +94,7 @@ export class FrameForwarder implements FragmentSink {
   readonly #splitter = new TcpSegmentSplitter();
   readonly #floodLimiter = new FloodRateLimiter(MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND);
   readonly #resendBuffer = new FloodedFrameResendBuffer();
+  readonly #unanswered = new UnansweredRequestDetector(() => this.onUnanswered());
   readonly #floodNotice = new Frame();
   /** Reusable destination for `sendToPeer`. */
   readonly #peerTarget = new SendTarget();
@@ -117,6 +120,8 @@ export class FrameForwarder implements FragmentSink {
    * frame.
    */
   onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
+  /** Called now and then while workloads repeat their ARP or NDP requests. */
+  onUnanswered: () => void = () => {};
 
   constructor(options: { readonly localPeer: PeerName }, deps: FrameForwarderDeps) {
     this.#localPeer = options.localPeer;
@@ -151,8 +156,9 @@ export class FrameForwarder implements FragmentSink {
       // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
       // workload's bridge port.
       const isGroup = isMulticastOrBroadcastMac(frame.destinationMac as Mac);
-      if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES && this.#unicastArp(target, frame, nowMs)) {
-        return DropReason.none;
+      if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES) {
+        if (this.#unicastArp(target, frame, nowMs)) return DropReason.none;
+        this.#unanswered.noteFlooded(frame, nowMs);
       }
       if (!isGroup && !this.#floodLimiter.allows(frame.sourceMac, nowMs)) {
         return this.#counters.countDrop(DropReason.unknownFlood);

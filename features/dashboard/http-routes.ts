@@ -1,6 +1,7 @@
 /** The HTTP routes for the dashboard's static files and JSON data. */
 
 import { readFile } from 'node:fs/promises';
+import { SURVEY_ENDPOINT } from '../../lib/api/host-survey.js';
 import { ApiPath } from '../../lib/api/http-paths.js';
 import {
   type NetworkEvent,
@@ -18,6 +19,7 @@ import {
 import { resolvePackageFile } from '../../lib/core/io/package-file.js';
 import { singleFlight } from '../../lib/core/io/waiting.js';
 import { buildDashboardOverview } from '../../lib/health/build-overview.js';
+import type { SurveyService } from './survey-service.js';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [
@@ -31,6 +33,9 @@ const POLICY = [
   "form-action 'none'",
   "frame-ancestors 'none'",
 ].join('; ');
+
+/** How long the overview waits for other hosts. Later answers appear in the next one. */
+const SURVEY_WAIT_MS = 300;
 
 const FILES: readonly (readonly [path: string, file: string, type: string])[] = [
   [ApiPath.page, 'index.html', 'text/html; charset=utf-8'],
@@ -52,10 +57,11 @@ export function createDashboardRoutes(
   reporter: DashboardReporter,
   attachments: { list(): Promise<readonly WorkloadAttachmentInfo[]> },
   recorder: DashboardHistorySource,
+  survey: Pick<SurveyService, 'run' | 'refresh'>,
 ): Route[] {
   const overview = singleFlight(async () => {
     // Run the readiness probe first, so that the report includes its result.
-    await reporter.health.checkReadiness();
+    await Promise.all([reporter.health.checkReadiness(), survey.refresh(SURVEY_WAIT_MS)]);
     const [report, attached] = await Promise.all([reporter.report(), attachments.list()]);
     return buildDashboardOverview(report, attached, recorder.events);
   });
@@ -63,6 +69,10 @@ export function createDashboardRoutes(
   return [
     createGetRoute(OverviewEndpoints.overview, overview, STATUS_LISTENER_ROUTE_OPTIONS),
     createGetRoute(OverviewEndpoints.history, history, STATUS_LISTENER_ROUTE_OPTIONS),
+    createGetRoute(
+      SURVEY_ENDPOINT,
+      singleFlight(() => survey.run()),
+    ),
     ...pageRoutes(),
   ];
 }

@@ -15,8 +15,9 @@ import { createDashboardRoutes, type DashboardReporter } from './http-routes.js'
 import { NetworkSampler, SAMPLE_INTERVAL_MS, type SampledReporter } from './network-sampler.js';
 import { RttExchange } from './rtt-exchange.js';
 import type { DashboardState } from './state.js';
+import { SurveyService } from './survey-service.js';
 
-export { RttExchange };
+export { RttExchange, SurveyService };
 
 const EVENT_INTERVAL_MS = 1_000;
 
@@ -28,6 +29,7 @@ interface Sources {
   readonly reporter: DashboardReporter & SampledReporter;
   /** It must exist before the router connects to any peer, so that it misses no measurement. */
   readonly rttExchange: RttExchange;
+  readonly survey: SurveyService;
 }
 
 export class Dashboard {
@@ -43,7 +45,8 @@ export class Dashboard {
     this.#sources = sources;
     this.#sampler = new NetworkSampler(sources.reporter, countChanges(context));
     this.#events = new NetworkEventLog(store.state.eventLog, env.clock.nowMs());
-    context.register({ routes: createDashboardRoutes(sources.reporter, attachments, this) });
+    const routes = createDashboardRoutes(sources.reporter, attachments, this, sources.survey);
+    context.register({ routes });
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
 
@@ -59,7 +62,8 @@ export class Dashboard {
 
   /** Starts recording the history. Call it once the router is ready. */
   start(): void {
-    const { rttExchange } = this.#sources;
+    const { rttExchange, survey, reporter } = this.#sources;
+    survey.reporter = reporter;
     const { scheduler, clock } = this.#context.env;
     scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
       const events = this.#context.features.flatMap((feature) => feature.takeEvents?.() ?? []);

@@ -21,7 +21,7 @@ import type { ContainerEvent } from '../../workloads/registry/container-engine-a
 import type { WorkloadListener } from '../../workloads/registry/registry-runner.js';
 import { ContainerNetworkConfigurator } from './container-network-configurator.js';
 import { ContainerReconnector } from './container-reconnector.js';
-import { createDockerContext, type DockerContext } from './context.js';
+import { createDockerContext, type DockerContext, isOpen } from './context.js';
 import { DeferredStarts } from './deferred-starts.js';
 import { EndpointMonitor } from './endpoint-monitor.js';
 import { EngineOutageMonitor } from './engine-outage-monitor.js';
@@ -230,6 +230,16 @@ export class DockerService implements WorkloadListener {
         containers: [...names].sort(),
         networks: this.directory.report(),
         routedAddresses: this.#coordinator.routedAddresses,
+        hostPorts: used
+          .filter((lease) => isOpen(this.#context, lease))
+          .flatMap(({ container, endpoint }) =>
+            (endpoint?.ports ?? []).map(({ protocol, first, last }) => ({
+              container: container?.name ?? 'unknown',
+              protocol,
+              first,
+              last,
+            })),
+          ),
       },
       placements: this.#placements.report(),
       counters,

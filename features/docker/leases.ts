@@ -13,6 +13,7 @@
 import type { Clock } from '../../lib/core/clock.js';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.js';
 import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.js';
+import { isForIpv6 } from './state.js';
 
 /**
  * Maximum time that an engine is expected to take between requesting an address and configuring it
@@ -59,7 +60,7 @@ export const formatLeasedCidrs = (lease: DockerLease): string[] =>
 
 /** Reports whether a lease's container has IPv6, and publishes ports for IPv6 clients. */
 export const publishesOverIpv6 = ({ ipv6, endpoint }: DockerLease): boolean =>
-  ipv6 !== undefined && (endpoint?.ports ?? []).length > 0;
+  ipv6 !== undefined && (endpoint?.ports ?? []).some(isForIpv6);
 
 export class DockerLeases {
   /**

@@ -16,10 +16,10 @@ const dns = z.object({
   priority: z.number(),
 });
 
-/** Consecutive ports that Docker publishes on an IPv6 address of the host, or on `::` for all. */
+/** Consecutive ports that Docker publishes on an address of the host, or on `::` for all. */
 const publishedPorts = z.object({
   protocol: z.enum(['tcp', 'udp']),
-  address: z.ipv6(),
+  address: z.string(),
   first: z.number(),
   last: z.number(),
 });
@@ -41,7 +41,7 @@ const endpoint = z.object({
   dns: dns.optional(),
   /** The name of the container's Compose service, if it should be an alias here but is not. */
   lostAlias: z.string().optional(),
-  /** The container's published ports that IPv6 clients can reach. */
+  /** The container's published ports that other machines can reach. */
   ports: z.array(publishedPorts).readonly().optional(),
 });
 
@@ -172,3 +172,5 @@ export const dockerStateSection: WorkloadStoreSectionSpec<DockerState> = {
   empty: { leases: [], networks: [], reconnections: [], failedStarts: [], placements: [] },
   leasedAddresses: ({ leases }) => leases,
 };
+
+export const isForIpv6 = ({ address }: PublishedPorts): boolean => address.includes(':');

@@ -8,7 +8,7 @@ import type { ContainerHealth } from '../core/containers.js';
 import { defineGetEndpoint } from '../core/http/json-endpoint.js';
 import type { Problem, Severity } from '../core/problem.js';
 import type { PeerTraffic } from '../core/protocol-status.js';
-import type { AllowRulesReport } from './allow-and-route-endpoints.js';
+import type { CheckState, ThroughputRates } from './host-survey.js';
 import type { PlacementReport } from './placement-endpoints.js';
 import type { FlowReport, MemberRole, PublicationReport } from './status-report.js';
 
@@ -54,10 +54,17 @@ export const OverviewEndpoints = {
 
 export interface NetworkOverview {
   readonly version: string;
-  /** One-line summary of the network's health, without a trailing full stop. */
-  readonly summary: { readonly level: HealthLevel; readonly text: string };
+  /**
+   * One-line summary of the network's health, without a trailing full stop. The level is `unknown`
+   * if nothing is known to be wrong, but a host does not answer.
+   */
+  readonly summary: { readonly level: Severity; readonly text: string };
+  /** `enabled`, `disabled`, or `enabled` with a qualification. */
+  readonly encryption: string;
   /** Current problems, most severe first. */
   readonly problems: readonly OverviewProblem[];
+  /** The number of problems, including those that the list leaves out. */
+  readonly problemCount: number;
   /** All known hosts, starting with the local host. */
   readonly hosts: readonly HostStatusSummary[];
   /**
@@ -67,6 +74,8 @@ export interface NetworkOverview {
    * `MAX_HEALTHY_LINKS_IN_OVERVIEW`.
    */
   readonly links: readonly number[];
+  /** The links that their ends have described. A large network has only the notable ones. */
+  readonly linkDetails: readonly LinkDetails[];
   /**
    * The hosts that were recently removed from the network. For example, the entry `host2 by host1`
    * means that host1 removed host2.
@@ -77,8 +86,8 @@ export interface NetworkOverview {
   readonly workloads: readonly WorkloadSummary[];
   readonly dockerNetworks: readonly DockerNetworkSummary[];
   readonly rules: readonly AccessRuleSummary[];
-  /** The connections that the rules denied on this host in the last hour, newest first. */
-  readonly denied: AllowRulesReport['denied'];
+  /** The connections that each host has refused in the last hour. A worker knows only its own. */
+  readonly denied: readonly DeniedSummary[];
   readonly routes: readonly LanRouteSummary[];
   readonly publications: readonly PublicationReport[];
   readonly placements: readonly PlacementReport[];
@@ -100,9 +109,27 @@ export const OverviewLinkState = {
   oneWay: 2,
 } as const;
 
+export interface LinkDetails {
+  readonly from: number;
+  readonly to: number;
+  readonly isEncrypted: boolean;
+  readonly isOverTcp: boolean;
+  /** The traffic in both directions, including what either end relays. */
+  readonly bitsPerSecond: number;
+}
+
+interface DeniedSummary {
+  readonly host: number;
+  /** The connection, formatted like `web -> db tcp/5432`. */
+  readonly text: string;
+  readonly packets: number;
+}
+
 export interface OverviewProblem extends Problem {
   /** Index of the affected host, which is 0 for a problem of the local host. */
   readonly host: number;
+  /** The other end, if the problem is one of a link that `host` reports. */
+  readonly otherHost?: number | null;
 }
 
 export interface HostStatusSummary {
@@ -116,6 +143,12 @@ export interface HostStatusSummary {
   readonly level: HealthLevel;
   /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
   readonly problem: string;
+  /** Whether the host was checked. It is null for the local host, and for an absent one. */
+  readonly check: CheckState | null;
+  /** What the host and its workloads exchange with all other hosts, or null if that is unknown. */
+  readonly rates: ThroughputRates | null;
+  /** Whether the host is an admin that refuses what workers send, unless a rule allows it. */
+  readonly isClosed: boolean;
   /** The host's overlay address without a prefix length, or null if unknown. */
   readonly address: string | null;
   readonly dnsName: string | null;
@@ -273,7 +306,7 @@ export interface HostConnectionHistory {
   readonly levels: readonly (HealthLevel | null)[];
   readonly roundTripMs: readonly (number | null)[];
   readonly lossPercent: readonly (number | null)[];
-  /** Total bytes sent and received in each minute. */
+  /** The bytes that the direct link has carried in each minute. */
   readonly bytes: readonly (number | null)[];
 }
 

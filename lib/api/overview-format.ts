@@ -1,6 +1,11 @@
 /** Formatting helpers for the network status that `weave top` and the web dashboard display. */
 
-import type { HostState, NetworkEvent, NetworkOverview } from './network-overview.js';
+import type {
+  HostState,
+  HostStatusSummary,
+  NetworkEvent,
+  NetworkOverview,
+} from './network-overview.js';
 import type { MulticastStatusReport } from './status-report.js';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
@@ -16,6 +21,11 @@ export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   absent: 'absent',
   unreachable: 'unreachable',
 };
+
+const CHECK_NOTES = { checked: '', silent: ', no answer', unchecked: ', not checked' };
+
+export const formatHostState = ({ state, check }: HostStatusSummary): string =>
+  HOST_STATE_LABELS[state] + CHECK_NOTES[check ?? 'checked'];
 
 /** Formats the first line of `weave status`, such as `OK: Both hosts are connected`. */
 export const formatVerdict = ({ level, text }: NetworkOverview['summary']): string =>
@@ -45,32 +55,6 @@ export function formatHostList({ hosts }: NetworkOverview, indexes: readonly num
   const names = indexes.slice(0, SHOWN_NAMES).map((index) => hosts[index]?.nickname ?? 'unknown');
   const more = indexes.length - names.length;
   return more === 0 ? names.join(', ') : `${names.join(', ')} and ${more} more`;
-}
-
-/** Throughput in bits per second. */
-export interface ThroughputRates {
-  readonly sent: number;
-  readonly received: number;
-}
-
-/** Computes the throughput to each connected host between two snapshots, keyed by peer name. */
-export function computeThroughput(
-  before: NetworkOverview,
-  now: NetworkOverview,
-  seconds: number,
-): ReadonlyMap<string | null, ThroughputRates> {
-  const old = new Map(before.hosts.map(({ name, path }) => [name, path]));
-  const rate = (bytes: number, earlier: number): number =>
-    // Clamp to zero because the counters reset when the router restarts.
-    Math.round((8 * Math.max(0, bytes - earlier)) / Math.max(seconds, 0.001));
-  return new Map(
-    now.hosts.flatMap(({ name, path }) => {
-      const earlier = old.get(name) ?? null;
-      if (path === null || earlier === null) return [];
-      const sent = rate(path.bytesSent, earlier.bytesSent);
-      return [[name, { sent, received: rate(path.bytesReceived, earlier.bytesReceived) }]];
-    }),
-  );
 }
 
 export function formatBitRate(bitsPerSecond: number): string {

@@ -16,6 +16,7 @@ import type {
   RoundTripStats,
 } from '../core/protocol-status.js';
 import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.js';
+import type { HostPortReport, SurveyedHost } from './host-survey.js';
 import type { PlacementReport } from './placement-endpoints.js';
 
 /** An owner's status, with its peer name as text. */
@@ -238,6 +239,8 @@ interface DockerStatusReport {
   readonly networks: readonly DockerNetworkReport[];
   /** The addresses on closed networks that this host can connect to. */
   readonly routedAddresses: readonly string[];
+  /** The ports that this host's containers on the open network publish with `-p`. */
+  readonly hostPorts?: readonly HostPortReport[];
 }
 
 export interface DockerNetworkReport {
@@ -408,6 +411,8 @@ export interface RouterStatusReport {
   readonly avoidedLinks?: readonly { readonly peer: string; readonly reason: string }[];
   /** The hosts with which the delivery check has failed. */
   readonly deliveryFailures?: readonly ({ readonly peer: string } & DeliveryFailure)[];
+  /** What each host says about itself. Absent unless a user has looked in the last 45 seconds. */
+  readonly survey?: readonly SurveyedHost[];
   /** The network's members, or null if the network has no password. */
   readonly members?: MembershipReport | null;
   /** The software version and uptime of each router. Weave Net 2 peers are not listed. */

@@ -65,16 +65,22 @@ interface KindDefinition extends Pick<ProblemKind, 'meaning' | 'advice'> {
   readonly adviceOnNode?: (advice: string) => string;
 }
 
+/** The meaning of each kind whose module has been loaded. */
+const meanings = new Map<string, string>();
+
+/** Returns what a code means. Another host may report a code that this router does not know. */
+export const findMeaning = (code: string): string | undefined => meanings.get(code);
+
 const defineKind =
   (severity: ProblemKind['severity']) =>
-  (code: string, { meaning, advice, adviceOnNode }: KindDefinition): ProblemKind => ({
-    code,
-    severity,
-    meaning,
-    advice,
-    create: (subject, message, fix = chooseAdvice(advice, adviceOnNode?.(advice) ?? advice)) =>
-      withSeverity(severity)(code, subject, message, fix),
-  });
+  (code: string, { meaning, advice, adviceOnNode }: KindDefinition): ProblemKind => {
+    meanings.set(code, meaning);
+    return {
+      ...{ code, severity, meaning, advice },
+      create: (subject, message, fix = chooseAdvice(advice, adviceOnNode?.(advice) ?? advice)) =>
+        withSeverity(severity)(code, subject, message, fix),
+    };
+  };
 
 /** Declares a kind of problem that means that something is broken. */
 export const defineFault = defineKind('fault');

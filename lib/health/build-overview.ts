@@ -2,6 +2,7 @@
  * Builds the dashboard's overview from the router's report. The types are in
  * lib/api/network-overview.ts.
  */
+
 import { createMemberLabeler } from '../api/host-labels.js';
 import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
 import {
@@ -25,7 +26,8 @@ import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
-import { areaOf, identifyProblem, type Problem } from '../core/problem.js';
+import { areaOf, compareSeverities, identifyProblem, type Problem } from '../core/problem.js';
+import { describeEncryption, describeLinks } from './describe-links.js';
 import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-reason-descriptions.js';
 import {
   assessHostHealth,
@@ -35,14 +37,14 @@ import {
   listRemovals,
   summarizeLink,
 } from './host-health.js';
-
 import {
   listDockerNetworks,
   listLiveRecords,
   listWorkloads,
   type Workload,
 } from './list-workloads.js';
-import { mayLeaveTargetOpen, problemsOf, summarizeHealth } from './problem-list.js';
+import { assessOtherHosts, listClaims, type OtherHosts, summarizeNetwork } from './other-hosts.js';
+import { mayLeaveTargetOpen, problemsOf } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -60,7 +62,7 @@ export function buildDashboardOverview(
   const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
   const { links, counts } = linksOf(report.peers, indexOf);
-  const workloads = listWorkloads(report, attachments);
+  const workloads = listWorkloads(report, attachments, report.survey);
   const names = new Map(
     workloads.flatMap(({ name, addresses, state }) =>
       state === 'unreachable' ? [] : addresses.map((address) => [address, name] as const),
@@ -78,14 +80,19 @@ export function buildDashboardOverview(
     );
     return index >= 0 ? index : (bySubject.get(problem.subject) ?? 0);
   };
+  const others = assessOtherHosts(report, classified);
+  const all = [...problems.map((it) => ({ ...it, host: hostOf(it) })), ...others.problems];
+  const details = describeLinks(report, classified);
+  const hosts = hostsOf(report, classified, counts, attachments, namedHosts(report));
   return {
     version: report.version,
-    summary: summarizeHealth(classified, problems),
-    problems: problems
-      .slice(0, MAX_PROBLEMS)
-      .map((problem) => ({ ...problem, host: hostOf(problem) })),
-    hosts: hostsOf(report, classified, counts, attachments, namedHosts(report)),
+    summary: summarizeNetwork(report, classified, others),
+    encryption: describeEncryption(report, classified, details, others),
+    problems: all.sort((a, b) => compareSeverities(a.severity, b.severity)).slice(0, MAX_PROBLEMS),
+    problemCount: all.length,
+    hosts: addSurvey(hosts, report, others),
     links,
+    linkDetails: details.slice(0, MAX_HEALTHY_LINKS_IN_OVERVIEW),
     removed: removedHosts(report),
     events,
     workloads: workloads.map(({ peer, records: _, attachments: __, cidrs: ___, ...workload }) => ({
@@ -94,7 +101,7 @@ export function buildDashboardOverview(
     })),
     dockerNetworks: listDockerNetworks(report, classified),
     rules: summarizeRules(report),
-    denied: report.rules?.denied ?? [],
+    denied: listDenied(report, classified),
     routes: summarizeRoutes(report),
     publications: report.publications ?? [],
     placements: report.placements ?? [],
@@ -174,6 +181,7 @@ function hostsOf(
   const owners = new Map(report.ipam?.owners?.map((owner) => [owner.peer, owner]));
   const routers = new Map(report.routers?.map((router) => [router.peer, router]));
   const traffic = new Map(report.dataPlane?.traffic.map((totals) => [totals.peer, totals]));
+  const closed = new Set(report.closedAdmins);
   return classified.map(({ name, nickname, state, problem, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
@@ -187,6 +195,9 @@ function hostsOf(
       state,
       level: levelOf({ problem }),
       problem: problem?.message ?? '',
+      check: null,
+      rates: null,
+      isClosed: closed.has(member?.nickname ?? ''),
       address: entry?.address ?? (state === 'self' ? (cidr?.replace(/\/.*/, '') ?? null) : null),
       dnsName: entry?.hostname.replace(/\.$/, '') ?? null,
       fingerprint: member?.fingerprint ?? null,
@@ -201,6 +212,39 @@ function hostsOf(
     };
   });
 }
+
+/** Adds each host's traffic, and its worst problem if that is worse than its link's. */
+function addSurvey(
+  hosts: readonly HostStatusSummary[],
+  { survey }: RouterStatusReport,
+  { checks, problems }: OtherHosts,
+): HostStatusSummary[] {
+  const rates = new Map(survey?.map((host) => [host.peer, host.rates]));
+  const worst = new Map(problems.toReversed().map((problem) => [problem.host, problem]));
+  return hosts.map((host, index) => {
+    const problem = worst.get(index);
+    const isWorse = problem && compareSeverities(problem.severity, host.level) < 0;
+    return {
+      ...host,
+      ...(isWorse && { level: levelOf({ problem }), problem: problem.message }),
+      check: checks[index] ?? null,
+      rates: rates.get(host.name ?? '') ?? null,
+    };
+  });
+}
+
+const listDenied = (report: RouterStatusReport, hosts: readonly HostHealth[]) => [
+  ...(report.rules?.denied ?? []).map(({ text, packets }) => ({ host: 0, text, packets })),
+  ...listClaims(report, hosts).flatMap((claims, host) =>
+    (host === 0 ? [] : (claims?.denied ?? [])).map(({ from, to, service, isSpoofed, packets }) => {
+      return {
+        host,
+        text: `${isSpoofed ? 'spoofed source ' : ''}${from} -> ${to} ${service}`,
+        packets,
+      };
+    }),
+  ),
+];
 
 function removedHosts(report: RouterStatusReport): string[] {
   if (!report.members) return [];

@@ -130,7 +130,7 @@ export function findEndpoint(
   { report, attachments, podAddresses }: EndpointLookupState,
   project = '',
 ): ResolvedEndpoint {
-  const workloads = listWorkloads(report, attachments);
+  const workloads = listWorkloads(report, attachments, report.survey);
   const network = { report, attachments, workloads };
   const absent = listAbsentHosts(report);
   const found =

@@ -20,8 +20,8 @@ interface HourOfSamples {
    * `STATISTICS`, and each buffer has one slot per minute.
    */
   readonly buffer: Float32Array;
-  /** The total bytes sent and received as of the last sample. */
-  totalBytes: number;
+  /** The link's total bytes as of the last sample that had a link, or null before the first. */
+  totalBytes: number | null;
 }
 
 export class LinkHistory {
@@ -38,7 +38,7 @@ export class LinkHistory {
       if (name === null) continue;
       const isUneventful = path === null && level === 'ok' && !this.#hosts.has(name);
       if (isUneventful && hosts.length > MAX_HOSTS_WITH_FULL_HISTORY) continue;
-      this.#addSample(this.#hourOf(name, path), level, path);
+      this.#addSample(this.#hourOf(name), level, path);
     }
   }
 
@@ -63,11 +63,11 @@ export class LinkHistory {
     );
   }
 
-  #hourOf(name: string, path: PeerConnectionSummary | null): HourOfSamples {
+  #hourOf(name: string): HourOfSamples {
     const known = this.#hosts.get(name);
     if (known !== undefined) return known;
     const buffer = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
-    const hour = { buffer, totalBytes: bytesOf(path) };
+    const hour = { buffer, totalBytes: null };
     this.#hosts.set(name, hour);
     return hour;
   }
@@ -86,10 +86,11 @@ export class LinkHistory {
     change('level', (before) => Math.max(before, HEALTH_LEVELS.indexOf(level)));
     if (roundTripMs !== null) change('roundTripMs', (before) => Math.max(before, roundTripMs));
     if (lossPercent !== null) change('lossPercent', (before) => Math.max(before, lossPercent));
-    // Clamp the difference at zero, because the byte counters reset when the peer reconnects.
-    const passed = Math.max(0, bytesOf(path) - hour.totalBytes);
+    // The counters outlast the link, and start again only if the peer has left the network.
+    const total = path === null ? hour.totalBytes : path.bytesSent + path.bytesReceived;
+    const passed = Math.max(0, (total ?? 0) - (hour.totalBytes ?? total ?? 0));
     change('bytes', (before) => before + passed);
-    hour.totalBytes = bytesOf(path);
+    hour.totalBytes = total;
   }
 
   #advanceTo(minute: number): void {
@@ -108,6 +109,3 @@ export class LinkHistory {
   #bufferIndex = (statistic: Statistic, minute: number): number =>
     STATISTICS.indexOf(statistic) * MINUTES + (minute % MINUTES);
 }
-
-const bytesOf = (path: PeerConnectionSummary | null): number =>
-  path === null ? 0 : path.bytesSent + path.bytesReceived;

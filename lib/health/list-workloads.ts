@@ -1,11 +1,12 @@
 /**
  * Lists each workload in the network once, for `weave ps`, the dashboard and name lookups.
  *
- * A workload is identified by its host and its ID there. Three sources describe it, and any of them
+ * A workload is identified by its host and its ID there. Four sources describe it, and any of them
  * may be missing: its attachments (local workloads only), its container summary (not published by
- * Weave Net 2), and its DNS records.
+ * Weave Net 2), its host's answer to the survey, and its DNS records.
  */
 
+import type { ClaimedWorkload, SurveyedHost } from '../api/host-survey.js';
 import type {
   DockerNetworkSummary,
   WorkloadState,
@@ -52,20 +53,25 @@ interface WorkloadSources {
   readonly records: AddressRecord[];
   readonly networks: DockerNetworkReport[];
   container: ContainerReport | null;
+  claim?: ClaimedWorkload;
 }
 
 /** Returns false for the IDs under which hosts and external addresses are listed. */
 export const isWorkloadId = (id: string): boolean =>
   ![EXPOSE_PSEUDO_CONTAINER_ID, HOST_DNS_PSEUDO_CONTAINER_ID, EXTERNAL_ADDRESS_ID].includes(id);
 
-/** Returns the workloads, sorted by project and name. Those of absent hosts are `unreachable`. */
+/**
+ * Returns the workloads, sorted by project and name. Those of absent hosts are `unreachable`.
+ * @param survey It exists only while a user looks, so problems and events must not depend on it.
+ */
 export function listWorkloads(
   report: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
+  survey: readonly SurveyedHost[] = [],
 ): Workload[] {
   const absent = new Set(listAbsentHosts(report).map(({ peer }) => peer));
   const domain = report.dns?.domain.toLowerCase().replace(/\.$/, '') ?? '';
-  return collectSources(report, attachments, absent)
+  return collectSources(report, attachments, survey, absent)
     .map((sources) => describeWorkload(sources, domain, absent.has(sources.peer)))
     .sort(
       (a, b) =>
@@ -104,6 +110,7 @@ export const listLiveRecords = (dns: RouterStatusReport['dns']) =>
 function collectSources(
   { localPeer, dns, containers = [], docker }: RouterStatusReport,
   attachments: readonly WorkloadAttachmentInfo[],
+  survey: readonly SurveyedHost[],
   absent: ReadonlySet<string>,
 ): WorkloadSources[] {
   const byId = new Map<string, WorkloadSources>();
@@ -120,14 +127,20 @@ function collectSources(
     byId.set(`${peer} ${id}`, sources);
     return sources;
   };
-  const byLocalAddress = new Map<string, WorkloadSources>();
+  const byAddress = new Map<string, WorkloadSources>();
   for (const attachment of attachments) {
     const { target, container, cidrs, isOff, mac } = attachment;
     if (!isWorkloadId(target)) continue;
     // A VM that is off can have the same name as its replacement.
     const sources = findOrAdd(localPeer, isOff ? mac : (container?.id ?? target));
     sources.attachments.push(attachment);
-    for (const cidr of cidrs) byLocalAddress.set(stripPrefixLength(cidr), sources);
+    for (const cidr of cidrs) byAddress.set(`${localPeer} ${stripPrefixLength(cidr)}`, sources);
+  }
+  for (const { peer, claims } of survey) {
+    for (const claim of peer === localPeer ? [] : (claims?.workloads ?? [])) {
+      const sources = Object.assign(findOrAdd(peer, claim.id), { claim });
+      for (const address of claim.addresses) byAddress.set(`${peer} ${address}`, sources);
+    }
   }
   // What is remembered about a host counts only until it returns or leaves the network.
   for (const container of containers) {
@@ -138,11 +151,16 @@ function collectSources(
     ...listLiveRecords(dns),
     ...(dns?.lastSeen ?? []).filter(({ origin }) => absent.has(origin)),
   ];
+  // The records of VMs and pods have IDs that their attachments lack.
+  const owners = new Map<string, WorkloadSources>();
+  for (const { origin: peer, containerId: id, address } of entries) {
+    const owner = byAddress.get(`${peer} ${address}`);
+    if (owner !== undefined) owners.set(`${peer} ${id}`, owner);
+  }
   for (const { origin: peer, containerId: id, hostname, address } of entries) {
     if (!isWorkloadId(id) || parseIpOrNull(address) === null) continue;
-    // The records of VMs and pods have IDs that their attachments lack.
-    const local = peer === localPeer ? byLocalAddress.get(address) : undefined;
-    const { records } = find(peer, id) ?? local ?? findOrAdd(peer, id);
+    const owner = byAddress.get(`${peer} ${address}`) ?? owners.get(`${peer} ${id}`);
+    const { records } = find(peer, id) ?? owner ?? findOrAdd(peer, id);
     records.push({ name: hostname.toLowerCase().replace(/\.$/, ''), address });
   }
   for (const network of docker?.networks ?? []) {
@@ -152,7 +170,7 @@ function collectSources(
 }
 
 function describeWorkload(sources: WorkloadSources, domain: string, isDown: boolean): Workload {
-  const { peer, id, container, records, attachments, networks } = sources;
+  const { peer, id, container, claim, records, attachments, networks } = sources;
   const [attachment] = attachments;
   const ownName = container?.name ?? attachment?.container?.name ?? null;
   const { project = null, service = null } = container?.replica ?? {};
@@ -169,7 +187,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
     : dnsNames[0];
   const all =
     attachment === undefined
-      ? records.map(({ address }) => address)
+      ? (claim?.addresses ?? records.map(({ address }) => address))
       : attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
   // An IPv6 address is normally derived from an IPv4 address, and then adds no information.
   const ipv4 = all.filter((address) => !address.includes(':'));
@@ -182,7 +200,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
   );
   return {
     id,
-    name: ownName ?? target ?? dnsLabel ?? shortId,
+    name: ownName ?? target ?? claim?.name ?? dnsLabel ?? shortId,
     project,
     service,
     state: isDown ? 'unreachable' : stateOf(sources),
@@ -201,7 +219,7 @@ function describeWorkload(sources: WorkloadSources, domain: string, isDown: bool
   };
 }
 
-function stateOf({ container, attachments }: WorkloadSources): WorkloadState {
-  if (attachments[0]?.isOff) return 'off';
+function stateOf({ container, attachments, claim }: WorkloadSources): WorkloadState {
+  if (attachments[0]?.isOff || claim?.isOff) return 'off';
   return container === null || container.health === 'none' ? 'running' : container.health;
 }

@@ -216,7 +216,7 @@ export function summarizeHealth(
 }
 
 /** Formats a list of hosts, such as `host2 and host3` or `host2, host3 and 5 more`. */
-function nameHosts(hosts: readonly HostHealth[]): string {
+export function nameHosts(hosts: readonly HostHealth[]): string {
   const names = hosts
     .slice(0, MAX_HEADLINE_HOSTS)
     .map(({ nickname }) => truncateText(nickname, MAX_HEADLINE_NAME_CHARS));

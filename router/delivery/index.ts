@@ -3,7 +3,7 @@
 import type { HostContext } from '../../host/context.js';
 import { DEFAULT_TAP_NAME, readLink, VXLAN_DEVICE_NAME } from '../../host/index.js';
 import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
+import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.js';
 import { parseMac } from '../../lib/core/mac.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
@@ -22,15 +22,19 @@ const PROBES = { oneFlow: 0b11, allFlows: 0xff };
 /** How long a command waits. This is enough for a check to fail. */
 const MAX_WAIT_MS = 10_000;
 
-/**
- * Registers the gossip channel, so the mesh must not have started yet.
- * @returns A function that checks other hosts now, and resolves to those that remain unchecked.
- */
+export interface DeliveryCheck {
+  /** Checks other hosts now, and resolves to those that remain unchecked. */
+  check(): Promise<PeerName[]>;
+  /** Returns whether delivery to a host is failing, or has been confirmed since the given time. */
+  isChecked(peer: PeerName, sinceMs: number): boolean;
+}
+
+/** Registers the gossip channel, so the mesh must not have started yet. */
 export function startDeliveryCheck(
   context: RouterContext & HostContext,
   mesh: Mesh,
   dataPlane: DataPlaneFeature,
-): () => Promise<PeerName[]> {
+): DeliveryCheck {
   const { env, hostDeps, localPeer, scope } = context;
   const { clock, log } = env;
   let open: { readonly index: number; readonly sockets: ProbeSockets } | null = null;
@@ -107,7 +111,9 @@ export function startDeliveryCheck(
       }),
     }),
   });
-  return async () => {
+  // No frame says which host should have answered, so all of them take turns.
+  mesh.onUnanswered = () => run((nowMs) => checker.checkNow(listPeers(), nowMs));
+  const check = singleFlight(async () => {
     const startedMs = clock.nowMs();
     const idle = new Promise<void>((resolve) => {
       onIdle = resolve;
@@ -115,5 +121,6 @@ export function startDeliveryCheck(
     run((nowMs) => checker.checkNow(listPeers(), nowMs));
     await waitAtMost(idle, MAX_WAIT_MS);
     return listPeers().filter((peer) => !checker.isChecked(peer, startedMs));
-  };
+  });
+  return { check, isChecked: (peer, sinceMs) => checker.isChecked(peer, sinceMs) };
 }

@@ -5,7 +5,6 @@ import type { HostContext } from '../../host/context.js';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { singleFlight } from '../../lib/core/io/waiting.js';
 import { type Cidr, formatCidr } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { Problem } from '../../lib/core/problem.js';
@@ -47,11 +46,11 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
   env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
   env.scheduler.every(500, 'digest comparison', () => mesh.catchUp.poll(env.clock.nowMs()));
-  const checkDelivery = singleFlight(startDeliveryCheck(context, mesh, dataPlane));
+  const delivery = startDeliveryCheck(context, mesh, dataPlane);
   const checkHosts = async (withDelivery: boolean): Promise<LivenessReply> => {
     const [reply, left] = await Promise.all([
       liveness.check(),
-      withDelivery ? checkDelivery() : [],
+      withDelivery ? delivery.check() : [],
     ]);
     const unchecked = left.map((peer) => mesh.findPeer(peer)?.nickname || formatPeerName(peer));
     return { ...reply, unchecked };
@@ -85,6 +84,7 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
     hasWaitedForPeers: () => peers.hasWaitedForPeers(),
     watchHost: (peer: PeerName) => liveness.watch(peer),
     routerInfo,
+    delivery,
     networkOptions: collectNetworkOptions(config, members?.psk ?? null),
   };
 }

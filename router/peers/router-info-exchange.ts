@@ -78,6 +78,11 @@ export class RouterInfoExchange {
     ]);
   }
 
+  versionOf(peer: PeerName): string | null {
+    const info = peer === this.#localPeer ? this.#localInfo : this.#infoByPeer.get(peer);
+    return info?.version ?? null;
+  }
+
   /** Returns the version and uptime of each router, for the status report. */
   report(): NonNullable<RouterStatusReport['routers']> {
     const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);

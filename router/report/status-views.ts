@@ -32,8 +32,9 @@ import { formatDuration } from '../../lib/core/duration.js';
 import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
 import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
 import { listDockerNetworks, listLiveRecords } from '../../lib/health/list-workloads.js';
+import { assessOtherHosts, summarizeNetwork } from '../../lib/health/other-hosts.js';
 import { lossPercentOf } from '../../lib/health/packet-loss.js';
-import { labelProblem, summarizeHealth } from '../../lib/health/problem-list.js';
+import { labelProblem } from '../../lib/health/problem-list.js';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A
@@ -95,8 +96,12 @@ export function renderStatus(report: RouterStatusReport): string {
   if (open.length > 0) blocks.push(open.map((cidr) => row('Exposed', formatOpenSubnet(cidr))));
 
   if (problems !== undefined) {
-    const verdict = formatVerdict(summarizeHealth(health, problems));
-    blocks.unshift([verdict, ...problems.map(problemRow)]);
+    const others = assessOtherHosts(report, health);
+    const reported = others.problems.map((problem) =>
+      problemRow({ ...problem, message: `${health[problem.host]?.nickname}: ${problem.message}` }),
+    );
+    const verdict = formatVerdict(summarizeNetwork(report, health, others));
+    blocks.unshift([verdict, ...problems.map(problemRow), ...reported]);
   }
   return blocks.map(lines).join('\n');
 }

@@ -27,6 +27,7 @@ export const ROUTE_PURPOSES: Readonly<Record<string, Readonly<Record<string, str
     'GET /ping': 'Sends one probe to a neighbour or to an overlay address.',
     'GET /liveness':
       'Waits until every host has replied or is known to be unreachable, and optionally checks delivery.',
+    'GET /survey': 'Asks the other hosts about themselves, and lists those that do not answer.',
     'POST /packet-filter': "Sends probe packets through this host's firewall.",
     'POST /vms/check': 'Probes the bridge ports of VMs.',
   },

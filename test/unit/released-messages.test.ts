@@ -12,6 +12,7 @@ import { decodeConfirmationMessage } from '../../features/access/commands/change
 import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
 import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
 import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
+import { decodeSurveyMessage } from '../../features/dashboard/survey-message.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
 import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.js';
@@ -195,6 +196,7 @@ const CHANNELS: Record<string, (messages: GossipMessage[]) => unknown> = {
   delivery: (all) => all.map(({ payload }) => decodeCheckMessage(payload)),
   publications: (all) => all.map(({ payload }) => decodePublicationMessage(payload)),
   confirmations: (all) => all.map(({ payload }) => decodeConfirmationMessage(payload)),
+  survey: (all) => all.map(({ payload }) => decodeSurveyMessage(payload)),
   join: (all) => replay(all, startIssuer),
   'hand-over': (all) => replay(all, startFounder),
   direct: (all) => replay(all, startDirectLink),

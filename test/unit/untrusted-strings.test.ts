@@ -2,6 +2,7 @@
  * Puts hostile text in each string of each message from a peer, and checks that none of it comes
  * out of the decoder, either in the result or in an error.
  */
+
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,6 +12,7 @@ import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js'
 import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
 import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
 import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
+import { decodeSurveyMessage } from '../../features/dashboard/survey-message.js';
 import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
 import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
 import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
@@ -187,6 +189,21 @@ const RECORDS: Record<keyof typeof HOST_RECORD_TYPE, Decoder | 'no strings'> = {
 
 const DECODERS: readonly Decoder[] = [
   ...Object.values(RECORDS).filter((record) => record !== 'no strings'),
+  [
+    'features/dashboard/survey-message.ts',
+    (s) => {
+      const traffic = { bytesSent: 1, bytesReceived: 2 };
+      const claims = {
+        ...{ atMs: 1, traffic, meshPort: 6783 },
+        problems: [{ code: 'over-tcp', severity: 'warning', subject: 'host/a', peer: MAC }],
+        links: [{ peer: MAC, isEncrypted: true, isOverTcp: true, ...traffic }],
+        denied: [{ from: 'web', to: 'db', service: 'tcp/22', isSpoofed: false, packets: 1 }],
+        ports: [{ container: 'web', protocol: 'tcp', first: 80, last: 80 }],
+        workloads: [{ id: 'vm', name: 'vm', addresses: [IP], isOff: false }],
+      };
+      return decodeSurveyMessage(json(s, { id: 1, digest: 'ab', claims }));
+    },
+  ],
   [
     'mesh/peer/handshake-features.ts',
     (s) => {

@@ -2,9 +2,11 @@
  * The entry point of the dashboard's browser code. It lays out the page, and holds the search text
  * and the selected host.
  */
+
 import { render } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
+import { AccessCard } from './access-card.js';
 import { Card, Command, CopyButton, ToggleHost } from './controls.js';
 import { useRetainedFocus } from './hooks.js';
 import { HostDetails } from './host-details.js';
@@ -19,10 +21,7 @@ import {
   EventTable,
   FlowTable,
   MulticastTable,
-  PlacementTable,
-  PublicationTable,
   RouteTable,
-  RuleTable,
   WorkloadTable,
 } from './tables.js';
 import { hostId, type NetworkStatus, useNetwork } from './use-network-status.js';
@@ -35,6 +34,13 @@ function App() {
   useLayoutEffect(() => {
     document.getElementById('details')?.scrollIntoView({ block: 'nearest' });
   }, [selectedId]);
+  useEffect(() => {
+    const closeOnEscape = ({ key }: KeyboardEvent): void => {
+      if (key === 'Escape') setSelectedId(null);
+    };
+    document.addEventListener('keydown', closeOnEscape);
+    return () => document.removeEventListener('keydown', closeOnEscape);
+  }, []);
   const toggleHost = (host: HostStatusSummary): void =>
     setSelectedId(hostId(host) === selectedId ? null : hostId(host));
   const self = network?.hosts[0];
@@ -51,7 +57,7 @@ function App() {
         </p>
         <SearchBox onSearch={setQuery} />
       </header>
-      <main>
+      <main class={isStale ? 'stale' : undefined}>
         <div id="verdict">
           <Headline network={network} isStale={isStale} />
           {network && <Facts network={network} />}
@@ -84,7 +90,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
     <input
       ref={input}
       type="search"
-      aria-label="Search hosts, workloads and addresses"
+      aria-label="Search hosts, workloads, addresses and rules"
       placeholder="Search  /"
       autocomplete="off"
       spellcheck={false}
@@ -95,7 +101,7 @@ function SearchBox({ onSearch }: { onSearch: (query: string) => void }) {
 
 function Columns(props: { network: NetworkStatus; search: Search; selectedId: string | null }) {
   const { network, search, selectedId } = props;
-  const { hosts, dockerNetworks, rules, routes, publications, placements, flows, groups } = network;
+  const { hosts, dockerNetworks, routes, flows, groups } = network;
   const isAlone = hosts.length === 1;
   const isLarge = hosts.length > MAX_HOSTS_ON_NETWORK_MAP;
   const selected = hosts.find((host) => hostId(host) === selectedId);
@@ -117,11 +123,9 @@ function Columns(props: { network: NetworkStatus; search: Search; selectedId: st
         <AddHost isOpen={isAlone} />
         {!isAlone && <HostTable network={network} search={search} />}
         {dockerNetworks.length > 0 && <DockerNetworkTable network={network} search={search} />}
-        {placements.length > 0 && <PlacementTable network={network} search={search} />}
         <WorkloadTable network={network} search={search} />
-        {rules.length > 0 && <RuleTable network={network} search={search} />}
+        <AccessCard network={network} search={search} />
         {routes.length > 0 && <RouteTable network={network} search={search} />}
-        {publications.length > 0 && <PublicationTable network={network} search={search} />}
         {flows !== null && <FlowTable network={network} search={search} />}
         {groups.length > 0 && <MulticastTable network={network} search={search} />}
         <DropTable network={network} />

@@ -51,7 +51,9 @@ function describe({ levels, roundTripMs, lossPercent, bytes }: HostConnectionHis
     bad === 0 ? 'No problems in the last hour' : `Problems in ${bad} of the last 60 minutes`,
     ...(most(roundTripMs) === 0 ? [] : [`round trip up to ${formatLatency(most(roundTripMs))}`]),
     ...(most(lossPercent) === 0 ? [] : [`loss up to ${most(lossPercent)} %`]),
-    ...(most(bytes) === 0 ? [] : [`traffic up to ${formatBytesPerMinute(most(bytes))}`]),
+    ...(most(bytes) === 0
+      ? []
+      : [`traffic on the link from here up to ${formatBytesPerMinute(most(bytes))}`]),
   ].join(', ');
 }
 
@@ -61,7 +63,7 @@ export function HistoryCharts({ hour }: { hour: HostConnectionHistory }) {
     const quantities = [
       ['Round trip', hour.roundTripMs, formatLatency],
       ['Loss', hour.lossPercent, (percent: number) => `${percent} %`],
-      ['Traffic', hour.bytes, formatBytesPerMinute],
+      ['Traffic on the link from here', hour.bytes, formatBytesPerMinute],
     ] as const;
     return quantities
       .filter(([, values]) => most(values) > 0)

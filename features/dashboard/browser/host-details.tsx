@@ -1,8 +1,9 @@
 /** The details of the selected host. */
 import { type ComponentChildren, Fragment } from 'preact';
 import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { formatBitRate } from '../../../lib/api/overview-format.js';
+import { formatBitRate, formatHostState } from '../../../lib/api/overview-format.js';
 import { formatDuration } from '../../../lib/core/duration.js';
+import { joinLabels } from '../../../lib/core/untrusted-text.js';
 import { CopyButton } from './controls.js';
 import { HistoryCharts } from './history-charts.js';
 import { formatHostCount, type NetworkStatus, versionOf } from './use-network-status.js';
@@ -16,16 +17,15 @@ export function HostDetails({
   network: NetworkStatus;
   host: HostStatusSummary;
 }) {
-  const { name, address, dnsName, path, uptimeSeconds } = host;
+  const { name, address, dnsName, path, rates: rate, uptimeSeconds } = host;
   const hour = network.history.hosts[name ?? ''];
-  const rate = network.rates.get(name);
   const index = network.hosts.indexOf(host);
   const workloads = network.workloads
     .filter((workload) => workload.host === index)
-    .slice(0, MAX_WORKLOADS)
     .map((workload) => workload.name);
   const mtu = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
   const properties: Record<string, ComponentChildren> = {
+    State: formatHostState(host),
     Problem: host.problem || null,
     Address: address && <CopyButton>{address}</CopyButton>,
     'DNS name': dnsName && <CopyButton>{dnsName}</CopyButton>,
@@ -37,10 +37,12 @@ export function HostDetails({
     Uptime: uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds),
     Underlay: path && <CopyButton>{path.underlay}</CopyButton>,
     Traffic: rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
-    Path: path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${mtu}`,
+    'Link from here': path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${mtu}`,
     Connections: formatHostCount(host.linkCount),
     'Addresses in use': host.addressesInUse,
-    Workloads: workloads.join(', ') || 'no named workloads',
+    Workloads:
+      joinLabels(workloads, MAX_WORKLOADS) ||
+      (host.check === 'checked' || index === 0 ? 'none' : 'none known'),
   };
   return (
     <section id="details" aria-label="Selected host">

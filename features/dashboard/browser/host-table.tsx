@@ -1,16 +1,15 @@
 /** The table of hosts, in which the hosts that need attention come first. */
 
 import { HEALTH_LEVELS, type HostStatusSummary } from '../../../lib/api/network-overview.js';
-import {
-  formatBitRate,
-  formatLatency,
-  HOST_STATE_LABELS,
-} from '../../../lib/api/overview-format.js';
+import { formatBitRate, formatHostState, formatLatency } from '../../../lib/api/overview-format.js';
 import { formatDuration } from '../../../lib/core/duration.js';
 import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
 import { Sparkline } from './history-charts.js';
-import { Table, type TableCardProps } from './tables.js';
+import { Table, type TableCardProps } from './table.js';
 import { hasRecovered, hostId, type NetworkStatus, versionOf } from './use-network-status.js';
+
+/** A lower rate would be shown as 0.0 kbit/s. */
+const MIN_SHOWN_BITS_PER_SECOND = 100;
 
 export function HostTable({ network, search }: TableCardProps) {
   const hosts = network.hosts
@@ -22,16 +21,20 @@ export function HostTable({ network, search }: TableCardProps) {
       <th>Host</th>
       <th>State</th>
       <th>
-        <abbr title="Bars show problems, the line shows RTT, and the area shows traffic">
+        <abbr title="The link from this host: bars show problems, the line RTT, and the area traffic">
           Last hour
         </abbr>
       </th>
       <th>Address</th>
       <th class="number">
-        <abbr title="round-trip time">RTT</abbr>
+        <abbr title="round-trip time from this host">RTT</abbr>
       </th>
-      <th class="number">Loss</th>
-      <th class="number">Traffic</th>
+      <th class="number">
+        <abbr title="on the link from this host">Loss</abbr>
+      </th>
+      <th class="number">
+        <abbr title="with all other hosts, without what the host relays">Traffic</abbr>
+      </th>
       <th class="number">
         <abbr title="time since the router started">Uptime</abbr>
       </th>
@@ -56,7 +59,8 @@ export function HostTable({ network, search }: TableCardProps) {
  * values, so that they stay visible when the table is truncated.
  */
 const rankOf = (network: NetworkStatus, host: HostStatusSummary, index: number): number =>
-  4 * HEALTH_LEVELS.indexOf(host.level) +
+  8 * HEALTH_LEVELS.indexOf(host.level) +
+  4 * Number(host.check === 'silent') +
   2 * Number(network.rtts.medianRttMsBySlowHost.has(index)) +
   Number(hasRecovered(network, host));
 
@@ -72,7 +76,7 @@ function HostRow({ network, host }: HostRowProps) {
   const facts = [role, version].filter((fact) => fact !== null);
   const hour = network.history.hosts[name ?? ''];
   const { roundTripMs: ms = null, lossPercent: loss = null } = path ?? {};
-  const { sent = 0, received = 0 } = network.rates.get(name) ?? {};
+  const { sent = 0, received = 0 } = host.rates ?? {};
   const load = sent + received;
   return (
     <tr>
@@ -81,8 +85,8 @@ function HostRow({ network, host }: HostRowProps) {
         {facts.length > 0 && <small>{facts.join(', ')}</small>}
       </td>
       <td class={`state ${level}`}>
-        <StatusIcon level={level} state={state} />
-        {HOST_STATE_LABELS[state]}
+        <StatusIcon level={level} state={`${state} ${host.check ?? ''}`} />
+        {formatHostState(host)}
       </td>
       <td class={hour ? 'hour' : 'none'}>{hour && <Sparkline hour={hour} />}</td>
       <td class={address ? 'address' : 'none'}>
@@ -90,7 +94,7 @@ function HostRow({ network, host }: HostRowProps) {
       </td>
       <NumberCell label="RTT" text={ms !== null && formatLatency(ms)} isBad={state === 'slow'} />
       <NumberCell label="loss" text={loss !== null && `${loss} %`} isBad={state === 'lossy'} />
-      <NumberCell label="traffic" text={load >= 100 && formatBitRate(load)} />
+      <NumberCell label="traffic" text={load >= MIN_SHOWN_BITS_PER_SECOND && formatBitRate(load)} />
       <NumberCell label="up" text={uptimeSeconds !== null && formatUptime(uptimeSeconds)} />
     </tr>
   );

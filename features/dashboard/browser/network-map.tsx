@@ -3,18 +3,13 @@
  * The local host is at the top, and the labels are outside the circle.
  */
 import { useContext, useRef } from 'preact/hooks';
-import { type HostStatusSummary, OverviewLinkState } from '../../../lib/api/network-overview.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
 import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
 import { StatusMarker, ToggleHost } from './controls.js';
 import { useWidth } from './hooks.js';
+import { Legend, Links, type Point } from './map-links.js';
 import { measureText, truncateToWidth } from './text-width.js';
 import { hostId, type NetworkStatus } from './use-network-status.js';
-
-interface Point {
-  /** Coordinates in pixels, relative to the centre of the circle. */
-  readonly x: number;
-  readonly y: number;
-}
 
 interface MapHostPosition extends Point {
   /** The position of the host's label, relative to the host. */
@@ -60,11 +55,6 @@ function computeMapLayout(count: number, widthPx: number, labelWidthPx: number):
 
 const round = (value: number): number => Math.round(10 * value) / 10;
 
-/**
- * Controls the curvature of connection lines. Smaller values bend the lines further towards the
- * centre of the map.
- */
-const BEND = 0.4;
 /** The minimum and maximum width of a host's label. */
 const MIN_NAME_PX = 80;
 const MAX_NAME_PX = 150;
@@ -129,7 +119,7 @@ export function NetworkMap({ network, selectedHost, matchingHosts }: DiagramProp
           return (
             <g
               key={hostId(host)}
-              class={`${host.level} ${host.state}${matchingHosts.has(index) ? '' : ' faded'}`}
+              class={`${host.level} ${host.state} ${host.check ?? ''}${matchingHosts.has(index) ? '' : ' faded'}`}
               transform={`translate(${x} ${y})`}
               role="option"
               // Only one host on the map can be reached with the Tab key. The arrow keys then move
@@ -152,14 +142,17 @@ export function NetworkMap({ network, selectedHost, matchingHosts }: DiagramProp
           );
         })}
       </svg>
+      {hosts.length > 1 && <Legend />}
     </div>
   );
 }
 
 /** Returns a short status for a host: its packet loss, RTT or state. */
-function shortStatus({ state, path }: HostStatusSummary): string {
+function shortStatus({ state, path, check }: HostStatusSummary): string {
+  if (check === 'silent') return 'no answer';
   if (state === 'lossy') return `${path?.lossPercent} % loss`;
-  if (path === null || path.roundTripMs === null) return HOST_STATE_LABELS[state];
+  if (path === null || path.roundTripMs === null || state === 'undelivered')
+    return HOST_STATE_LABELS[state];
   return formatLatency(path.roundTripMs);
 }
 
@@ -181,55 +174,4 @@ function NextHost({ places: [from, to] }: { places: readonly MapHostPosition[] }
       </text>
     </>
   );
-}
-
-function Links(props: {
-  network: NetworkStatus;
-  places: readonly MapHostPosition[];
-  selected: number | null;
-}) {
-  const { network, places, selected } = props;
-  return listLinks(network).map(({ from, to, kind }) => {
-    const a = places[from] as MapHostPosition;
-    const b = places[to] as MapHostPosition;
-    const { sent = 0, received = 0 } =
-      network.rates.get(network.hosts[from + to]?.name ?? null) ?? {};
-    const load = from === 0 || to === 0 ? sent + received : 0;
-    // The line width shows the traffic on a logarithmic scale: 1 px below 10 kbit/s, 2 px from 10
-    // kbit/s, 3 px from 100 kbit/s, and so on.
-    const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
-    return (
-      <path
-        key={`${from} ${to}`}
-        class={`link ${kind}${from === selected || to === selected ? ' chosen' : ''}`}
-        stroke-width={kind === 'works' ? width : 2.5}
-        d={`M${a.x} ${a.y}Q${BEND * (a.x + b.x)} ${BEND * (a.y + b.y)} ${b.x} ${b.y}`}
-      />
-    );
-  });
-}
-
-interface MapLink {
-  readonly from: number;
-  readonly to: number;
-  readonly kind: 'works' | 'warning' | 'fault';
-}
-
-/** Returns the lines of the map. Failing connections come last, so that they are drawn on top. */
-function listLinks({ hosts, links }: NetworkStatus): MapLink[] {
-  const lines: MapLink[] = [];
-  const direct = new Set<number>();
-  for (let at = 0; at < links.length; at += 3) {
-    const [from, to, state] = links.slice(at, at + 3) as [number, number, number];
-    const isLocal = from === 0 || to === 0;
-    if (isLocal) direct.add(from + to);
-    const isDegraded =
-      state !== OverviewLinkState.works || (isLocal && hosts[from + to]?.level === 'warning');
-    lines.push({ from, to, kind: isDegraded ? 'warning' : 'works' });
-  }
-  for (const [to, { level, path }] of hosts.entries()) {
-    if (to === 0 || direct.has(to) || (level !== 'fault' && path === null)) continue;
-    lines.push({ from: 0, to, kind: level === 'ok' ? 'works' : level });
-  }
-  return lines.sort((a, b) => Number(a.kind !== 'works') - Number(b.kind !== 'works'));
 }

@@ -14,7 +14,12 @@ import {
 
 /** Maximum number of entries in the problem list. */
 const MAX_PROBLEMS = 6;
-const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
+const ICON_COLOURS = {
+  ok: '%230b7a75',
+  unknown: '%23586673',
+  warning: '%23b26a00',
+  fault: '%23c4262e',
+};
 const NOT_RESPONDING: NetworkStatus['summary'] = {
   level: 'fault',
   text: 'The router is not responding; the data below is out of date',
@@ -58,16 +63,15 @@ export function Facts({ network }: { network: NetworkStatus }) {
   );
 }
 
-function listStatistics({ hosts }: NetworkStatus): string[] {
+function listStatistics({ hosts, encryption }: NetworkStatus): string[] {
   const paths = hosts.flatMap(({ path }) => path ?? []);
-  const plain = paths.filter(({ encrypted }) => !encrypted).length;
-  const unencrypted = plain === paths.length ? 'Not encrypted' : `${plain} unencrypted connections`;
   const times = paths.flatMap(({ roundTripMs }) => roundTripMs ?? []);
   const median = times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
   const used = hosts.reduce((sum, { addressesInUse }) => sum + (addressesInUse ?? 0), 0);
   return [
-    paths.length > 0 && (plain === 0 ? 'Encrypted' : unencrypted),
-    median !== undefined && `${formatLatency(median)} median round trip`,
+    hosts.length > 1 &&
+      encryption.replace(/^enabled/, 'Encrypted').replace(/^disabled/, 'Not encrypted'),
+    median !== undefined && `${formatLatency(median)} median round trip from ${hosts[0]?.nickname}`,
     used > 0 && `${used.toLocaleString('en')} addresses in use`,
   ].filter((fact) => fact !== false);
 }
@@ -91,16 +95,23 @@ function listNotes(network: NetworkStatus): string[] {
   ].filter((note) => note !== false);
 }
 
-export const ProblemList = ({ network: { problems, hosts } }: { network: NetworkStatus }) => (
+export const ProblemList = ({
+  network: { problems, problemCount, hosts },
+}: {
+  network: NetworkStatus;
+}) => (
   <ul id="problems" aria-label="Problems">
     {problems.slice(0, MAX_PROBLEMS).map((problem) => {
       const host = hosts[problem.host];
       const key = `${host && hostId(host)} ${problem.code} ${problem.subject}`;
       return <ProblemItem key={key} problem={problem} host={host} />;
     })}
-    {problems.length > MAX_PROBLEMS && (
+    {problemCount > MAX_PROBLEMS && (
       <li class="note">
-        Some problems are not shown. The affected hosts are listed at the top of the host table.
+        <p>
+          {problemCount - MAX_PROBLEMS} more are not shown. <Command text="weave status --full" />{' '}
+          lists all {problemCount}.
+        </p>
       </li>
     )}
   </ul>

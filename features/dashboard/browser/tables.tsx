@@ -1,70 +1,16 @@
-/** The tables of workloads, networks, rules, routes, flows, multicast groups, drops and events. */
+/** The tables of workloads, networks, routes, flows, multicast groups, drops and events. */
 
-import type { VNode } from 'preact';
-import { useState } from 'preact/hooks';
 import type { HealthLevel, WorkloadState } from '../../../lib/api/network-overview.js';
 import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.js';
 import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { Card, Command, CopyButton, HostButton, StatusIcon } from './controls.js';
-import { type Search, searchTermsOf } from './search.js';
+import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
+import { searchTermsOf } from './search.js';
+import { headingRow, Table, type TableCardProps } from './table.js';
 import type { NetworkStatus } from './use-network-status.js';
 
-/** Tables with more rows than this are truncated until the user clicks "Show all". */
-const MAX_ROWS = 40;
-const FIRST_ROWS = 25;
 const MAX_EVENTS = 8;
 /** Maximum number of names in a cell. A search for a network lists all of its containers. */
 const MAX_NAMES = 8;
-
-interface TableProps {
-  readonly id: string;
-  readonly headings?: VNode;
-  /** The text to show if there are no rows. */
-  readonly emptyText: string;
-  readonly maxRows?: number;
-  /** The rows. Each needs a key, so that it keeps its focus and text selection when rows move. */
-  readonly children: readonly VNode[];
-}
-
-export function Table({ id, headings, emptyText, maxRows = MAX_ROWS, children: rows }: TableProps) {
-  const [isExpanded, setExpanded] = useState(false);
-  const isTruncated = rows.length > maxRows && !isExpanded;
-  const showAll = (
-    <button type="button" onClick={() => setExpanded(true)}>
-      Show all {rows.length}
-    </button>
-  );
-  return (
-    <table>
-      {headings && <thead>{headings}</thead>}
-      <tbody id={id}>
-        {isTruncated ? rows.slice(0, Math.min(maxRows, FIRST_ROWS)) : rows}
-        {(isTruncated || rows.length === 0) && (
-          <tr>
-            <td class="note" colSpan={9}>
-              {isTruncated ? showAll : emptyText}
-            </td>
-          </tr>
-        )}
-      </tbody>
-    </table>
-  );
-}
-
-/** Returns a row of column headings. The last column is right-aligned if `number` names it. */
-const headingRow = (texts: readonly string[], number?: string) => (
-  <tr>
-    {texts.map((text) => (
-      <th key={text}>{text}</th>
-    ))}
-    {number && <th class="number">{number}</th>}
-  </tr>
-);
-
-export interface TableCardProps {
-  readonly network: NetworkStatus;
-  readonly search: Search;
-}
 
 const WORKLOAD_LEVELS: Partial<Record<WorkloadState, HealthLevel>> = {
   unhealthy: 'warning',
@@ -143,50 +89,6 @@ export const DockerNetworkTable = ({ network, search }: TableCardProps) => (
   </Card>
 );
 
-export const RuleTable = ({ network, search }: TableCardProps) => (
-  <Card title="Rules">
-    <Table
-      id="rules"
-      headings={headingRow(['Rule', 'State', 'Origin'])}
-      emptyText="No matching rules"
-    >
-      {network.rules
-        .filter(({ rule }) => search.matches(rule))
-        .map(({ rule, origin, unmatchedReason, level }) => (
-          <tr key={rule}>
-            <td>{rule}</td>
-            {unmatchedReason === null ? (
-              <td>active</td>
-            ) : (
-              <td class={level === 'ok' ? 'note' : level}>matches nothing: {unmatchedReason}</td>
-            )}
-            <td class="note">{origin}</td>
-          </tr>
-        ))}
-    </Table>
-    <Table
-      id="denied"
-      headings={headingRow(['Denied in the last hour'], 'Packets')}
-      emptyText={search.isEmpty ? 'No denied connections' : 'No matching denied connections'}
-    >
-      {network.denied
-        .filter(({ text }) => search.matches(text))
-        .map(({ text, packets }) => (
-          <tr key={text}>
-            <td>{text}</td>
-            <td class="number" data-label="denied packets">
-              {packets.toLocaleString('en')}
-            </td>
-          </tr>
-        ))}
-    </Table>
-    <p class="note">
-      Only connections denied on {network.hosts[0]?.nickname} are listed. For the others, run{' '}
-      <Command text="weave allow" /> on the destination's host.
-    </p>
-  </Card>
-);
-
 export const RouteTable = ({ network: { routes }, search }: TableCardProps) => (
   <Card title="Routes">
     <Table
@@ -207,58 +109,8 @@ export const RouteTable = ({ network: { routes }, search }: TableCardProps) => (
   </Card>
 );
 
-const VERDICT_LABELS = {
-  ok: 'works',
-  unknown: 'unknown',
-  warning: 'restricted',
-  fault: 'not working',
-};
-
-export const PublicationTable = ({ network: { publications }, search }: TableCardProps) => (
-  <Card title="Published ports">
-    <Table
-      id="publications"
-      headings={headingRow(['Server', 'Public address', 'Leads to', 'Last test'])}
-      emptyText="No matching ports"
-    >
-      {publications
-        .filter(({ from, to }) => search.matches(from, to))
-        .map(({ from, address, to, verdict }) => (
-          <tr key={from}>
-            <td>{from}</td>
-            <td>{address ?? 'unknown'}</td>
-            <td>{to}</td>
-            <td title={verdict?.message}>{VERDICT_LABELS[verdict?.severity ?? 'unknown']}</td>
-          </tr>
-        ))}
-    </Table>
-  </Card>
-);
-
-export const PlacementTable = ({ network: { placements }, search }: TableCardProps) => (
-  <Card title="Compose projects">
-    <Table
-      id="placements"
-      headings={headingRow(['Project', 'Host', 'Services'])}
-      emptyText="No matching projects"
-    >
-      {placements.flatMap(({ project, places }) =>
-        places
-          .filter(({ host, services }) => search.matches(project, host, ...services))
-          .map(({ host, services }) => (
-            <tr key={`${project} ${host}`}>
-              <td>{project}</td>
-              <td data-label="on">{host}</td>
-              <td>{services.join(', ') || 'none'}</td>
-            </tr>
-          )),
-      )}
-    </Table>
-  </Card>
-);
-
 export const FlowTable = ({ network, search }: TableCardProps) => (
-  <Card title="Traffic">
+  <Card title={`Flows of ${network.hosts[0]?.nickname}`}>
     <Table
       id="flows"
       headings={headingRow(['From', 'To', 'Service'], 'Rate')}

@@ -7,7 +7,6 @@ import {
   type NetworkOverview,
   OverviewEndpoints,
 } from '../../../lib/api/network-overview.js';
-import { computeThroughput, type ThroughputRates } from '../../../lib/api/overview-format.js';
 import type { GetEndpoint } from '../../../lib/core/http/json-endpoint.js';
 import { RttTable } from './rtt-table.js';
 
@@ -19,8 +18,6 @@ const TIMEOUT_MS = 10_000;
 /** The result of one successful poll. */
 export interface NetworkStatus extends NetworkOverview {
   readonly history: NetworkHistory;
-  /** The throughput since the previous poll, keyed by peer name. */
-  readonly rates: ReadonlyMap<string | null, ThroughputRates>;
   readonly rtts: RttTable;
   readonly fetchedAtMs: number;
   readonly historyFetchedAtMs: number;
@@ -61,10 +58,7 @@ async function fetchNetwork(previous: NetworkStatus | null): Promise<NetworkStat
   const overview = await fetchJson(OverviewEndpoints.overview);
   const { hosts } = overview;
   const nowMs = performance.now();
-  const rates = previous
-    ? computeThroughput(previous, overview, (nowMs - previous.fetchedAtMs) / 1000)
-    : new Map();
-  const current = { ...overview, rates, fetchedAtMs: nowMs };
+  const current = { ...overview, fetchedAtMs: nowMs };
   if (previous !== null && !isHistoryDue(previous, hosts, nowMs)) {
     return { ...previous, ...current, rtts: new RttTable(hosts, previous.rtts.publishedRttsMs) };
   }

@@ -6,16 +6,16 @@
  *
  * A packet that DNAT has translated is forwarded, so only the proxy's packets reach the input hook.
  */
-import { isIpv6, parseIpOrNull } from '../../../lib/core/ip.js';
+import { parseIpOrNull } from '../../../lib/core/ip.js';
 import type { HostPort } from '../engine-client.js';
-import type { PublishedPorts } from '../state.js';
+import { isForIpv6, type PublishedPorts } from '../state.js';
 
-/** Returns the TCP and UDP ports that IPv6 clients can reach, with consecutive ports merged. */
+/** Returns the TCP and UDP ports that other machines can reach, with consecutive ports merged. */
 export function toPublishedPorts(ports: readonly HostPort[]): PublishedPorts[] {
   const ranges = new Map<string, PublishedPorts>();
   for (const { protocol, address: text, port } of ports.toSorted((a, b) => a.port - b.port)) {
     const address = parseIpOrNull(text || '::');
-    if (address === null || !isIpv6(address) || address === '::1' || port === 0) continue;
+    if (address === null || /^(127\.|::1$)/.test(address) || port === 0) continue;
     if (protocol !== 'tcp' && protocol !== 'udp') continue;
     const keyOf = (last: number): string => `${protocol} ${address} ${last}`;
     if (ranges.has(keyOf(port))) continue;
@@ -38,7 +38,7 @@ export function buildProxyRules(
   gateway: string,
   hasIpv6: boolean,
 ): string[] {
-  return ports.map(({ protocol, address, first, last }) =>
+  return ports.filter(isForIpv6).map(({ protocol, address, first, last }) =>
     [
       // nft 1.0.6 omits `meta nfproto` when it lists such a rule.
       address === '::' ? 'ip6 version 6' : `ip6 daddr ${address}`,

@@ -33,7 +33,6 @@ const TRAFFIC = '#hosts [data-label=traffic]:not(.none)';
 
 /** The screenshots in docs/status-page/, keyed by the number of hosts. */
 const SCREENSHOTS = new Map([
-  [3, { name: 'three-hosts', height: 760, colorScheme: 'light' } as const],
   [30, { name: '30-hosts', height: 1010, colorScheme: 'light' } as const],
   [300, { name: '300-hosts', height: 880, colorScheme: 'dark' } as const],
 ]);
@@ -62,20 +61,20 @@ e2e(
     const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
     lab.start(w1?.netns ?? '', ping, { label: 'ping' });
     await waitForText(page, TRAFFIC, 'bit/s');
-    await waitForText(page, '#flows', new RegExp(`${w2?.address}icmp[\\d.]+ [kM]bit`));
+    await waitForText(page, '#flows', new RegExp(`${w2?.netns}icmp[\\d.]+ [kM]bit`));
     await h2.weaveOk('allow', 'web', 'db:5432');
     await waitForText(page, '#rules', /^web -> db tcp.5432matches nothing.*added by host2$/);
     await h2.weaveOk('allow', '--remove', 'web', 'db:5432');
     await h2.weaveOk('allow', '--remove', 'nobody', 'db');
     await h3.weaveOk('dns-add', w3?.netns ?? '', '-h', 'cache.weave.local');
-    await waitForText(page, '#workloads tr', /^cachehost3running/);
+    await waitForText(page, '#workloads tr', /host3running.*cache\.weave\.local/);
     await waitForText(page, '#hosts tr', /^host2admin, \d(?!.*\d{14})/);
     await h3.stopRouter('SIGKILL');
     // The host disappears from the topology, but the dashboard and other diagnostics still report
     // it.
     await waitForText(page, 'h1', /^host3 can't be reached/);
     await waitForText(page, '#problems', /^host3: .*no router is running on that host/);
-    await waitForText(page, '#workloads tr', /^cachehost3unreachable/);
+    await waitForText(page, '#workloads tr', /host3unreachable.*cache\.weave\.local/);
     await waitForText(page, '#events', /host3 has no router running/);
     assert.match(await h1.weaveOk('events'), /host3 has joined\n.* host3 has no router running\n/s);
     assert.match(
@@ -198,7 +197,6 @@ test('the dashboard is legible and accessible with 1 to 300 hosts, on phone and 
     const screenshot = screenshotDir === '' ? undefined : SCREENSHOTS.get(count);
     if (screenshot !== undefined) {
       const { name, height, colorScheme } = screenshot;
-      control.reporter.base = syntheticReport(count, faults, 3);
       await page.emulateMedia({ colorScheme });
       await resize(page, { ...WIDE, height });
       await waitForText(page, TRAFFIC, 'bit/s');
@@ -246,8 +244,9 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   const rows = page.locator('#hosts tr');
   const [first, second] = await rows.allTextContents();
   assert.match(`${first} ${second}`, new RegExp(`^${stopped}.*stopped.* ${lossy}.*lossy.*12 %`));
-  await rows.getByText('Show all 300').click();
+  await page.locator('table:has(#hosts) + button').press('Enter');
   assert.equal(await rows.count(), 300);
+  assert.equal(await page.locator(':focus').textContent(), 'Show fewer');
   // Using only the keyboard, search for a host, open its details, and select a pair in the matrix.
   await page.keyboard.type('/shop-250');
   assert.equal(await rows.count(), 1);
@@ -333,6 +332,8 @@ test('updates keep the focus, the selections and the scroll position, and never 
   assert.equal(await page.locator('#hosts tr').count(), 1);
   assert.match((await page.locator('h1').textContent()) ?? '', /^The router is not responding/);
   assert.match(await page.title(), /^The router is not responding/);
+  const filter = "getComputedStyle(document.querySelector('.columns')).filter";
+  assert.equal(await page.evaluate(filter), 'grayscale(1)');
   assert.deepEqual(errors, []);
 });
 
@@ -347,7 +348,7 @@ test('the dashboard shows markup in names as text, and its policy blocks inline 
     ...(JSON.parse(original.replaceAll(nicknameOf(6), name)) as NetworkOverview),
     rules: [{ rule: name, origin: name, unmatchedReason: name, level: 'warning' }],
     dockerNetworks: [{ name, subnet: '10.48.0.0/24', hosts: [name], containers: [name] }],
-    denied: [{ text: name, packets: 1 }],
+    denied: [{ host: 0, text: name, packets: 1 }],
     routes: [{ network: '192.0.2.0/24', gateways: [name], notes: [name] }],
     flows: [{ from: name, to: name, service: 'tcp/80', bytesPerSecond: 1 }],
     groups: [{ group: '239.0.0.1', from: [name], to: [name] }],

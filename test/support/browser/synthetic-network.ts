@@ -1,6 +1,7 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 
 import type { DashboardHistorySource } from '../../../features/dashboard/http-routes.js';
+import type { HostClaims, SurveyedHost } from '../../../lib/api/host-survey.js';
 import {
   type HealthLevel,
   type HostConnectionHistory,
@@ -107,6 +108,16 @@ export const nameOf = (index: number): string => formatPeerName((FIRST_NAME + in
 const addressOf = (index: number): string => `192.0.${2 + (index >> 8)}.${(index + 1) & 255}:6783`;
 const overlayOf = (index: number, part: number): string =>
   `10.${32 + part}.${index >> 8}.${(index + 1) & 255}`;
+
+export const idleClaims = (): HostClaims => ({
+  ...{ atMs: 0, traffic: { bytesSent: 0, bytesReceived: 0 }, meshPort: 6783 },
+  ...{ problems: [], links: [], denied: [], ports: [], workloads: [] },
+});
+
+const surveyOf = (index: number): SurveyedHost => ({
+  ...{ peer: nameOf(index), check: 'checked', claims: idleClaims(), linkRates: {} },
+  rates: { sent: 10 ** (3 + ((index * 3) % 5)), received: 10 ** (3 + ((index * 7) % 6)) },
+});
 
 /**
  * Generates the first host's report. `seconds` is how long its traffic counters have been running.
@@ -216,6 +227,7 @@ export function syntheticReport(
     },
     WeaveNet: fake<NonNullable<ServedReport['WeaveNet']>>({
       connections: extras,
+      survey: present.map(surveyOf),
       containers: blog.map(({ container }) => container),
       ipam: { owners },
       routers: present.map((index) => ({

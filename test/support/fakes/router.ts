@@ -87,7 +87,10 @@ export class FakeRouter {
       ...createWorkloadApiRoutes(
         fake<FeatureContext>({ attachments: this.attachments, ipam: this.ipam, names: this.names }),
       ),
-      ...createDashboardRoutes(reporter, this.attachments, this.recorder),
+      ...createDashboardRoutes(reporter, this.attachments, this.recorder, {
+        run: async () => ({ unanswered: [] }),
+        refresh: async () => {},
+      }),
       ...(policies === null
         ? []
         : createPolicyRoutes(

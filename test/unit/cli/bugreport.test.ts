@@ -124,10 +124,9 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   const peerOf = (index: number): string => `82:00:00:00:00:${String(index).padStart(2, '0')}`;
   const all = Array.from({ length: 20 }, (_, index) => index + 2);
   const show = (bytes: number): void => {
-    const traffic = all.map((index) => ({
-      peer: peerOf(index),
-      bytesSent: bytes * index,
-      bytesReceived: 0,
+    const survey = all.map((index) => ({
+      ...{ peer: peerOf(index), check: 'checked' as const, claims: null, linkRates: {} },
+      rates: index === 9 ? null : { sent: 4 * bytes * index, received: 0 },
     }));
     const connections = all.map((index) => ({
       peer: peerOf(index),
@@ -142,7 +141,8 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
       },
       WeaveNet: fake<NonNullable<typeof control.reporter.base.WeaveNet>>({
         connections,
-        dataPlane: { drops: { forged: bytes }, traffic },
+        survey,
+        dataPlane: { drops: { forged: bytes }, traffic: [] },
       }),
     };
   };
@@ -155,17 +155,16 @@ test('weave top shows traffic rates, lists faulty hosts first and fits the termi
   assert.match(lines[0] ?? '', /host1: 192\.0\.2\.9:6783 can't be reached$/);
   assert.equal(lines[1], '192.0.2.9:6783: connection refused');
   const table = lines.slice(lines.indexOf('') + 2);
-  assert.match(table[0] ?? '', /^192\.0\.2\.9:6783 +- +unreachable$/);
-  // 21 MB in two seconds is 84 Mbit/s.
+  assert.match(table[0] ?? '', /^192\.0\.2\.9:6783 +- +unreachable( +-){4}$/);
   assert.match(table[1] ?? '', /^192\.0\.2\.21:6783 +- +connected +0\.50 ms +0 % +84\.0 Mbit\/s /);
   assert.match(
     stdout,
-    new RegExp(`… and ${20 - table.filter((row) => /^192/.test(row)).length} more\n`),
+    new RegExp(`… and ${21 - table.filter((row) => /^192/.test(row)).length} more\n`),
   );
   assert.match(stdout, /1000000 datagrams that failed authentication/);
   assert.ok(lines.length <= host.rows, 'the output fits the terminal');
   const json = JSON.parse((await weave(['top', '--output=json'])).stdout);
-  assert.equal(json.hosts.length, 20);
+  assert.equal(json.hosts.length, 21);
 });
 
 test('the bug report truncates a long log at a line boundary', () => {

@@ -191,7 +191,7 @@ test('weave status stays short with 1,000 hosts and lists unhealthy hosts first'
   const partition = await screenOf(network(400));
   assert.ok(partition.split('\n').length <= 34, partition);
   assert.match(partition, /^… and 990 more: 391 unreachable, 1 relayed, 598 connected$/m);
-  assert.match(partition, /^… and more problems; run 'weave doctor'$/m);
+  assert.match(partition, /^… and more problems; run 'weave status --full'$/m);
 });
 
 test('weave status escapes control characters from peers and truncates long nicknames', async () => {

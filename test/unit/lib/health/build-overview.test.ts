@@ -102,7 +102,7 @@ test('the dashboard lists rules and routes, and its headline mentions their prob
   ]);
   const denied = [{ text: 'evil -> db tcp/5432', packets: 3 }];
   assert.deepEqual(overviewWith({ rules: { ...section, denied } }).denied, [
-    { text: 'evil -> db tcp/5432', packets: 3 },
+    { host: 0, text: 'evil -> db tcp/5432', packets: 3 },
   ]);
   const untrusted = [{ ...unmatched[0], cause: 'untrusted', fix: 'add the name on an admin' }];
   const [warning] = overviewWith({ rules: { ...section, unmatched: untrusted } }).problems;

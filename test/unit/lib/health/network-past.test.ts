@@ -182,6 +182,15 @@ test('a large network keeps history only for hosts with a direct link or a probl
   assert.deepEqual(Object.keys(history.hosts), [hosts[1]?.name, hosts[2]?.name]);
 });
 
+test('a link that returns after being relayed does not count its earlier traffic again', () => {
+  const history = new LinkHistory();
+  for (const [minute, faults] of [{}, { relayed: 1 }, {}].entries()) {
+    const report = fromServedReport(syntheticReport(3, faults, 1000));
+    history.addSample(buildNetworkSnapshot(report), minute * 60_000);
+  }
+  assert.deepEqual(history.hosts['7a:00:00:00:00:02']?.bytes.slice(-3), [0, 0, 0]);
+});
+
 /** Returns the fields of a two-host snapshot in which one host has the given identity. */
 function withIdentity(index: number, nickname: string, uid: string, bootId: string) {
   const { hosts, runs } = buildNetworkSnapshot(fromServedReport(syntheticReport(2)));

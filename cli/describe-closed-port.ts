@@ -1,0 +1,45 @@
+/** Explains the ports of a host that the overlay cannot reach, whatever the rules allow. */
+import type { PortSpec } from '../lib/api/network-policy-endpoints.js';
+import type { RouterStatusReport } from '../lib/api/status-report.js';
+import { formatHostLabel, type ResolvedEndpoint } from '../lib/health/find-endpoint.js';
+
+interface Flow {
+  readonly source: ResolvedEndpoint;
+  readonly destination: ResolvedEndpoint;
+  readonly port: PortSpec;
+  readonly report: RouterStatusReport;
+}
+
+/** Returns why a flow to a host's overlay address fails, or null for other flows. */
+export function describeClosedPort({ source, destination, port, report }: Flow): string | null {
+  const hostOf = ({ peer, address }: ResolvedEndpoint): string | null =>
+    address === null || report.hosts?.some((host) => host.address === address) ? peer : null;
+  const host = hostOf(destination);
+  if (host === null || hostOf(source) === host) return null;
+  const [number, protocol] = [port.number ?? 0, port.protocol.toLowerCase()];
+  const covers = (range: { protocol: string }, first: number, last: number): boolean =>
+    range.protocol === protocol && first <= number && number <= last;
+
+  const publication = report.publications?.find(
+    (each) =>
+      covers(each, each.targetPort, each.targetPort + each.last - each.first) &&
+      each.server === source.peer &&
+      !each.workload &&
+      each.target === host,
+  );
+  if (publication !== undefined)
+    return `${publication.to} is published, so it accepts only public clients from its server; use another port`;
+
+  const claims = report.survey?.find(({ peer }) => peer === host)?.claims;
+  const label = `port ${number} of ${formatHostLabel(host, report)}`;
+  const meshPort = claims?.meshPort ?? report.port;
+  if (
+    covers({ protocol: 'tcp' }, meshPort, meshPort) ||
+    covers({ protocol: 'udp' }, meshPort, meshPort + 1)
+  )
+    return `${label} is its router's, which is closed to the overlay`;
+  const container = claims?.ports.find((each) => covers(each, each.first, each.last))?.container;
+  return container === undefined
+    ? null
+    : `Docker leads ${label} to ${container}, whose replies to the overlay take another way; connect to ${container} itself`;
+}
