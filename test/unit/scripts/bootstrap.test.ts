@@ -1,6 +1,14 @@
 /** Tests the bootstrap script that `npm start` and `npm test` run before anything is compiled. */
 import assert from 'node:assert/strict';
-import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -72,6 +80,13 @@ test('only the Node versions that `engines` admits are supported', async () => {
     }).join());`;
   const { stdout } = await run([process.execPath, '--input-type=module', '--eval', program]);
   assert.equal(stdout, '20.19.0,22.12.0,24.0.0\n');
+});
+
+test('the npm package, which has no lock file, gets the dependencies that the tests use', () => {
+  const read = (name: string) => JSON.parse(readFileSync(join(projectRoot, name), 'utf8'));
+  const { packages } = read('package-lock.json');
+  for (const [name, version] of Object.entries(read('package.json').dependencies))
+    assert.equal(version, packages[`node_modules/${name}`].version, name);
 });
 
 test('an unreachable npm registry produces a clear error message', async (t) => {
