@@ -95,7 +95,7 @@ function explain(
   ) as [string, string];
   const { first, protocol } = targetPorts;
   const ports = formatPorts(publication.server.ports);
-  const everywhere = family === 4 ? '0.0.0.0' : '[::]';
+  const everywhere = family === 4 ? 'all addresses' : 'all addresses, including [::]';
   const say = (cause: string, fix: string) => ({ cause, fix });
   switch (finding) {
     case 'absent':
@@ -134,7 +134,7 @@ function explain(
     case 'not-listening':
       return say(
         `nothing listens on ${to}/${protocol}`,
-        `start the service on ${target}, listening on ${everywhere}`,
+        `start the service ${workload ? `in ${workload}` : `on ${target}`}, listening on ${everywhere}`,
       );
     case 'loopback-only':
       return say(
