@@ -392,9 +392,9 @@ test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP'
   );
   assert.equal(await network.reconcile(), false);
   const rules = await rig.rules();
-  await rig.up({ store: memoryHostStore(network.exposures()) });
+  const successor = await rig.up({ store: memoryHostStore(network.exposures()) });
   assert.equal(await rig.rules(), rules);
-  await network.tearDown();
+  await successor.tearDown();
   assert.equal(await iptables('-S'), before);
 });
 
