@@ -5,6 +5,7 @@
  * Source: docs/weave-net-2/wire-protocol.md 7.
  */
 
+import type { ClaimedLink } from '../lib/api/host-survey.js';
 import type { LinkSummary } from '../lib/api/network-overview.js';
 import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
 import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
@@ -17,6 +18,8 @@ interface PathHop {
   readonly to: string;
   /** Details of the link between the two hosts. Null unless one of them is the local host. */
   readonly details: LinkDetails | null;
+  /** What the first host says about a link between two others. Absent if it has not answered. */
+  readonly claim?: ClaimedLink | undefined;
 }
 
 export interface LinkDetails extends LinkSummary {
@@ -86,7 +89,10 @@ export function buildPathHops(hops: readonly string[], report: RouterStatusRepor
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
     const other = from === local ? to : to === local ? from : null;
-    return { from, to, details: other === null ? null : getLinkDetails(other, report) };
+    if (other !== null) return { from, to, details: getLinkDetails(other, report) };
+    const links = report.survey?.find(({ peer }) => peer === from)?.claims?.links;
+    const claim = links?.find(({ peer }) => peer === to);
+    return { from, to, details: null, ...(claim && { claim }) };
   });
 }
 
@@ -127,7 +133,9 @@ export function describeRelays(hops: readonly string[], report: RouterStatusRepo
 /**
  * Formats a hop, such as `encrypted, sleeve (forwarded by the router), MTU 1412, 0.3 ms, 0 % loss`.
  */
-export function describeLink(details: LinkDetails | null): string {
+export function describeLink(details: LinkDetails | null, claim?: ClaimedLink): string {
+  if (claim !== undefined)
+    return `reported as ${claim.isEncrypted ? '' : 'NOT '}encrypted${claim.isOverTcp ? ', over TCP' : ''}`;
   if (details === null) return 'details not available on this host';
   const { overlay, encrypted, mtu, roundTripMs: ms, lossPercent: loss } = details;
   return [

@@ -256,9 +256,9 @@ async function tracePath(
     describeReplicas(source, report),
     describeReplicas(destination, report),
     line(source),
-    ...legs.map(({ to: next, details }) => {
+    ...legs.map(({ to: next, details, claim }) => {
       const more = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
-      return `  -> ${name(next)}: ${describeLink(details)}${more}\n`;
+      return `  -> ${name(next)}: ${describeLink(details, claim)}${more}\n`;
     }),
     ...(relays === null ? [] : [`  ${relays}\n`]),
     ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),

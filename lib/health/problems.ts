@@ -58,7 +58,7 @@ export const CONNECTING = defineWarning('connecting', {
 });
 
 export const OVER_TCP = defineWarning('over-tcp', {
-  meaning: 'Traffic to a host uses TCP, which is slower, because no UDP datagrams get through.',
+  meaning: 'Traffic to a host uses TCP or a relay, because no UDP datagrams get through.',
   advice: NO_DATAGRAMS.advice,
 });
 

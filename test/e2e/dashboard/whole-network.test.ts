@@ -167,6 +167,7 @@ e2e('the dashboard of one host describes the others', ['iperf3'], async (lab, t)
     await restart(h3, `--trusted-subnets=${h2.address}/32`);
     await see('#facts span', /^Encrypted, except on host2 – host3$/);
     await see('#map .link.plain title', 'host2 – host3');
+    assert.match(await h1.weaveOk('trace', 'host2', 'host3'), /reported as NOT encrypted/);
     for (const host of [h2, h3]) await restart(host);
     await seeHealthy();
   });
