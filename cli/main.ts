@@ -3,7 +3,7 @@
 import { createHttpTransport } from '../lib/api/io/http-transport.js';
 import { listCandidateApiAddresses } from '../lib/api/router-address.js';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
-import { trimVariables } from '../lib/core/pasted-text.js';
+import { trimArguments, trimVariables } from '../lib/core/pasted-text.js';
 import { setPodState } from '../lib/core/pod-advice.js';
 import { createHostActions } from './io/create-host-actions.js';
 import { runCli } from './run.js';
@@ -22,7 +22,7 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
 setPodState(readTextOrNull('/run/ready/weave')?.split('\n')[1]);
 
 const env = trimVariables(process.env);
-process.exitCode = await runCli(process.argv.slice(2), {
+process.exitCode = await runCli(trimArguments(process.argv.slice(2)), {
   connect: (endpoint, httpAddress) =>
     createHttpTransport(listCandidateApiAddresses(endpoint, env, httpAddress)),
   host: createHostActions(),

@@ -22,7 +22,9 @@ if (!isSupportedNode(engines.node))
 
 const args = process.argv.slice(2);
 const command = args.find((arg, i) => !/^-/.test(arg) && !/^--(socket|output)$/.test(args[i - 1]));
-const changesNothing = args.some((arg) => /^(-h|--help|--check-config(=.*)?)$/.test(arg));
+const changesNothing = args.some((arg) =>
+  /^(-h|--help|--(check-config|print-[a-z-]+)(=.*)?)$/.test(arg),
+);
 if (['launch', 'join'].includes(command) && !changesNothing) {
   await prepareStart(root, args[0] === 'launch' ? args.slice(1) : args);
   // Standard input may contain a join token, and a script may be reading standard output.

@@ -429,6 +429,8 @@ export function parseLaunchRequest(
     const match = /^--(password|log-file|iprange)(?:=([\s\S]*))?$/.exec(arg);
     if (arg === '--version')
       throw new CliCommandError("--version: use 'weave version'", EXIT_CODES.badInput);
+    if (/^--print-(identity|peer-name)(=|$)/.test(arg))
+      throw new CliCommandError(`${arg}: give this option to 'weaver'`, EXIT_CODES.badInput);
     if (arg === '--no-restart') {
       startsAtBoot = false;
     } else if (match === null) {

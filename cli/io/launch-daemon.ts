@@ -97,8 +97,10 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     cwd: '/',
   });
   let ended = false;
-  child.once('exit', () => {
+  let cause = '';
+  child.once('exit', (_code, signal) => {
     ended = true;
+    if (signal !== null) cause = `It was killed by ${signal}.\n`;
   });
   child.once('error', () => {
     ended = true;
@@ -110,7 +112,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
       if (!ended) return null;
       const text = readLogTail(log, logStart);
       closeSync(log);
-      return { log: text };
+      return { log: text + cause };
     },
   };
 }

@@ -30,3 +30,11 @@ export const trimVariables = (env: Readonly<Record<string, string | undefined>>)
       name === 'WEAVE_PASSWORD' ? value : value?.trim(),
     ]),
   );
+
+/** Removes the CR that a script from Windows leaves on an argument, unless it is a password. */
+export const trimArguments = (args: readonly string[]): string[] =>
+  args.map((arg, at) =>
+    /^--?password=/.test(arg) || /^--?password$/.test(args[at - 1] ?? '')
+      ? arg
+      : arg.replace(/\r$/, ''),
+  );

@@ -74,7 +74,7 @@ export class CertifiedHostNames {
 
   /** Resolves a command argument, which is a peer name or a host name. Returns null if neither. */
   resolve(host: string): PeerName | null {
-    return parseOrNull(parsePeerName, host) ?? this.peerNamed(host);
+    return parseOrNull(parsePeerName, host) ?? this.peerNamed(host.toLowerCase());
   }
 
   /** Like `peerNamed`, but ignores provisional names, which may still belong to a workload. */

@@ -8,6 +8,7 @@ import { formatConfigValue, loadYaml, parseConfigDocument } from '../../lib/api/
 import { ConfigError } from '../../lib/core/errors.js';
 import { findClosestWord } from '../../lib/core/find-closest-word.js';
 import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
+import { toVisibleText } from '../../lib/core/pasted-text.js';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
@@ -78,8 +79,9 @@ export function readEnvironmentSettings(env: Readonly<NodeJS.ProcessEnv>) {
   for (const [option, spec] of Object.entries(optionSpecs)) {
     const given = spec.envVariable === undefined ? undefined : env[spec.envVariable];
     if (given === undefined || given === '') continue;
-    // As in Weave Net 2, any non-empty value enables a boolean flag.
-    const value = spec.switch ? 'true' : given;
+    // In Weave Net 2, any value enables its only such variable.
+    const isOff = /^(0|false|no|off)$/i.test(toVisibleText(given)) && option !== 'no-fastdp';
+    const value = spec.switch ? `${!isOff}` : given;
     settings.push({ option, value, field: spec.envVariable as string });
   }
   return settings;

@@ -6,7 +6,7 @@ import { code, page, plain, table } from './markdown.js';
 
 const INTRODUCTION = `Give these options to \`weave launch\` or \`weaver\`, or write them without the dashes in \`/etc/weave/weave.yaml\`, as in
 \`mtu: 1376\`. The command line overrides environment variables, which override the file. An option without \`VALUE\` is a
-switch: any non-empty value of its variable enables it, even \`0\`, and \`--OPTION=false\` disables it.`;
+switch. \`--OPTION=false\` disables it, and so do \`0\`, \`false\`, \`no\` and \`off\` in its variable, except in \`WEAVE_NO_FASTDP\`, which any value enables.`;
 
 function optionRow([name, spec]: [string, OptionSpec]): string[] {
   const [syntax] = formatOptionHelp(name, spec);

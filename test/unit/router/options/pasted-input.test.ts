@@ -1,4 +1,5 @@
 /** Tests that the same visible text gives the same settings, or an error that names the cause. */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -8,6 +9,7 @@ import type { KnownPasswords } from '../../../../lib/api/join/io/join-files.js';
 import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
+import { trimArguments } from '../../../../lib/core/pasted-text.js';
 import { readLocalFile } from '../../../../router/options/read-local-file.js';
 import { parseStartupAction } from '../../../../router/options/router-config.js';
 
@@ -153,4 +155,9 @@ test('a configuration that is too deep, or has thousands of mistakes, gets a sho
   const lines = `${start(t, 'config', keys)}`.trimEnd().split('\n');
   assert.deepEqual([lines.length, lines.at(-1)], [21, 'and further errors']);
   assert.match(`${start(t, 'config', 'mtu: 1300\nmtu: 1400\n')}`, /^mtu in .* must be unique/);
+});
+
+test('an argument loses the CR of a script from Windows, but a password keeps it', () => {
+  const passwords = ['--password=a\r', '--password', 'b\r'];
+  assert.deepEqual(trimArguments(['host\r', ...passwords]), ['host', ...passwords]);
 });

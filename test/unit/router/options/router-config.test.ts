@@ -311,6 +311,10 @@ test('the command line overrides the environment, which overrides the config fil
   assert.deepEqual([config.peers, config.discovery], [['a', 'b'], false]);
   assert.deepEqual(loaded(['c', '--no-discovery=false'], { env, files }).config.peers, ['c']);
   assert.equal(loaded([], { env: { WEAVE_NO_FASTDP: '0' } }).config.fastdp, false);
+  const withRouters = (value: string) => loaded([], { env: { WEAVE_ALLOW_IPV6_ROUTERS: value } });
+  for (const value of ['0', 'no', 'False', 'off\r'])
+    assert.deepEqual(withRouters(value).config, loaded([]).config, value);
+  assert.notDeepEqual(withRouters('1').config, loaded([]).config);
   assert.deepEqual(loaded([], { env }).config.http, loaded([]).config.http, 'empty means unset');
   assert.equal(loaded(['--port=4', '--port=5']).config.port, 5);
   const named = loaded([], { env: { DOCKER_BRIDGE: 'mybr0,br1' } }).config;
