@@ -95,7 +95,7 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
   await waitFor('the publication', SOON_MS, () => isServed(PORTS.published));
 
   await t.test('a home with a public address does not blame its firewall', async () => {
-    assert.match(await publish(PORTS.published), /host1 cannot test it/);
+    assert.match(await publish(PORTS.published), /is forwarded to host1:25 with each client's own/);
   });
 
   await t.test('the server cannot have another host forward its packets', async () => {
