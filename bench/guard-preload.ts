@@ -14,5 +14,5 @@ MessagePort.prototype.postMessage = function (message: DataPlaneCommand | undefi
     const table = makeGuardTable(100, [message.peering.remotePeer]);
     postMessage.call(this, { type: 'address-guard', table });
   }
-  postMessage.call(this, message, transfer);
+  Reflect.apply(postMessage, this, [message, transfer]);
 };

@@ -36,7 +36,7 @@ export function findMeshRoute(
 ): string[] | null {
   const peers = new Map(report.peers.map((peer) => [peer.name, peer]));
   const hops = [from];
-  for (let at = from; at !== to; ) {
+  for (let at = from; at !== to;) {
     // For the hop from this host, use the local routing table. For all other hops, compute the next
     // hop from the topology.
     const local =
@@ -69,7 +69,7 @@ function nextHop(
   peers: ReadonlyMap<string, PeerStatusReport>,
 ): string | null {
   const firstHops = new Map([[from, from]]);
-  for (let level = [from]; level.length > 0; ) {
+  for (let level = [from]; level.length > 0;) {
     const next: string[] = [];
     for (const current of level.sort()) {
       for (const other of listNeighbours(current, peers)) {

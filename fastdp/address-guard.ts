@@ -153,7 +153,7 @@ export class AddressGuard {
     // Find the last range that starts at or before the address. CIDRs never overlap partly, so any
     // other range that contains the address is one of its parents.
     let low = 0;
-    for (let high = this.#ranges.length; low < high; ) {
+    for (let high = this.#ranges.length; low < high;) {
       const middle = (low + high) >> 1;
       if (address < (this.#ranges[middle] as GuardedRange).first) high = middle;
       else low = middle + 1;

@@ -408,11 +408,7 @@ export interface ExistingAllocation {
  * overwritten.
  */
 export type SnapshotRestoreOutcome =
-  | 'restored'
-  | 'empty'
-  | 'other-peer'
-  | 'other-range'
-  | 'damaged';
+  'restored' | 'empty' | 'other-peer' | 'other-range' | 'damaged';
 
 /** A range that two peers both claim to own. No addresses are allocated from it. */
 export interface RangeConflictStatus {

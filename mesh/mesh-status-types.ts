@@ -29,13 +29,7 @@ export interface PeerStatus extends PeerIdentity {
  * the peer is absent because it shut down cleanly or left.
  */
 export type ReportedConnectionState =
-  | 'stopped'
-  | 'established'
-  | 'pending'
-  | 'connecting'
-  | 'retrying'
-  | 'failed'
-  | 'waiting';
+  'stopped' | 'established' | 'pending' | 'connecting' | 'retrying' | 'failed' | 'waiting';
 
 export interface ConnectionStatus {
   readonly state: ReportedConnectionState;

@@ -18,6 +18,7 @@ import {
   confirmInstall,
   installTools,
   LAB_TOOLS,
+  NODE_LIBRARIES,
   PACKAGE_TOOLS,
   RUN_TOOLS,
 } from './debian-packages.mjs';
@@ -46,6 +47,7 @@ async function requireCurrentNode() {
       'The download failed. Install the weave-net package, which includes Node, or install a current Node from https://nodejs.org/en/download.',
     );
   }
+  if (spawnSync(node, ['--version']).status !== 0) installTools(NODE_LIBRARIES);
   const result = spawnSync(node, process.argv.slice(1), { stdio: 'inherit' });
   process.exit(result.status ?? 1);
 }

@@ -24,7 +24,7 @@ const EXTERNAL_PACKAGES = ['koffi', 'sodium-native'];
  * Loads Node's modules, the external packages and the protobuf library with `require`, when the
  * code that uses them first runs. esbuild would move their `import` statements to the top of the
  * bundle, which loads them at startup. It would also evaluate all lazy exports of the HTTP modules,
- * which on Node 24 include the whole fetch and WebSocket client.
+ * which include the whole fetch and WebSocket client.
  */
 const requireOnFirstUse: Plugin = {
   name: 'require-on-first-use',
@@ -62,7 +62,7 @@ const FOR_NODE = {
   bundle: true,
   platform: 'node',
   format: 'esm',
-  target: 'node20',
+  target: 'node26',
   // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
   // Strip comments and indentation, but keep names and short lines for readable stack traces.
   minifyWhitespace: true,
@@ -72,7 +72,7 @@ const FOR_NODE = {
 } as const satisfies BuildOptions;
 
 // Each of these bundles is one function, which lib/core/io/code-cache.ts calls. Unlike a module, a
-// function can have a code cache on Node 20.
+// function can be given a code cache without an experimental flag.
 for (const { path, source, lazySources } of CACHED_BUNDLES) {
   const warmUp = lazySources.map((lazy) => `if (isWarmUp) await import('./${lazy}');`).join('');
   await build({
@@ -129,7 +129,7 @@ await build({
   bundle: true,
   platform: 'node',
   format: 'cjs',
-  target: 'node20',
+  target: 'node26',
   minifyWhitespace: true,
   lineLimit: 200,
   logLevel: 'warning',
@@ -143,7 +143,7 @@ await build({
   bundle: true,
   platform: 'node',
   format: 'cjs',
-  target: 'node20',
+  target: 'node26',
   logLevel: 'warning',
 });
 

@@ -7,6 +7,9 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 
+const TRIPLET = process.arch === 'x64' ? 'x86_64-linux-gnu' : 'aarch64-linux-gnu';
+/** The official Node.js binary needs this library, which a minimal Debian lacks. */
+export const NODE_LIBRARIES = { [`/usr/lib/${TRIPLET}/libatomic.so.1`]: 'libatomic1' };
 /**
  * Tools needed to run a router, mapped to their Debian packages. `ping` is included because
  * `npm start` and the tour suggest it.

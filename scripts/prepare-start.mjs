@@ -1,5 +1,5 @@
 /** The first steps of `npm start`, which the npm package's `weave launch` and `weave join` share. */
-import { installTools, RUN_TOOLS } from './debian-packages.mjs';
+import { installTools, NODE_LIBRARIES, RUN_TOOLS } from './debian-packages.mjs';
 import { checkRouterTools, provideDemoTools } from './find-required-tools.mjs';
 import { expectsRouter, inspectHost, planStart } from './plan-npm-start.mjs';
 import { runDemo, runLoopbackDemo } from './run-demo.mjs';
@@ -27,7 +27,8 @@ export async function prepareStart(root, args, build = async () => {}) {
   // Only the tour needs ping, so later starts do not wait for apt if it could not be installed.
   const { ping: _, ...routerTools } = RUN_TOOLS;
   const tools = host.isConfigured ? routerTools : RUN_TOOLS;
-  if (mode === 'router' && host.packageManager === 'apt-get') installTools(tools);
+  if (mode === 'router' && host.packageManager === 'apt-get')
+    installTools({ ...tools, ...NODE_LIBRARIES });
   const problem = mode === 'router' ? checkRouterTools(host) : provideDemoTools(root, host);
   if (problem !== null && expectsRouter(host, args)) fail(problem);
   if (problem !== null) await fallBackToLoopbackDemo([problem]);

@@ -24,8 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          # This is the oldest version that package.json supports.
-          node-version: 20
+          node-version: 26
           package-manager-cache: false
       # Ubuntu's AppArmor profiles keep these two programs from using the tests' temporary files.
       - name: Install dhclient and tcpdump without their AppArmor profiles
@@ -57,7 +56,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
         with:
-          node-version: 24
+          node-version: 26
           package-manager-cache: false
       - name: Copy the checkout to a directory that root owns
         run: sudo cp -R --preserve=mode "$GITHUB_WORKSPACE" /srv/weave-net

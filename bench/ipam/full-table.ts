@@ -109,7 +109,7 @@ function startAllocator(dbPrefix: string): { runner: IpamRunner; client: IpamCli
 }
 
 async function fill(client: IpamClient, addresses: number): Promise<void> {
-  for (let next = 0; next < addresses; ) {
+  for (let next = 0; next < addresses;) {
     const batch: Promise<unknown>[] = [];
     for (; next < addresses && batch.length < CONCURRENCY; next++) {
       batch.push(client.allocate({ ident: `c${next}`, subnet: null, watched: true }));

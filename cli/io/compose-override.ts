@@ -170,7 +170,7 @@ export function readOverride(file: string) {
 /** Lists the services from whose images the given ones are built, directly or not. */
 export function listBaseImages({ services }: ComposeProject, names: readonly string[]): string[] {
   const bases = new Set<string>();
-  for (const queue = [...names]; queue.length > 0; ) {
+  for (const queue = [...names]; queue.length > 0;) {
     for (const context of Object.values(
       services[queue.pop() ?? '']?.build?.additional_contexts ?? {},
     )) {

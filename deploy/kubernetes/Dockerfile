@@ -1,5 +1,5 @@
 # docker build -f deploy/kubernetes/Dockerfile -t weave-net:3.0.0-rc.4 .
-FROM node:24-bookworm-slim AS build
+FROM node:26-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./
 RUN npm ci --ignore-scripts
@@ -13,7 +13,7 @@ ARG WEAVE_BUILD_VERSION
 RUN npm run build && node dist/deploy/package/assemble-container-image.js --out /image
 
 # Build the standard loopback and portmap CNI plugins, for nodes that do not have them.
-FROM golang:1.26 AS reference
+FROM golang:1.27 AS reference
 RUN CGO_ENABLED=0 GOBIN=/reference go install -ldflags '-s -w' \
       github.com/containernetworking/plugins/plugins/main/loopback@v1.10.0 \
       github.com/containernetworking/plugins/plugins/meta/portmap@v1.10.0
@@ -22,7 +22,7 @@ RUN CGO_ENABLED=0 GOBIN=/reference go install -ldflags '-s -w' \
 # debug symbols.
 FROM debian:bookworm-slim
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends iproute2 libssl3 libstdc++6 nftables tini \
+ && apt-get install --yes --no-install-recommends iproute2 libatomic1 libssl3 libstdc++6 nftables tini \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=build /image /opt/weave-net
 # The router copies the CNI plugin to the host, together with Node.

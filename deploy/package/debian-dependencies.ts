@@ -9,6 +9,7 @@ import type { RequiredSharedLibraries } from './elf-files.js';
 const PACKAGES: readonly (readonly [soname: RegExp, name: string])[] = [
   [/^(lib(c|m|dl|rt|pthread)\.so|ld-linux)/, 'libc6'],
   [/^libstdc\+\+\.so\.6$/, 'libstdc++6'],
+  [/^libatomic\.so\.1$/, 'libatomic1'],
   [/^libgcc_s\.so\.1$/, 'libgcc-s1'],
 ];
 
@@ -30,6 +31,7 @@ const compareVersions = (a: string, b: string): number =>
 function firstRelease(symbolVersion: string): string {
   const [, family, version = ''] = /^([A-Z]+)_([\d.]+)$/.exec(symbolVersion) ?? [];
   if (family === 'GLIBC' || family === 'GCC') return version.replace(/(\.0)+$/, '');
+  if (symbolVersion === 'LIBATOMIC_1.0') return '4.8';
   if (family === 'GLIBCXX' || family === 'CXXABI') {
     const found = LIBSTDCXX_RELEASES.find((row) => compareVersions(row[family], version) >= 0);
     if (found !== undefined) return found.release;

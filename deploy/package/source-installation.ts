@@ -3,6 +3,7 @@
  * depends neither on the source nor on its owner, and a deb is an ordinary upgrade.
  */
 
+import { execFileSync } from 'node:child_process';
 import {
   accessSync,
   constants,
@@ -40,7 +41,10 @@ const architecture = process.arch as Architecture;
 export function provideNode(cache: string): string {
   console.error('Downloading Node.js for the service …');
   try {
-    return join(fetchNode(architecture, cache), 'bin/node');
+    const node = join(fetchNode(architecture, cache), 'bin/node');
+    // The error names a library that this host lacks, such as libatomic.
+    execFileSync(node, ['--version'], { stdio: 'pipe' });
+    return node;
   } catch (error) {
     // A Node from a distribution, conda or Homebrew does not work as a copy, because its libraries
     // may be removed later, or belong to a user.

@@ -150,7 +150,7 @@ export class InputWaiter {
     const startMs = preciseMs();
     if (!this.#budget.tryTake(startMs, BUSY_POLL_MS)) return false;
     let spentMs = 0;
-    for (let nowMs = startMs; nowMs < startMs + BUSY_POLL_MS; ) {
+    for (let nowMs = startMs; nowMs < startMs + BUSY_POLL_MS;) {
       if (poll(0) > 0) {
         this.#budget.refund(Math.max(0, BUSY_POLL_MS - spentMs));
         this.busyPollHits++;

@@ -95,7 +95,7 @@ export class TapReader {
     const burst = Math.min(limit, QUEUE_BURST);
     if (!queue.shouldDrain(nowMs)) this.#readIntoQueue(READ_AHEAD * burst, nowMs);
     let wasSparse = false;
-    for (let count = 0; count < burst && !this.#sinks.shouldPause(); ) {
+    for (let count = 0; count < burst && !this.#sinks.shouldPause();) {
       const entry = queue.dequeue(nowMs);
       if (entry === NO_ENTRY) return;
       // Do not make the frames of sparse flows wait until the bulk frames are encrypted.
@@ -125,7 +125,7 @@ export class TapReader {
   }
 
   #readIntoQueue(limit: number, nowMs: number): void {
-    for (let count = 0; count < limit && this.#deviceMayHaveFrames; ) {
+    for (let count = 0; count < limit && this.#deviceMayHaveFrames;) {
       const entry = this.queue.reserve(MAX_TAP_FRAME_BYTES);
       const bytes = this.#readAt(entry, nowMs);
       if (bytes === 0) return;

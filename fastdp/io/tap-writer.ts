@@ -102,7 +102,7 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
   deliver(limit: number, nowMs: number): void {
     const { queue } = this;
     const skipped = VNET_HEADER_BYTES - this.#device.vnetHeaderBytes;
-    for (let count = 0; count < limit; ) {
+    for (let count = 0; count < limit;) {
       const entry = queue.dequeue(nowMs);
       if (entry === NO_ENTRY) break;
       const bytes = queue.ring.bytesOf(entry);

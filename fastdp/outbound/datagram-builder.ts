@@ -209,7 +209,7 @@ export class OutboundDatagramBuilder {
     noteSize(link, fullBytes);
     const ecn = outerEcn(link, frame.buffer, frame.offset, headerBytes);
     if (isWhole) {
-      for (let next = 0; next < segmentCount; ) next += this.#sendWhole(link, df, ecn, frame, next);
+      for (let next = 0; next < segmentCount;) next += this.#sendWhole(link, df, ecn, frame, next);
       return true;
     }
     const datagramBytes = link.overheadBytes + fullBytes;

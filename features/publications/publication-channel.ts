@@ -131,7 +131,7 @@ export class PublicationChannel {
     const answers = new Map<Publication, unknown>();
     const askHost = async ([host, open]: [PeerName, Publication[]]): Promise<void> => {
       // A host may answer only the first publications of a message.
-      for (let count = 1; count > 0 && open.length > 0; ) {
+      for (let count = 1; count > 0 && open.length > 0;) {
         const batch = await this.#exchange(host, question, open.slice(0, MAX_BATCH));
         for (const [at, each] of open.splice(0, batch.length).entries())
           answers.set(each, batch[at]);

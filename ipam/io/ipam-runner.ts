@@ -272,7 +272,7 @@ export class IpamRunner {
   }
 
   #drainActions(): void {
-    for (let action = this.#allocator.pollAction(); action !== null; ) {
+    for (let action = this.#allocator.pollAction(); action !== null;) {
       if (action.type === 'persist')
         this.#unsavedDelta = mergeIpamChanges(this.#unsavedDelta, action.change);
       else this.#actionsAwaitingSave.push({ action, stallCount: this.#stallCount });

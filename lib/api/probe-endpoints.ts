@@ -34,8 +34,7 @@ export interface PingReply {
 }
 
 export type PingTarget =
-  | { readonly peer: string; readonly packetBytes: number }
-  | { readonly address: string };
+  { readonly peer: string; readonly packetBytes: number } | { readonly address: string };
 
 /** Minimum probe size, measured as an IP packet without the Ethernet header. */
 export const MIN_PING_BYTES = 46;

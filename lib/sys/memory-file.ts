@@ -27,7 +27,7 @@ export function openMemoryFile(text: string): number {
   checkSyscall(fd, 'memfd_create');
   const bytes = Buffer.from(text);
   try {
-    for (let at = 0; at < bytes.length; ) at += writeSync(fd, bytes, at, bytes.length - at, at);
+    for (let at = 0; at < bytes.length;) at += writeSync(fd, bytes, at, bytes.length - at, at);
   } catch (error) {
     closeSync(fd);
     throw error;

@@ -18,7 +18,7 @@ export const systemRandom: Random = {
 function fill(count: number): ArrayBuffer {
   const buffer = new ArrayBuffer(count);
   // A signal can interrupt getrandom, so loop until the buffer is full.
-  for (let filled = 0; filled < count; ) {
+  for (let filled = 0; filled < count;) {
     const bytes = libc.getrandom(new Uint8Array(buffer, filled), count - filled, 0);
     if (bytes >= 0) filled += bytes;
     else if (errno() !== Errno.EINTR) throw sysError('getrandom');

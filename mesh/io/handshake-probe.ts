@@ -39,8 +39,7 @@ export interface HandshakeProbeOptions extends Pick<HandshakeOptions, 'minVersio
  * incompatible.
  */
 export type HandshakeProbeResult =
-  | { readonly type: 'accepted' | 'silent' }
-  | { readonly type: 'refused'; readonly reason: string };
+  { readonly type: 'accepted' | 'silent' } | { readonly type: 'refused'; readonly reason: string };
 
 /** Probes the router at `address` (`ip:port`). The returned promise never rejects. */
 export function probeHandshake(

@@ -173,7 +173,7 @@ export class TcpSession {
    */
   #read(chunk: Uint8Array): void {
     const endMs = performance.now() + TIME_SLICE_MS;
-    for (let at = 0; at < chunk.length && !this.#isClosing; ) {
+    for (let at = 0; at < chunk.length && !this.#isClosing;) {
       this.#events.onBytes(chunk.subarray(at, at + PIECE_BYTES));
       at += PIECE_BYTES;
       if (performance.now() < endMs) continue;

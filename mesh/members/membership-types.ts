@@ -87,13 +87,7 @@ export interface PolicySummary extends PolicyEntry {
  * - `unsupported`: The host's certificate has a critical flag that this version does not know.
  */
 export type LocalMemberStatus =
-  | 'member'
-  | 'uncertified'
-  | 'shadowed'
-  | 'removed'
-  | 'replaced'
-  | 'expired'
-  | 'unsupported';
+  'member' | 'uncertified' | 'shadowed' | 'removed' | 'replaced' | 'expired' | 'unsupported';
 
 /**
  * The credentials that an admin host issues to a new host in exchange for a join token. Binary

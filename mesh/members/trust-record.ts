@@ -215,12 +215,7 @@ interface TokenRevocation {
 }
 
 export type TrustEntry =
-  | HostCertificate
-  | KeyRevocation
-  | PolicyEntry
-  | CaKeyLink
-  | TokenRevocation
-  | VoidRange;
+  HostCertificate | KeyRevocation | PolicyEntry | CaKeyLink | TokenRevocation | VoidRange;
 
 export interface TrustRecordContent {
   /**

@@ -50,11 +50,7 @@ export function closeReasonFromError(error: unknown): CloseReason {
 
 /** The input that a session was waiting for when it timed out. */
 export type SessionTimeoutStage =
-  | 'protocol header'
-  | 'handshake'
-  | 'password proof'
-  | 'admission'
-  | 'message';
+  'protocol header' | 'handshake' | 'password proof' | 'admission' | 'message';
 
 /**
  * A hint that is appended to the error message when the peer does not authenticate in time. This

@@ -659,7 +659,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     }
     const { cursor, accepted } = this.#retryPass;
     this.#retryPass.resumeAtMs = nowMs + PAUSE_MS;
-    for (let merged = 0; merged < BATCH_SIZE; ) {
+    for (let merged = 0; merged < BATCH_SIZE;) {
       const next = cursor.next();
       if (next.done) {
         this.#retryPass = null;

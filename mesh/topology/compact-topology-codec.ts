@@ -54,8 +54,7 @@ export interface TopologyEntryDelta extends Pick<PeerEntry, 'name' | 'version'> 
 
 export type TopologyEntryUpdate = CompleteTopologyEntry | TopologyEntryDelta;
 export type DecodedTopologyEntryUpdate =
-  | { readonly kind: 'complete'; readonly entry: DecodedPeer }
-  | TopologyEntryDelta;
+  { readonly kind: 'complete'; readonly entry: DecodedPeer } | TopologyEntryDelta;
 
 /** The header fields of an entry, which precede its links. */
 export type TopologyEntryHeader = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;

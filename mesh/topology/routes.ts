@@ -379,7 +379,7 @@ function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readon
   const levels: Int32Array[] = [];
   reached[start] = 1;
   queue[0] = start;
-  for (let from = 0, end = 1; from < end; ) {
+  for (let from = 0, end = 1; from < end;) {
     levels.push(queue.subarray(from, end));
     let length = end;
     for (let at = from; at < end && length < count; at++) {

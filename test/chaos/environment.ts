@@ -149,7 +149,7 @@ export function generateSites(random: Random): Environment {
   };
   const first = generateSite(hasOnePublicHost ? 1 : 1 + random.below(2), true);
   const sites = [first];
-  for (let left = 3 + random.below(3) - first.size; left > 0; ) {
+  for (let left = 3 + random.below(3) - first.size; left > 0;) {
     const size = 1 + random.below(Math.min(left, 2));
     sites.push(generateSite(size, !hasOnePublicHost && random.chance(0.4)));
     left -= size;

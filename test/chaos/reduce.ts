@@ -13,7 +13,7 @@ export async function reduceSteps<Step>(
   let steps = failing;
   for (let size = Math.ceil(steps.length / 2); size >= 1; size = Math.floor(size / 2)) {
     // Start before the last step, which is the one that failed.
-    for (let end = steps.length - 1; end > 0 && hasTime(); ) {
+    for (let end = steps.length - 1; end > 0 && hasTime();) {
       const start = Math.max(end - size, 0);
       steps = (await attempt(steps.toSpliced(start, end - start))) ?? steps;
       end = Math.min(start, steps.length - 1);

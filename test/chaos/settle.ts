@@ -31,7 +31,7 @@ export async function settle(
   const startedMs = performance.now();
   let setback: Setback | null = null;
   let failing: readonly Check[] = [];
-  for (let next = 0; next < stages.length; ) {
+  for (let next = 0; next < stages.length;) {
     const atMs = performance.now() - startedMs;
     const isRetry = failing.length > 0;
     const checks = isRetry ? failing : (stages[next]?.() ?? []);

@@ -52,7 +52,7 @@ async function expectEcho({ workloads: [web, db] }: Pair): Promise<void> {
   await waitFor('TCP connection', DEADLINE_MS, () => web.reaches(db.ipv4, ECHO_PORT));
   const sent = randomBytes(STREAM_BYTES);
   const chunks: Buffer[] = [];
-  const socket = web.connect(db.ipv4, ECHO_PORT).on('data', (chunk) => chunks.push(chunk));
+  const socket = web.connect(db.ipv4, ECHO_PORT).on('data', (chunk: Buffer) => chunks.push(chunk));
   socket.write(sent);
   await waitFor('complete echo', DEADLINE_MS, () => socket.bytesRead >= sent.length);
   socket.destroy();

@@ -186,7 +186,7 @@ export class DataPlaneRig {
       port.commit(datagram.length, datagram.length, this.#toLocal, false, 0);
     }
     port.flush();
-    for (let received = 0; received < datagrams.length; ) received += this.#receive(isExactFit);
+    for (let received = 0; received < datagrams.length;) received += this.#receive(isExactFit);
     return this.plane.status(this.#nowMs).datagramsOpened - openedBefore;
   }
 

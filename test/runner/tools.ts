@@ -102,6 +102,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
       ? {
           'qemu-aarch64': 'qemu-user',
           '/usr/aarch64-linux-gnu/lib/libstdc++.so.6': 'libstdc++6-arm64-cross',
+          '/usr/aarch64-linux-gnu/lib/libatomic.so.1': 'libatomic1-arm64-cross',
         }
       : {},
   ),

@@ -1,5 +1,5 @@
 /** Exports fast-check with a fixed seed. By default, it takes a new seed from the clock. */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { SEED_OFFSET } from './seed.js';
 
 fc.configureGlobal({ seed: 1 + SEED_OFFSET });

@@ -42,7 +42,8 @@ const KINDS: Readonly<Record<string, (manifest: object) => { validate(): void }>
   Secret: (manifest) => new Secret(manifest),
   ConfigMap: (manifest) => new ConfigMap(manifest),
   ValidatingAdmissionPolicy: (manifest) => new ValidatingAdmissionPolicy(manifest),
-  ValidatingAdmissionPolicyBinding: (manifest) => new ValidatingAdmissionPolicyBinding(manifest),
+  ValidatingAdmissionPolicyBinding: (manifest) =>
+    new ValidatingAdmissionPolicyBinding(manifest as ValidatingAdmissionPolicyBinding),
   ClusterRole: (manifest) =>
     new ClusterRole(manifest as ConstructorParameters<typeof ClusterRole>[0]),
   ClusterRoleBinding: (manifest) =>
@@ -108,7 +109,7 @@ test('a rolling update starts the new pod before stopping the old one', () => {
   assert.equal(template.spec?.hostNetwork, true);
   assert.equal(template.spec?.priorityClassName, 'system-node-critical');
   for (const effect of ['NoSchedule', 'NoExecute']) {
-    const tolerates = template.spec?.tolerations?.some(
+    const tolerates: boolean | undefined = template.spec?.tolerations?.some(
       (toleration) => toleration.effect === effect && toleration.operator === 'Exists',
     );
     assert.ok(tolerates, effect);

@@ -405,9 +405,9 @@ test('every source file that decodes text is tested here or exempt', () => {
   assert.deepEqual(missing, []);
 });
 
-test('any text becomes one word, which further hops do not change', () => {
+test('any text becomes one word, which further hops do not change', async () => {
   const texts = fc.oneof(fc.string(), fc.string({ unit: 'binary', maxLength: 300, size: 'max' }));
-  fc.assert(
+  await fc.assert(
     fc.property(texts, (text) => {
       const word = toSafeWord(text);
       const nickname = toSafeNickname(text);

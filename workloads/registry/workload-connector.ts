@@ -9,6 +9,7 @@
  * failed attach is rolled back, and an interrupted attach is completed by the next call.
  */
 
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
 import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
 import {
@@ -184,7 +185,7 @@ export class WorkloadConnector {
    * arrive together after a boot, and each blocks the loop for several milliseconds.
    */
   #waitForTurn(): Promise<void> {
-    return this.#attachQueue.run('', () => new Promise(setImmediate));
+    return this.#attachQueue.run('', () => nextTurn());
   }
 
   /**

@@ -302,7 +302,7 @@ function degradedLinks({ hosts, links }: NetworkStatus): ReadonlySet<number> {
 function orderBySite({ hosts, rtts }: NetworkStatus): readonly number[] {
   const left = new Set(hosts.keys());
   const order: number[] = [];
-  for (let at = 0; left.size > 0; ) {
+  for (let at = 0; left.size > 0;) {
     left.delete(at);
     order.push(at);
     let next = [...left][0] ?? 0;

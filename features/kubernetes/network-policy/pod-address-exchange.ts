@@ -184,7 +184,7 @@ export class PodAddressExchange {
 /** Returns the fewest CIDRs that cover the addresses from `start` up to, but excluding, `end`. */
 function splitIntoCidrs({ start, end }: { start: number; end: number }): Cidr[] {
   const cidrs: Cidr[] = [];
-  for (let address = start; address < end; ) {
+  for (let address = start; address < end;) {
     let bits = 32;
     while (address % 2 ** bits !== 0 || address + 2 ** bits > end) bits -= 1;
     cidrs.push({ address: formatIpv4(address as Ipv4), prefixLength: 32 - bits });

@@ -50,6 +50,7 @@ const SOURCES = [
   { loader: '/lib/ld-linux-aarch64.so.1', folder: '/lib/aarch64-linux-gnu/' },
 ] as const;
 const LIBRARIES = [
+  'libatomic.so.1',
   'libc.so.6',
   'libdl.so.2',
   'libm.so.6',

@@ -216,7 +216,7 @@ export function findContainerRuntime(procPath: string): ContainerRuntime | null 
 export function resolveInRoot(root: string, path: string): string {
   let at = '/';
   let rest = path.split('/');
-  for (let links = 0; rest.length > 0; ) {
+  for (let links = 0; rest.length > 0;) {
     const [name = '', ...next] = rest;
     const target = name === '..' ? null : readLinkOrNull(join(root, at, name));
     if (target === null) [at, rest] = [join(at, name), next];

@@ -71,7 +71,7 @@ export class NriClient {
         session = new NriSession(PLUGIN_NAME, nowMs);
       }),
     );
-    socket.on('data', (bytes) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));
+    socket.on('data', (bytes: Buffer) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));
     socket.on('error', (error) => {
       this.disconnectReason =
         errorCode(error) === 'ENOENT'

@@ -74,7 +74,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
     const type = types.get(typeId);
     const fields = type?.kind === 'struct' ? type.fields : [];
     const headStart = reader.offset;
-    for (let field = -1; reader.remainingBytes > 0; ) {
+    for (let field = -1; reader.remainingBytes > 0;) {
       const delta = reader.uint();
       if (delta === 0) break;
       field += delta;
@@ -89,7 +89,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
       // every part.
       const head = content.subarray(headStart, reader.offset);
       checkRepeatedBytes(head.length);
-      for (let left = reader.elementCount(Infinity, content.length); left > 0; ) {
+      for (let left = reader.elementCount(Infinity, content.length); left > 0;) {
         const start = reader.offset;
         let count = 0;
         for (; left > 0 && reader.offset - start < partBytes; left--, count++) {
@@ -111,7 +111,7 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
 
 function* messagesOf(stream: Uint8Array): Generator<GobMessage> {
   let definitionBytes = 0;
-  for (let at = 0; at < stream.length; ) {
+  for (let at = 0; at < stream.length;) {
     const reader = new GobReader(stream.subarray(at));
     const content = reader.bytes();
     const bytes = stream.subarray(at, at + reader.offset);

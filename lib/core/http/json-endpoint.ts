@@ -42,8 +42,7 @@ export interface PostEndpoint<Body, Reply> extends EndpointBase<Body, Reply> {
 }
 
 export type JsonEndpoint<Request, Reply> =
-  | GetEndpoint<Request, Reply>
-  | PostEndpoint<Request, Reply>;
+  GetEndpoint<Request, Reply> | PostEndpoint<Request, Reply>;
 
 /** The values of query parameters by name. A client may omit any of them. */
 export type QueryValues<Name extends string> = { readonly [Key in Name]?: string | undefined };

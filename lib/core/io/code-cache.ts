@@ -1,6 +1,6 @@
 /**
  * Loads a program's bundle with a V8 code cache, which saves parsing and compiling it. Node's own
- * compile cache needs Node 22, and a directory that the program can write to.
+ * compile cache needs a directory that the program can write to.
  *
  * Only the build writes a cache, next to its bundle, so the two have the same owner. V8 checks that
  * a cache fits its version and flags, but not that it is intact or was made from the same source.

@@ -29,7 +29,6 @@ interface RequestChanges {
 const MAX_UNFINISHED_REQUESTS = 64;
 
 const currentRequest = new AsyncLocalStorage<RequestChanges>();
-let runningRequests = 0;
 /**
  * What each running or failed request has changed. A repeated request finds its change in memory
  * and changes nothing, but must not succeed before the first attempt's change is complete.
@@ -59,18 +58,11 @@ export function deferFirewallError(error: unknown): void {
 export async function runAndCommit(key: string, handle: () => unknown): Promise<void> {
   const targets = unfinished.get(key) ?? new Set();
   unfinished.set(key, targets);
-  runningRequests += 1;
-  try {
-    await currentRequest.run({ targets, firewallErrors: [] }, async () => {
-      await handle();
-      await commitChanges();
-    });
-    unfinished.delete(key);
-  } finally {
-    runningRequests -= 1;
-    // Before Node 24, an enabled storage slows down every promise in the process.
-    if (runningRequests === 0) currentRequest.disable();
-  }
+  await currentRequest.run({ targets, firewallErrors: [] }, async () => {
+    await handle();
+    await commitChanges();
+  });
+  unfinished.delete(key);
 }
 
 /**

@@ -76,7 +76,7 @@ export function editFile(
 function overwrite(file: number, bytes: Buffer): void {
   // Loop until all bytes are written. On a nearly full disk, a write can be partial without
   // failing, and only the next write reports the error.
-  for (let done = 0; done < bytes.length; ) {
+  for (let done = 0; done < bytes.length;) {
     done += writeSync(file, bytes, done, bytes.length - done, done);
   }
   ftruncateSync(file, bytes.length);

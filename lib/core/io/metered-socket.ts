@@ -16,7 +16,7 @@ export function shareCpuAmongClients(server: Server): void {
   const listeners = server.listeners('connection');
   server.removeAllListeners('connection').on('connection', (socket: Socket) => {
     const metered = meterSocket(socket, queue);
-    for (const listener of listeners) listener.call(server, metered);
+    for (const listener of listeners) Reflect.apply(listener, server, [metered]);
   });
 }
 

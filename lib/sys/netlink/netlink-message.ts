@@ -142,7 +142,7 @@ export class NetlinkWriter {
  */
 export function parseNetlinkMessages(bytes: Buffer): NetlinkMessage[] {
   const messages: NetlinkMessage[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const length = at + NETLINK_HEADER_BYTES <= bytes.length ? bytes.readUInt32LE(at) : 0;
     if (length < NETLINK_HEADER_BYTES || at + length > bytes.length) throw badLength('message');
     messages.push({
@@ -168,7 +168,7 @@ export function parseNetlinkAttributes(
   wanted?: ReadonlySet<number>,
 ): Map<number, Buffer> {
   const attributes = new Map<number, Buffer>();
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const fits = at + ATTRIBUTE_HEADER_BYTES <= bytes.length;
     const length = fits ? bytes.readUInt16LE(at) : 0;
     if (length < ATTRIBUTE_HEADER_BYTES || at + length > bytes.length) throw badLength('attribute');
@@ -187,7 +187,7 @@ export function parseNetlinkAttributes(
  */
 export function parseAttributeList(bytes: Buffer = EMPTY): Buffer[] {
   const values: Buffer[] = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const length = at + ATTRIBUTE_HEADER_BYTES <= bytes.length ? bytes.readUInt16LE(at) : 0;
     if (length < ATTRIBUTE_HEADER_BYTES || at + length > bytes.length) throw badLength('attribute');
     values.push(bytes.subarray(at + ATTRIBUTE_HEADER_BYTES, at + length));

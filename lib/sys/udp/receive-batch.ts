@@ -168,7 +168,7 @@ export class ReceiveBatch {
     const end = control + memory.getInt(header + 40);
     let segmentBytes = 0;
     this.ecn = 0;
-    for (let at = control; at + CMSG_HEADER_BYTES < end; ) {
+    for (let at = control; at + CMSG_HEADER_BYTES < end;) {
       const level = memory.getInt(at + 8);
       const type = memory.getInt(at + 12);
       const value = memory.getInt(at + CMSG_HEADER_BYTES);

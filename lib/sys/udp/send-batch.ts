@@ -351,7 +351,7 @@ export class SendBatch {
    */
   #send(slot: number, count: number): number {
     const offset = slot * HEADER_BYTES;
-    for (let waited = false; ; ) {
+    for (let waited = false; ;) {
       const sent = this.#memory.sendmmsg(this.#fd, offset, count, SEND_FLAGS);
       if (sent > 0) {
         this.counters.messages += sent;

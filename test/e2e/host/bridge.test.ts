@@ -120,7 +120,7 @@ test('the TAP device delivers frames with valid checksums and can be opened by o
   const memory = new NativeMemory(65536);
   const frameBytes = await waitFor('a UDP frame on the TAP', 5000, async () => {
     await rig.inside(a, 'bash', '-c', 'echo payload > /dev/udp/10.2.1.9/9');
-    for (let count = tap.read(memory, 0, 65536); count > 0; ) {
+    for (let count = tap.read(memory, 0, 65536); count > 0;) {
       if (memory.view.getUint16(12) === 0x0800 && memory.view.getUint8(23) === 17) return count;
       count = tap.read(memory, 0, 65536);
     }

@@ -72,12 +72,12 @@ function triesOf(world: ClusterModel): ConnectionAttempt[] {
  * Returns random clusters in which the policies deny at least one connection. An even seed
  * generates cluster policies as well.
  */
-function worldsWithDenials(seed: number): ClusterModel[] {
+async function worldsWithDenials(seed: number): Promise<ClusterModel[]> {
   const model =
     seed % 2 === 0 ? arbitraryTieredClusterModel(PLACES, [OUTSIDE]) : arbitraryClusterModel(PLACES);
-  const worlds = fc
-    .sample(model, { seed: seed + SEED_OFFSET, numRuns: CANDIDATES })
-    .map(withOneFinished);
+  const worlds = (await fc.sample(model, { seed: seed + SEED_OFFSET, numRuns: CANDIDATES })).map(
+    withOneFinished,
+  );
   const withDenials = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
   assert.ok(
     withDenials.length >= WORLDS_EACH,
@@ -97,7 +97,7 @@ test('real connections match the reference model under random network policies',
     bridges.addOutside(OUTSIDE);
     await bridges.ready();
     for (const seed of SEEDS) {
-      const worlds = worldsWithDenials(seed);
+      const worlds = await worldsWithDenials(seed);
       const counts = { allowed: 0, denied: 0 };
       for (const [index, world] of worlds.entries()) {
         const title = `seed ${seed}, world ${index}`;

@@ -125,7 +125,7 @@ e2e("Postfix and fail2ban see each client's address in both families", [], async
     await home.ok('mkdir -p /run/fail2ban; fail2ban-client start');
     for (const family of FAMILIES) {
       await waitFor('the ban', SOON_MS, async () => (await tryToRelay(spammer, family)) === '');
-      const banned = await home.ok('fail2ban-client get postfix banip');
+      const banned: string = await home.ok('fail2ban-client get postfix banip');
       assert.ok(banned.split(/\s/).includes(addressOf(spammer, family)), banned);
       assert.match(await tryToRelay(friend, family), /Relay access denied/);
     }

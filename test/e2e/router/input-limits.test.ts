@@ -32,7 +32,7 @@ e2e('an attach that is refused for its names leaves nothing behind', [], async (
   const attachNames = (names: string[]) =>
     post(host, JSON.stringify({ target: full.netns, addresses, options: { names } }));
   const count = Math.floor(MAX_DNS_ENTRIES_PER_PEER / (2 * addresses.length)) - 1;
-  for (const names = times(count, (i) => `n${i}`); names.length > 0; )
+  for (const names = times(count, (i) => `n${i}`); names.length > 0;)
     assert.equal((await attachNames(names.splice(0, 64))).status, 200);
   const describe = async () => [await host.weaveOk('ps'), await host.weaveOk('status', 'dns')];
   const before = await describe();

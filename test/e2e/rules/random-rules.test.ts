@@ -187,10 +187,13 @@ e2eOnEitherPath(
         socket?.readyState === 'open' ? socket.resetAndDestroy() : socket?.destroy();
       return wrong.map(({ from, to, protocol, port }) => `${from} > ${to} ${protocol} ${port}`);
     };
-    const sets = fc.sample(fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }), {
-      seed: 53 + SEED_OFFSET,
-      numRuns: searchSize(12, 200),
-    });
+    const sets = await fc.sample(
+      fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }),
+      {
+        seed: 53 + SEED_OFFSET,
+        numRuns: searchSize(12, 200),
+      },
+    );
     let [before, refused]: [readonly string[], number] = [[], 0];
     for (const [at, rules] of [[], ...sets, []].entries()) {
       const texts = rules.map(textOf);

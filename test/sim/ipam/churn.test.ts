@@ -126,7 +126,7 @@ for (const [adminCount, heirCount, uses] of [
     for (let i = 0; i < searchSize(400, 10_000); i++) {
       const worker = (100 + i) as PeerName;
       workers.push(worker);
-      for (const used = random.pick(uses); ownedBy(worker) < used + reserveSize(ring, RANGE); ) {
+      for (const used = random.pick(uses); ownedBy(worker) < used + reserveSize(ring, RANGE);) {
         const donor = findPeersWithSurplus(ring, RANGE, random).all.find(
           (peer) => peer <= adminCount,
         );
@@ -167,7 +167,7 @@ test('thousands of hosts with 110 pods each fit into the default range and the r
   const donor = createDonor();
   const hosts = searchSize(1_200, 5_000);
   for (let i = 0; i < hosts; i++) {
-    for (let owned = 0; owned < 111 + reserveSize(donor.ring, RANGE); ) {
+    for (let owned = 0; owned < 111 + reserveSize(donor.ring, RANGE);) {
       const block = donor.donate(RANGE, (100 + i) as PeerName);
       assert.ok(block !== null, `no space is left for host ${i}`);
       owned += rangeSize(block);

@@ -182,7 +182,7 @@ class Scenario {
   /** Sends frames, and fails if a host loses them for too long over an established link. */
   checkDelivery(senders = this.#pickSenders()): void {
     for (const host of this.#hosts) host.silentMs = 0;
-    for (let ms = 0; ms <= MAX_SILENCE_MS || senders.some((host) => host.silentMs > 0); ) {
+    for (let ms = 0; ms <= MAX_SILENCE_MS || senders.some((host) => host.silentMs > 0);) {
       const unheard = this.#exchangeFrames(senders);
       ms += FRAME_INTERVAL_MS;
       for (const host of senders) {

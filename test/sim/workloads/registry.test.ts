@@ -88,7 +88,7 @@ class World {
   }
 
   pass(ms: number): void {
-    for (const endMs = this.#nowMs + ms; this.#nowMs < endMs; ) {
+    for (const endMs = this.#nowMs + ms; this.#nowMs < endMs;) {
       if (ms > 60 * SECOND) this.#finishPending();
       this.#nowMs = Math.min(endMs, this.#nowMs + 5 * SECOND);
       this.#drive((registry) => registry.handleLivenessCheck(this.#interfaces(), this.#nowMs));

@@ -53,7 +53,7 @@ export class EventQueue {
     const last = heap.pop() as Event;
     if (heap.length === 0) return;
     heap[0] = last;
-    for (let parent = 0; ; ) {
+    for (let parent = 0; ;) {
       const left = 2 * parent + 1;
       if (left >= heap.length) return;
       const right = left + 1;

@@ -70,7 +70,7 @@ function expectAllUsable(world: IpamWorld): void {
     return new Set(all).size;
   };
   let idle = 0;
-  for (; inUse() < usable && idle < 6; ) {
+  for (; inUse() < usable && idle < 6;) {
     const before = inUse();
     for (const host of world.up) {
       for (let i = host.waiting.size; i < CONCURRENT_REQUESTS; i++) host.allocate();

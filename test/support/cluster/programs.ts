@@ -38,8 +38,7 @@ const OTHERS = ['busybox', 'openssl', 'ip', 'nft', 'ping', 'iptables'] as const;
 export const REFERENCE_PLUGINS = ['portmap', 'loopback'] as const;
 
 type ProgramName =
-  | (typeof KUBERNETES | typeof CONTAINERD | typeof OTHERS)[number]
-  | keyof typeof PLUGINS;
+  (typeof KUBERNETES | typeof CONTAINERD | typeof OTHERS)[number] | keyof typeof PLUGINS;
 export type Programs = Readonly<Record<ProgramName, string>>;
 
 export const POLICY_API_VERSION = 'v0.3.1';

@@ -3,7 +3,7 @@
  * starts, like the reference implementation.
  * Source: kubernetes/cri-api; containerd/nri pkg/adaptation.
  */
-import { createServer as createHttpServer } from 'node:http2';
+import { createServer as createHttpServer, type ServerHttp2Stream } from 'node:http2';
 import { createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
 import {
@@ -133,7 +133,7 @@ export class ContainerRuntime {
 
   async #listenForKubelets(path: string): Promise<void> {
     const server = createHttpServer();
-    server.on('stream', (stream, headers) => {
+    server.on('stream', (stream: ServerHttp2Stream, headers) => {
       const method = String(headers[':path']).split('/').at(-1);
       const parts: Buffer[] = [];
       stream.on('data', (part: Buffer) => parts.push(part));

@@ -95,7 +95,7 @@ async function send(host: string, port: number, totalBytes: number): Promise<Str
   const hash = createHash('sha256');
   // Stamp each chunk with its offset, so that loss, duplication or reordering changes the hash.
   const pattern = seededBytes(totalBytes, CHUNK_BYTES);
-  for (let sent = 0; sent < totalBytes; ) {
+  for (let sent = 0; sent < totalBytes;) {
     const chunk = Buffer.from(pattern.subarray(0, Math.min(CHUNK_BYTES, totalBytes - sent)));
     chunk.writeUIntBE(sent, 0, Math.min(6, chunk.length));
     hash.update(chunk);

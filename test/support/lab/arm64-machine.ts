@@ -20,7 +20,7 @@ const ARM64_ADDRESS = '192.0.2.64';
 const SHELL_PORT = 23;
 const IMAGE = `${TOOL_CACHE}/trixie-arm64`;
 /** systemd, the package's declared dependencies, and two programs that generate traffic. */
-const PACKAGES = 'systemd-sysv,udev,iproute2,nftables,iputils-ping,socat';
+const PACKAGES = 'systemd-sysv,udev,iproute2,nftables,iputils-ping,socat,libatomic1';
 const BOOT_DEADLINE_MS = 300_000;
 const COMMAND_TIMEOUT_MS = 300_000;
 

@@ -23,7 +23,8 @@ const TREE = `${TOOL_CACHE}/${RELEASE}-host`;
 /** A copy of TREE with the additions of a cloud image. */
 const CLOUD_TREE = `${TOOL_CACHE}/${RELEASE}-cloud`;
 const CLOUD_PACKAGES = 'cloud-init openssh-server python3-apt sudo';
-const PACKAGES = 'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps';
+const PACKAGES =
+  'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps,libatomic1';
 /** Download tools. Debian installs only wget by default, and some other distributions only curl. */
 const DOWNLOADS = 'ca-certificates curl wget';
 /**

@@ -47,7 +47,7 @@ function act(): void {
   }
 }
 
-socket.on('data', (bytes) => {
+socket.on('data', (bytes: Buffer) => {
   connection.handleBytes(bytes, 0);
   act();
 });

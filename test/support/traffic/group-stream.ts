@@ -22,7 +22,7 @@ export async function stream(
   const payload = Buffer.alloc(payloadBytes, 7);
   const target = isIPv6(group) ? `${group}%${DEVICE}` : group;
   const startedMs = performance.now();
-  for (let sent = 0; ; ) {
+  for (let sent = 0; ;) {
     const due = ((performance.now() - startedMs) * perSecond) / 1_000;
     for (; sent < due; sent++) socket.send(payload, port, target);
     await delay(TICK_MS);

@@ -78,7 +78,7 @@ export async function watchOrder(
     last.set(flow, number);
   });
   socket.bind(port, '0.0.0.0');
-  for (let before = -1; received === 0 || received !== before; ) {
+  for (let before = -1; received === 0 || received !== before;) {
     before = received;
     await delay(silenceMs);
   }

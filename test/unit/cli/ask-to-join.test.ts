@@ -53,7 +53,7 @@ async function network(t: TestContext, ...refusals: (JoinRejectionCode | 'lost')
   const server = createServer((socket) => {
     const exchange = new JoinExchange(runJoinResponder(issuer, systemRandom));
     sockets.push(socket.on('error', () => {}));
-    socket.on('data', (chunk) => socket.write(exchange.handleBytes(chunk)));
+    socket.on('data', (chunk: Buffer) => socket.write(exchange.handleBytes(chunk)));
   });
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   t.after(() => server.close());

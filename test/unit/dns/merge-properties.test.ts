@@ -39,16 +39,16 @@ function merged(...messages: readonly (readonly DnsNameEntry[])[]): DnsNameTable
   return table;
 }
 
-test('merging DNS entries is commutative', () => {
-  fc.assert(
+test('merging DNS entries is commutative', async () => {
+  await fc.assert(
     fc.property(entries, entries, (a, b) => {
       assert.deepEqual(stateOf(merged(a, b)), stateOf(merged(b, a)));
     }),
   );
 });
 
-test('merging queued DNS updates gives the same result as applying them one by one', () => {
-  fc.assert(
+test('merging queued DNS updates gives the same result as applying them one by one', async () => {
+  await fc.assert(
     fc.property(entries, entries, entries, (a, b, c) => {
       const news = [a, b, c].map((list) => new DnsGossipUpdate(list, 1));
       const [first, second, third] = news as [DnsGossipUpdate, DnsGossipUpdate, DnsGossipUpdate];
@@ -61,8 +61,8 @@ test('merging queued DNS updates gives the same result as applying them one by o
   );
 });
 
-test('merging DNS entries is idempotent and reports exactly the entries that changed', () => {
-  fc.assert(
+test('merging DNS entries is idempotent and reports exactly the entries that changed', async () => {
+  await fc.assert(
     fc.property(entries, entries, (a, b) => {
       const table = merged(a);
       const before = new Set(stateOf(table));
@@ -75,8 +75,8 @@ test('merging DNS entries is idempotent and reports exactly the entries that cha
   );
 });
 
-test('when DNS entries conflict, the highest version wins and the latest tombstone breaks ties', () => {
-  fc.assert(
+test('when DNS entries conflict, the highest version wins and the latest tombstone breaks ties', async () => {
+  await fc.assert(
     fc.property(entries, (list) => {
       for (const entry of merged(list).all()) {
         const rivals = list.filter(
@@ -91,8 +91,8 @@ test('when DNS entries conflict, the highest version wins and the latest tombsto
   );
 });
 
-test('the forward and reverse DNS indexes contain exactly the live entries', () => {
-  fc.assert(
+test('the forward and reverse DNS indexes contain exactly the live entries', async () => {
+  await fc.assert(
     fc.property(entries, entries, fc.boolean(), (a, b, drop) => {
       const table = merged(a, b);
       if (drop) table.dropPeer(1 as PeerName);

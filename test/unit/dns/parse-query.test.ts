@@ -21,8 +21,8 @@ const message = fc
   .record({ answers: records, authorities: records, additionals: records })
   .map((sections) => encode({ questions: [{ type: 'A', name: 'db.weave.local' }], ...sections }));
 
-test('the records of a message have the TTLs and addresses that dns-packet finds', () => {
-  fc.assert(
+test('the records of a message have the TTLs and addresses that dns-packet finds', async () => {
+  await fc.assert(
     fc.property(message, (bytes) => {
       const { answers = [], authorities = [], additionals = [] } = decode(bytes);
       assert.deepEqual(
@@ -36,8 +36,8 @@ test('the records of a message have the TTLs and addresses that dns-packet finds
   );
 });
 
-test('a message that is cut anywhere is malformed', () => {
-  fc.assert(
+test('a message that is cut anywhere is malformed', async () => {
+  await fc.assert(
     fc.property(message, fc.nat(), (bytes, at) => {
       assert.equal(listRawRecords(bytes.subarray(0, at % bytes.length)), null);
     }),

@@ -168,7 +168,7 @@ const hasLearnt = ({ plane }: DataPlaneNode, mac: number): boolean =>
 
 const NOTHING = [[], [], [], []];
 
-test('a worker may use an address only if every group that contains it lists that worker', () => {
+test('a worker may use an address only if every group that contains it lists that worker', async () => {
   const worker = 7 as PeerName;
   const address = fc.tuple(fc.constantFrom('10.0.0.', '200.0.0.', 'fd00::0.0.0.'), fc.nat(255));
   const cidr = fc
@@ -179,7 +179,7 @@ test('a worker may use an address only if every group that contains it lists tha
     workers: fc.subarray([worker]),
   });
   const guard = new AddressGuard(new ForwardingTable(1 as PeerName));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(group, { maxLength: 8 }), fc.array(address), (groups, addresses) => {
       guard.setTable({ admins: new Set(), groups });
       const edges = groups.flatMap(({ cidrs }) => cidrs.map((each) => each.address));

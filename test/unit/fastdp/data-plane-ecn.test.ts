@@ -126,10 +126,10 @@ test('marking a tagged IPv6 frame changes only its ECN field', () => {
   assert.deepEqual(marked, frame);
 });
 
-test('hashing and marking ignore the bytes that follow a truncated frame', () => {
+test('hashing and marking ignore the bytes that follow a truncated frame', async () => {
   const type = fc.constantFrom([0x08, 0x00], [0x86, 0xdd], [0x81, 0x00, 0, 1, 0x08, 0x00]);
   const bytes = fc.uint8Array({ minLength: 100, maxLength: 100 });
-  fc.assert(
+  await fc.assert(
     fc.property(bytes, type, fc.nat(80), (buffer, etherType, length) => {
       buffer.set(etherType, 12);
       const other = buffer.slice().fill(0xff, length);

@@ -44,7 +44,7 @@ function completed(frame: Uint8Array): Uint8Array {
   return copy;
 }
 
-test('a GSO frame arrives as correctly formed segments with every cipher', () => {
+test('a GSO frame arrives as correctly formed segments with every cipher', async () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     exchangeArp(here);
@@ -56,7 +56,7 @@ test('a GSO frame arrives as correctly formed segments with every cipher', () =>
       payload: fc.integer({ min: 1, max: 30_000 }).map(payloadOf),
       segmentBytes: fc.integer({ min: 800, max: 1280 }),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(spec, (shape) => {
         b.tap.frames.length = 0;
         // A small frame that is still waiting to be batched must be sent before the GSO frame.

@@ -148,14 +148,14 @@ test('a full MAC table evicts an entry of the peer that has the most entries', (
   assert.equal(table.lookup(MAC_A), Q);
 });
 
-test('the MAC table stays consistent and within its limits for any sequence of operations', () => {
+test('the MAC table stays consistent and within its limits for any sequence of operations', async () => {
   const step = fc.record({
     mac: fc.integer({ min: 1, max: 12 }),
     peer: fc.integer({ min: 1, max: 4 }),
     afterMs: fc.constantFrom(0, 10, 3_000, 70_000, 700_000),
     forget: fc.boolean(),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 80 }), (steps) => {
       const table = new MacTable({ localPeer: LOCAL, maxMacs: 6, maxMacsPerPeer: 4 });
       let nowMs = 0;

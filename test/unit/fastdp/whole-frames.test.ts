@@ -144,7 +144,7 @@ for (const [family, mtu] of [
   [4, 1000],
   [4, 9000],
 ] as const) {
-  test(`whole frames equal their segments over IPv${family} with an MTU of ${mtu}`, () => {
+  test(`whole frames equal their segments over IPv${family} with an MTU of ${mtu}`, async () => {
     const maxSegmentBytes = Math.min(mtu - 200, 1324);
     const here = connect('aes-256-gcm', (network) => {
       network.family = family;
@@ -164,35 +164,39 @@ for (const [family, mtu] of [
       assert.ok(send(here, spec));
       assertSegments(b, spec);
     });
-    fc.assert(property, { numRuns: 25 });
+    await fc.assert(property, { numRuns: 25 });
     const [sent, received] = [a, b].map(({ plane }) => plane.status(network.nowMs).traffic[0]);
     assert.equal(sent?.framesSent, received?.framesReceived);
     assert.equal(sent?.bytesSent, received?.bytesReceived);
   });
 }
 
-test('pieces may arrive in any order, singly or in batches that end anywhere', () => {
+test('pieces may arrive in any order, singly or in batches that end anywhere', async () => {
   const here = warmUp();
   const { network, a, b, aId } = here;
   const cuts = fc.array(fc.nat(32), { maxLength: 32 });
-  const property = fc.property(cuts, fc.infiniteStream(fc.nat()), (ends, order) => {
-    const specs = [1, 2, 3].map(bulk);
-    a.plane.handleControl(aId, LinkControlMessageType.pieces, Uint8Array.of(1), network.nowMs);
-    const batches = specs.flatMap((spec) => {
-      const pieces = intercept(here, buildGsoFrame(spec));
-      const bounds = [...new Set([0, ...ends, 99])].sort((x, y) => x - y);
-      return bounds.map((start, i) => pieces.slice(start, bounds[i + 1]));
-    });
-    const shuffled = batches
-      .filter((batch) => batch.length > 0)
-      .map((batch) => ({ batch, rank: order.next().value as number }))
-      .sort((x, y) => x.rank - y.rank);
-    for (const { batch } of shuffled) network.injectBatch(b, batch, a.ip);
-    // The frames differ in their first payload byte.
-    b.tap.frames.sort((x, y) => (x.at(-40_000) as number) - (y.at(-40_000) as number));
-    assertSegments(b, ...specs);
-  });
-  fc.assert(property, { numRuns: 40 });
+  const property = fc.property(
+    cuts,
+    fc.iterator(fc.nat(), { minLength: Infinity }),
+    (ends, order) => {
+      const specs = [1, 2, 3].map(bulk);
+      a.plane.handleControl(aId, LinkControlMessageType.pieces, Uint8Array.of(1), network.nowMs);
+      const batches = specs.flatMap((spec) => {
+        const pieces = intercept(here, buildGsoFrame(spec));
+        const bounds = [...new Set([0, ...ends, 99])].sort((x, y) => x - y);
+        return bounds.map((start, i) => pieces.slice(start, bounds[i + 1]));
+      });
+      const shuffled = batches
+        .filter((batch) => batch.length > 0)
+        .map((batch) => ({ batch, rank: order.next().value as number }))
+        .sort((x, y) => x.rank - y.rank);
+      for (const { batch } of shuffled) network.injectBatch(b, batch, a.ip);
+      // The frames differ in their first payload byte.
+      b.tap.frames.sort((x, y) => (x.at(-40_000) as number) - (y.at(-40_000) as number));
+      assertSegments(b, ...specs);
+    },
+  );
+  await fc.assert(property, { numRuns: 40 });
 });
 
 test('a batch may mix the pieces of several frames, and repeat some', () => {
@@ -399,7 +403,7 @@ for (const [hops, family, takesGsoFrames] of [
   [[AES, AES], 4, false],
 ] as const) {
   const receiver = `a host ${takesGsoFrames ? 'with' : 'without'} the offload`;
-  test(`whole frames are relayed in order over ${hops} and IPv${family}, to ${receiver}`, () => {
+  test(`whole frames are relayed in order over ${hops} and IPv${family}, to ${receiver}`, async () => {
     const here = connectRelayed(hops, (network) => {
       network.family = family;
     });
@@ -422,7 +426,7 @@ for (const [hops, family, takesGsoFrames] of [
       assert.equal(sent[0]?.df, sent[1]?.df, 'the two sockets of the relay would reorder the flow');
     });
     const largest = { ipv6: false, payload: payloadOf(65_400), segmentBytes: 1280 };
-    fc.assert(property, { numRuns: 15, examples: [[largest]] });
+    await fc.assert(property, { numRuns: 15, examples: [[largest]] });
   });
 }
 

@@ -13,7 +13,7 @@ test('the address conflict check always schedules its timer in the future, even 
   };
   for (let startMs = 0.1; startMs < 100_000; startMs *= 1.01) {
     const check = new AddressConflictCheck();
-    for (let nowMs = startMs; !check.update(inputs, nowMs); ) {
+    for (let nowMs = startMs; !check.update(inputs, nowMs);) {
       const atMs = check.nextTimeoutMs();
       assert.ok(
         atMs > nowMs && atMs !== Infinity,

@@ -87,9 +87,9 @@ test('rejects a gossip message whose source peer name exceeds 48 bits', () => {
   assert.throws(() => decodeGossip(CONTROL_TAG.gossip, payload), DecodeError);
 });
 
-test('any gossip unicast survives an encode and decode round trip', () => {
+test('any gossip unicast survives an encode and decode round trip', async () => {
   const name = fc.integer({ min: 0, max: 2 ** 48 - 1 }).map((value) => value as PeerName);
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.string(),
       name,

@@ -55,7 +55,7 @@ function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = ne
   let admitted = false;
   let closed = false;
   const shuttle = (): void => {
-    for (let busy = true; busy; ) {
+    for (let busy = true; busy;) {
       busy = false;
       for (let next = mesh.pollAction(); next !== null; next = mesh.pollAction()) {
         busy = true;
@@ -165,8 +165,8 @@ const message = fc.oneof(
   fc.tuple(fc.constantFrom(1, 2, 3, 7), fc.uint8Array({ maxLength: 6 })),
 );
 
-test('random or corrupted messages from an admitted peer never crash the mesh', () => {
-  fc.assert(
+test('random or corrupted messages from an admitted peer never crash the mesh', async () => {
+  await fc.assert(
     fc.property(fc.array(message, { maxLength: 12 }), (messages) => {
       const { sendMessage, pass, status, mesh } = setUp();
       for (const [tag, payload] of messages) {

@@ -322,7 +322,7 @@ test('inbound connections that send nothing are limited in number and time out',
     300 - closed <= MAX_INBOUND_HANDSHAKES + MAX_QUEUED_CONNECTIONS,
     `${closed} were closed`,
   );
-  for (let atMs = mesh.nextTimeoutMs(); atMs < nowMs + 20_000; ) {
+  for (let atMs = mesh.nextTimeoutMs(); atMs < nowMs + 20_000;) {
     mesh.handleTimeout(atMs);
     poll();
     atMs = mesh.nextTimeoutMs();

@@ -38,7 +38,7 @@ function hostRecordProperty(consumer: Consumer) {
       offline: fc.subarray(PUBLISHERS),
     });
   });
-  return fc.asyncProperty(scenario, async ({ final, history, resync, offline }) => {
+  return fc.property(scenario, async ({ final, history, resync, offline }) => {
     const [orderly, disturbed] = [new Replica(consumer), new Replica(consumer)];
     for (const record of final) orderly.receive(record);
     for (const event of history) {
@@ -71,13 +71,12 @@ for (const consumer of new Set(Object.values(RECORD_CONSUMERS).flat()))
     fc.assert(hostRecordProperty(consumer), RUNS),
   );
 
-test('each consumer is tested with the type of record that it is listed under', () => {
+test('each consumer is tested with the type of record that it is listed under', async () => {
   for (const [type, consumers] of Object.entries(RECORD_CONSUMERS)) {
     const number = HOST_RECORD_TYPE[type as keyof typeof HOST_RECORD_TYPE];
     for (const { records, name } of consumers)
       assert.ok(
-        fc
-          .sample(records, 5)
+        (await fc.sample(records, { numRuns: 5 }))
           .flat()
           .some(({ recordType }) => recordType === number),
         `${type}: ${name}`,

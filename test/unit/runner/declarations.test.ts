@@ -67,6 +67,14 @@ test('properties import fast-check only through the module that fixes its seed',
   assert.deepEqual(importers, ['support/fast-check.ts']);
 });
 
+test('every property is awaited, because it could not fail its test otherwise', () => {
+  const unawaited = /(?<!await|=>|\s)\s*\bfc\.assert\(/;
+  assert.deepEqual(
+    SOURCES.filter((file) => unawaited.test(readSource(file))),
+    [],
+  );
+});
+
 test('every expected skip still exists', () => {
   const sources = SOURCES.filter((file) => file !== 'runner/attempts.ts').map(readSource);
   const stale = EXPECTED_SKIPS.filter((text) => !sources.some((source) => source.includes(text)));

@@ -74,12 +74,12 @@ test('npm start downloads a newer Node if the installed one is too old', async (
 test('only the Node versions that `engines` admits are supported', async () => {
   const program = `import { isSupportedNode } from '${pathToFileURL(join(scripts, 'supported-node.mjs'))}';
     const { engines } = JSON.parse(fs.readFileSync('${join(projectRoot, 'package.json')}'));
-    console.log(['20.18.3', '20.19.0', '21.7.3', '22.1.0', '22.12.0', '24.0.0'].filter((node) => {
+    console.log(['20.19.0', '24.24.0', '25.9.0', '26.0.0', '100.0.0'].filter((node) => {
       Object.defineProperty(process, 'versions', { value: { node } });
       return isSupportedNode(engines.node);
     }).join());`;
   const { stdout } = await run([process.execPath, '--input-type=module', '--eval', program]);
-  assert.equal(stdout, '20.19.0,22.12.0,24.0.0\n');
+  assert.equal(stdout, '26.0.0,100.0.0\n');
 });
 
 test('the npm package, which has no lock file, gets the dependencies that the tests use', () => {

@@ -18,11 +18,7 @@ export type ObjectParseResult<T> =
     };
 
 export type ObjectParseErrorCode =
-  | 'object-malformed'
-  | 'selector-invalid'
-  | 'peer-invalid'
-  | 'port-invalid'
-  | 'block-invalid';
+  'object-malformed' | 'selector-invalid' | 'peer-invalid' | 'port-invalid' | 'block-invalid';
 
 export class ObjectParseError extends Error {
   readonly code: ObjectParseErrorCode;

@@ -66,7 +66,7 @@ export class ScriptedUpstream {
     this.#tcp.on('connection', (socket) => {
       socket.on('error', () => socket.destroy());
       let received = Buffer.alloc(0);
-      socket.on('data', (chunk) => {
+      socket.on('data', (chunk: Buffer) => {
         received = Buffer.concat([received, chunk]);
         if (received.length < 2 || received.length < 2 + received.readUInt16BE()) return;
         this.#answer(received.subarray(2), 'tcp', (answer) => {

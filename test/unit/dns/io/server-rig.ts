@@ -96,7 +96,7 @@ export class DnsServerFixture {
       length.writeUInt16BE(query.length);
       socket.write(Buffer.concat([length, query]));
       let received = Buffer.alloc(0);
-      socket.on('data', (chunk) => {
+      socket.on('data', (chunk: Buffer) => {
         received = Buffer.concat([received, chunk]);
         if (received.length < 2 || received.length < 2 + received.readUInt16BE()) return;
         socket.destroy();

@@ -228,9 +228,9 @@ test('key material is wiped after use and every cipher context is destroyed', ()
   assert.equal(recorder.alive, 0);
 });
 
-test('a nonce is never reused under the same key, regardless of when rekeys happen', () => {
+test('a nonce is never reused under the same key, regardless of when rekeys happen', async () => {
   const acts = fc.array(fc.constantFrom('seal', 'seal', 'seal', 'add', 'use'), { maxLength: 60 });
-  fc.assert(
+  await fc.assert(
     fc.property(acts, (steps) => {
       const recorder = new RecordingAead(aead);
       const ends = new KeyEndpoints(recorder);

@@ -18,7 +18,7 @@ test('the NaCl replay window accepts the same packets as Weave Net 2', () => {
   }
 });
 
-test('the NaCl replay window matches a reference model for any order of sequence numbers', () => {
+test('the NaCl replay window matches a reference model for any order of sequence numbers', async () => {
   const steps = fc.array(
     fc.oneof(
       fc.bigInt({ min: -3n, max: 3n }),
@@ -27,7 +27,7 @@ test('the NaCl replay window matches a reference model for any order of sequence
     ),
     { maxLength: 60 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (moves) => {
       const window = new NaclReplayWindow();
       let current = 0n;

@@ -35,7 +35,7 @@ test('the replay window handles counters up to 2^32 - 1', () => {
   assert.ok(!offer(window, 2 ** 31));
 });
 
-test('the replay window matches a reference model for any order of counters', () => {
+test('the replay window matches a reference model for any order of counters', async () => {
   const moves = fc.array(
     fc.oneof(
       fc.integer({ min: -40, max: 40 }),
@@ -45,7 +45,7 @@ test('the replay window matches a reference model for any order of counters', ()
     ),
     { maxLength: 100 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.integer({ min: 0, max: 2 ** 31 }), moves, (start, steps) => {
       const window = new ReplayWindow();
       const seen = new Set<number>();

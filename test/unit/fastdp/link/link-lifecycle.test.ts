@@ -115,7 +115,7 @@ const probedEndpoints = (link: LinkLifecycle): string[] =>
   );
 
 const runTo = (link: LinkLifecycle, untilMs: number): void => {
-  for (let atMs = link.nextTimeoutMs(); atMs <= untilMs; ) {
+  for (let atMs = link.nextTimeoutMs(); atMs <= untilMs;) {
     link.handleTimeout(atMs);
     atMs = link.nextTimeoutMs();
   }

@@ -72,8 +72,8 @@ test('PMTU discovery finds the same MTU as Weave Net 2 on the test vectors', () 
   }
 });
 
-test('PMTU discovery picks a working MTU within 4 s and converges on the exact value', () => {
-  fc.assert(
+test('PMTU discovery picks a working MTU within 4 s and converges on the exact value', async () => {
+  await fc.assert(
     fc.property(
       fc.constantFrom(62, 86),
       fc.integer({ min: 300, max: 9000 }),
@@ -149,8 +149,8 @@ test('the path MTU is unchanged after a total outage', () => {
   assert.equal(path.pmtu.mtu, 1414);
 });
 
-test('a full queue that admits only small probes does not lower the MTU', () => {
-  fc.assert(
+test('a full queue that admits only small probes does not lower the MTU', async () => {
+  await fc.assert(
     fc.property(
       fc.constantFrom(1500, 9000),
       fc.array(fc.nat({ max: 99 }), { minLength: 1 }),
@@ -253,12 +253,12 @@ test('PMTU discovery tolerates unsolicited acknowledgements and EMSGSIZE errors 
   assert.ok(path.pmtu.mtu >= 68);
 });
 
-test('the PMTU state machine stays within bounds and terminates for any input sequence', () => {
+test('the PMTU state machine stays within bounds and terminates for any input sequence', async () => {
   const input = fc.record({
     kind: fc.constantFrom('big', 'verified', 'time', 'traffic', 'start', 'path'),
     value: fc.oneof(fc.nat({ max: 70_000 }), fc.constantFrom(1414, 1438, 552, 59_986, 0)),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(input, { maxLength: 120 }), (inputs) => {
       const pmtu = new PathMtuDiscovery({ family: 4, overheadBytes: 86 });
       let nowMs = 0;

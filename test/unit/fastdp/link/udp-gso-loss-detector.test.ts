@@ -13,7 +13,7 @@ import { SeededRandom } from '../../../sim/world/seeded-random.js';
  */
 function run(days: number, isLost: (isGrouped: boolean, place: number) => boolean): number | null {
   const groups = new UdpGsoLossDetector();
-  for (let nowMs = 0; nowMs < days * 86_400_000; ) {
+  for (let nowMs = 0; nowMs < days * 86_400_000;) {
     groups.noteLargeTraffic();
     const probes = groups.handleTimeout(nowMs);
     if (groups.isGsoBroken) return nowMs;

@@ -73,8 +73,8 @@ const frames = fc.array(
   { maxLength: 60 },
 );
 
-test('frames of any size arrive intact and in order for each combination of next hop and DF flag', () => {
-  fc.assert(
+test('frames of any size arrive intact and in order for each combination of next hop and DF flag', async () => {
+  await fc.assert(
     fc.property(frames, fc.constantFrom(...ALL_CIPHERS), fc.boolean(), (list, cipher, known) => {
       const datagrams = new FakeDatagrams();
       const counters = new DataPlaneCounters();

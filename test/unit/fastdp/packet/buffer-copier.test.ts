@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { BufferCopier } from '../../../../fastdp/packet/buffer-copier.js';
 import { fc } from '../../../support/fast-check.js';
 
-test('the buffer copier copies exactly the requested bytes within and between ArrayBuffers', () => {
+test('the buffer copier copies exactly the requested bytes within and between ArrayBuffers', async () => {
   const memory = new ArrayBuffer(4096);
   const inside = [new Uint8Array(memory, 100, 1000), new Uint8Array(memory, 1500, 1000)] as const;
   const outside = [new Uint8Array(1000), new Uint8Array(2000).subarray(7, 1007)] as const;
@@ -18,7 +18,7 @@ test('the buffer copier copies exactly the requested bytes within and between Ar
     count: fc.oneof(fc.nat(70), fc.nat(500)),
     seed: fc.nat(255),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(copy, ({ from, distance, fromOffset, toOffset, count, seed }) => {
       const source = places[from] as Uint8Array;
       const target = places[(from + distance) % 4] as Uint8Array;

@@ -16,8 +16,8 @@ const shape = fc.record({
   payload: fc.uint8Array({ maxLength: 1500 }),
 });
 
-test('a partial TCP checksum is detected and completed at any buffer offset', () => {
-  fc.assert(
+test('a partial TCP checksum is detected and completed at any buffer offset', async () => {
+  await fc.assert(
     fc.property(shape, fc.nat(9), (spec, lead) => {
       const { bytes, ipAt, transportAt } = buildIpFrame(spec);
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
@@ -76,7 +76,7 @@ test('no partial checksum is detected in frames that are fully checksummed, frag
   }
 });
 
-test('checksum completion never throws on random input and changes only the checksum field', () => {
+test('checksum completion never throws on random input and changes only the checksum field', async () => {
   const open = new PartialChecksum();
   const any = fc.oneof(
     fc.uint8Array({ maxLength: 100 }),
@@ -86,7 +86,7 @@ test('checksum completion never throws on random input and changes only the chec
       return bytes;
     }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(any, (bytes) => {
       const frame = bytes.slice();
       const found = open.detect(frame, 0, frame.length);

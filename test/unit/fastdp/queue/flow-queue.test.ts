@@ -32,7 +32,7 @@ function createQueue(capacityBytes = 8 << 20) {
   return { queue, counters, put, take, takeAll };
 }
 
-test('every frame leaves intact and in the order of its flow, or is counted as dropped', () => {
+test('every frame leaves intact and in the order of its flow, or is counted as dropped', async () => {
   const put = fc.record({
     flow: fc.nat(5),
     bytes: fc.integer({ min: MIN_FRAME_BYTES, max: 3000 }),
@@ -42,7 +42,7 @@ test('every frame leaves intact and in the order of its flow, or is counted as d
     maxLength: 300,
     size: 'max',
   });
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (list) => {
       const rig = createQueue(16_384);
       const sent: Uint8Array[] = [];
@@ -88,7 +88,7 @@ test('busy flows get the same number of bytes, whatever the size of their frames
   for (let i = 0; i < 50; i++) put(flowFrame(0, i, 60_000));
   for (let i = 0; i < 3000; i++) put(flowFrame(1, i, 1000));
   const bytes = [0, 0];
-  for (let total = 0; total < 4_000_000; ) {
+  for (let total = 0; total < 4_000_000;) {
     const frame = take() as Uint8Array;
     bytes[flowOf(frame)] = (bytes[flowOf(frame)] as number) + frame.length;
     total += frame.length;

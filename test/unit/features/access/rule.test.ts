@@ -44,10 +44,10 @@ test('rejects malformed or misleading allow rules', () => {
   }
 });
 
-test('every valid allow rule survives a round trip through its wire format', () => {
+test('every valid allow rule survives a round trip through its wire format', async () => {
   const parts = ['a', 'B', '1', '.', '-', '_', ':', '/', '[', ']', 'any', '::', '.weave.local'];
   const word = fc.array(fc.constantFrom(...parts), { maxLength: 6 }).map((all) => all.join(''));
-  fc.assert(
+  await fc.assert(
     fc.property(word, word, (from, to) => {
       const rule = (() => {
         try {

@@ -25,7 +25,7 @@ class Admin {
   /** Shows the host in this state for a while, and returns the last decision about it. */
   see(presence: ObservedMember['presence'], durationMs = 1_000): string {
     let outcome = '';
-    for (const endMs = this.nowMs + durationMs; this.nowMs < endMs; ) {
+    for (const endMs = this.nowMs + durationMs; this.nowMs < endMs;) {
       this.nowMs += 1_000;
       const silentForMs = this.nowMs - this.heardAtMs;
       const member = { keyId: 'key', removeAfterMs: this.#removeAfterMs, presence, silentForMs };

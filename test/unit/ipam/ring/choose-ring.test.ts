@@ -15,7 +15,7 @@ test('when IPAM rings conflict, the winner is chosen by the presence of legacy p
   assert.equal(chooseIpamRingToKeep([3n, 5n, 4n, 4n], new Set([3n, 5n])), 5n);
 });
 
-test('the choice between competing IPAM rings does not depend on the order in which they were seen', () => {
+test('the choice between competing IPAM rings does not depend on the order in which they were seen', async () => {
   const rings = fc.array(fc.bigInt(0n, 4n), { minLength: 1, maxLength: 8 });
   const world = rings.chain((all) =>
     fc.tuple(
@@ -24,7 +24,7 @@ test('the choice between competing IPAM rings does not depend on the order in wh
       fc.uniqueArray(fc.bigInt(1n, 4n)),
     ),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(world, ([all, shuffled, originals]) => {
       const withOriginals = new Set(originals);
       assert.equal(

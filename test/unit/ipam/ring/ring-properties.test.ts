@@ -77,8 +77,8 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
 const owners = (ring: RingState): string[] =>
   ring.entries.map(({ token, peer, version }) => `${token} ${peer} ${version}`);
 
-test('merging IPAM rings is commutative, associative and idempotent on a peer that owns no ranges', () => {
-  fc.assert(
+test('merging IPAM rings is commutative, associative and idempotent on a peer that owns no ranges', async () => {
+  await fc.assert(
     fc.property(fc.array(event, { maxLength: 30 }), fc.boolean(), (events, mayTake) => {
       const [a, b, c] = copiesAfter(events, mayTake).map(({ state }) => state) as [
         RingState,
@@ -97,8 +97,8 @@ test('merging IPAM rings is commutative, associative and idempotent on a peer th
   );
 });
 
-test('two peers never own overlapping address ranges unless a takeover has occurred', () => {
-  fc.assert(
+test('two peers never own overlapping address ranges unless a takeover has occurred', async () => {
+  await fc.assert(
     fc.property(fc.array(event, { maxLength: 40 }), (events) => {
       const taken = new RangeSet();
       for (const [i, ring] of copiesAfter(events, false).entries()) {
@@ -111,8 +111,8 @@ test('two peers never own overlapping address ranges unless a takeover has occur
   );
 });
 
-test('every address in the ring always has exactly one owner', () => {
-  fc.assert(
+test('every address in the ring always has exactly one owner', async () => {
+  await fc.assert(
     fc.property(fc.array(event, { maxLength: 40 }), fc.boolean(), (events, mayTake) => {
       for (const ring of copiesAfter(events, mayTake)) {
         let at = RANGE.start;
@@ -127,13 +127,13 @@ test('every address in the ring always has exactly one owner', () => {
   );
 });
 
-test('a RangeSet behaves like a plain set of addresses', () => {
+test('a RangeSet behaves like a plain set of addresses', async () => {
   const change = fc.record({
     add: fc.boolean(),
     start: fc.nat(60),
     size: fc.nat(20),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(change, { maxLength: 30 }), (changes) => {
       const set = new RangeSet();
       const model = new Set<number>();
@@ -154,8 +154,8 @@ test('a RangeSet behaves like a plain set of addresses', () => {
   );
 });
 
-test('a peer donates only free addresses and reports every range that it stops owning', () => {
-  fc.assert(
+test('a peer donates only free addresses and reports every range that it stops owning', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.integer({ min: 64, max: 127 }), { maxLength: 40 }), (claims) => {
       const space = new LocalAddressSpace(0);
       space.setOwned([RANGE]);

@@ -22,12 +22,12 @@ test('parseInterfaceCidr returns a usable host address unchanged', () => {
   }
 });
 
-test('parseInterfaceCidr either returns an address or throws a RequestError for any input', () => {
+test('parseInterfaceCidr either returns an address or throws a RequestError for any input', async () => {
   const octet = fc.nat(300);
   const almost = fc
     .tuple(octet, octet, octet, octet, fc.nat(40))
     .map(([a, b, c, d, n]) => `${a}.${b}.${c}.${d}/${n}`);
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(fc.string(), almost), (text) => {
       try {
         const cidr = parseInterfaceCidr(text);
@@ -45,9 +45,9 @@ test('deriving subnets from a list of addresses removes duplicates and preserves
   assert.deepEqual(formatUniqueSubnets(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
 });
 
-test('every network namespace gets a unique and valid bridge port name', () => {
+test('every network namespace gets a unique and valid bridge port name', async () => {
   const inode = fc.integer({ min: 1, max: 0xffff_ffff });
-  fc.assert(
+  await fc.assert(
     fc.property(inode, inode, (a, b) => {
       const name = deriveWorkloadVethName(a);
       assert.ok(isValidInterfaceName(name));

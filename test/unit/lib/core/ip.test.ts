@@ -36,10 +36,10 @@ test('parseIp normalises an address to its canonical form', () => {
   for (const [text, canonical] of cases) assert.equal(parseIp(text), canonical, text);
 });
 
-test('IP address validation agrees with isIPv4 and isIPv6 in Node', () => {
+test('IP address validation agrees with isIPv4 and isIPv6 in Node', async () => {
   const part = fc.constantFrom('0', 'ffff', '12345', 'g', '', ':', '::', '1.2.3.4', '1.2.3', '256');
   const text = fc.array(part, { minLength: 1, maxLength: 10 });
-  fc.assert(
+  await fc.assert(
     fc.property(text, fc.constantFrom('', ':', '.'), (parts, separator) => {
       const address = parts.join(separator);
       if (address.length > 60) return;
@@ -53,9 +53,9 @@ test('IP address validation agrees with isIPv4 and isIPv6 in Node', () => {
   assert.throws(() => parseIp('10.0.0.256'), { code: 'ip-invalid' });
 });
 
-test('IP addresses survive round trips through bytes, strings and endpoints', () => {
+test('IP addresses survive round trips through bytes, strings and endpoints', async () => {
   const any = fc.oneof(fc.ipV4(), fc.ipV6()).map(parseIp);
-  fc.assert(
+  await fc.assert(
     fc.property(any, fc.integer({ min: 1, max: 65535 }), (ip, port) => {
       assert.equal(ipFromBytes(ipBytes(ip)), ip);
       assert.equal(parseIp(ip), ip);

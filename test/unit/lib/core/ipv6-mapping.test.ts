@@ -10,12 +10,12 @@ const off = new Ipv4ToIpv6Mapping(null);
 const cidrs = (...texts: string[]): Cidr[] => texts.map(parseCidr);
 const texts = (some: readonly Cidr[]): string[] => some.map(formatCidr);
 
-test('an IPv6 address derived from an IPv4 address embeds that address and keeps the subnet size', () => {
+test('an IPv6 address derived from an IPv4 address embeds that address and keeps the subnet size', async () => {
   const deriveIpv6 = (text: string) => formatCidr(ipv6Mapping.toIpv6(parseCidr(text)) as Cidr);
   assert.equal(deriveIpv6('10.32.0.5/12'), 'fd00:1:2::a20:5/108');
   assert.equal(deriveIpv6('10.2.1.5/24'), 'fd00:1:2::a02:105/120');
   assert.equal(off.toIpv6(parseCidr('10.32.0.5/12')), null);
-  fc.assert(
+  await fc.assert(
     fc.property(fc.ipV4(), fc.integer({ min: 1, max: 32 }), (address, prefixLength) => {
       const cidr = { address: parseIp(address), prefixLength };
       const derived = ipv6Mapping.toIpv6(cidr) as Cidr;

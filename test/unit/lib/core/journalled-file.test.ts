@@ -32,7 +32,7 @@ test('after a crash, the file has whatever was last written', async (t) => {
     items: fc.array(fc.constantFrom('name-1', 'a\nb', ''), { maxLength: 3 }),
     id: fc.constantFrom(1, 1, 1, 1, 2),
   });
-  const property = fc.asyncProperty(fc.array(edit, { maxLength: 8 }), async (edits) => {
+  const property = fc.property(fc.array(edit, { maxLength: 8 }), async (edits) => {
     const file = open();
     let content: z.infer<typeof schema> = LARGE;
     await file.write(content);

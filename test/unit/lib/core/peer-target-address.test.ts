@@ -72,11 +72,11 @@ test('ambiguous and link-local IPv6 peer addresses are rejected with an explanat
   }
 });
 
-test('any formatted endpoint parses as a peer address', () => {
+test('any formatted endpoint parses as a peer address', async () => {
   const isHost = (text: string): boolean =>
     parseUnicastIpOrNull(text) !== null && !/^(0|::)/.test(text);
   const ip = fc.oneof(fc.ipV4(), fc.ipV6()).filter(isHost).map(parseIp);
-  fc.assert(
+  await fc.assert(
     fc.property(ip, fc.integer({ min: 1, max: 65535 }), (address, port) => {
       fc.pre(!/^fe[89ab]/.test(address));
       const target = parseTargetAddress(formatEndpoint({ ip: address, port }));

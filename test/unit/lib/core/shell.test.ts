@@ -9,11 +9,11 @@ import { runSync } from '../../../support/shell.js';
 
 const ASCII = Array.from({ length: 128 }, (_, code) => String.fromCharCode(code));
 
-test('a shell reads each value as one word, with control characters made visible', () => {
+test('a shell reads each value as one word, with control characters made visible', async () => {
   const words = [
     ...['', '$(echo a)', '`echo a`', '{a,b}', '!!', 'a\necho b', "';echo a;'", 'é 😀', '[::1]:80'],
     ...ASCII,
-    ...fc.sample(fc.string(), 500),
+    ...(await fc.sample(fc.string(), { numRuns: 500 })),
   ];
   for (const shell of [['sh'], ['bash', '-H', '-o', 'history']]) {
     const lines = runSync(shell, sh`printf '%s\\n' ${words}`).split('\n');

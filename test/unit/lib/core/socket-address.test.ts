@@ -9,8 +9,8 @@ const bytes = fc
   .constantFrom(4, 16)
   .chain((length) => fc.uint8Array({ minLength: length, maxLength: length }));
 
-test('a SocketAddress round-trips any IP address and compares by address and port', () => {
-  fc.assert(
+test('a SocketAddress round-trips any IP address and compares by address and port', async () => {
+  await fc.assert(
     fc.property(bytes, bytes, fc.integer({ min: 0, max: 65535 }), (first, other, port) => {
       const a = ipFromBytes(first);
       const b = ipFromBytes(other);

@@ -13,7 +13,7 @@ interface Koffi {
   decode(address: bigint, type: unknown): CFunction;
 }
 
-/** The object that lib/sys/ imports. Node.js can `require` an ES module since version 20.19. */
+/** The object that lib/sys/ imports. */
 export const koffi: Koffi = createRequire(import.meta.url)(
   new URL(import.meta.resolve('koffi')).pathname,
 ).default;

@@ -41,7 +41,7 @@ async function call(
       for (const bytes of rig.writes.splice(0)) socket.write(bytes);
     };
     flush();
-    socket.on('data', (chunk) => {
+    socket.on('data', (chunk: Buffer) => {
       rig.feed(chunk);
       flush();
     });

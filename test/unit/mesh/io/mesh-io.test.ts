@@ -340,7 +340,7 @@ test('slow message processing yields to the event loop between chunks', async (t
   const onBytes = (chunk: Uint8Array): void => {
     assert.ok(turns > turnOfLast, 'the event loop ran between chunks');
     turnOfLast = turns;
-    for (const endMs = performance.now() + 6; performance.now() < endMs; );
+    for (const endMs = performance.now() + 6; performance.now() < endMs;);
     assert.ok(chunk.every((byte) => byte === 7));
     bytes += chunk.length;
   };

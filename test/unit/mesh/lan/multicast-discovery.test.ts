@@ -41,7 +41,7 @@ class Fixture {
 
   actions(): MulticastDiscoveryAction[] {
     const actions: MulticastDiscoveryAction[] = [];
-    for (let next = this.neighbours.pollAction(); next !== null; ) {
+    for (let next = this.neighbours.pollAction(); next !== null;) {
       actions.push(next);
       next = this.neighbours.pollAction();
     }

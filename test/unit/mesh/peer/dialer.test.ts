@@ -535,8 +535,8 @@ function simulate(seed: number): void {
   assert.equal(dialled.size, 5);
 }
 
-test('under random failures, the dialer keeps retrying without duplicate or premature attempts', () => {
-  fc.assert(
+test('under random failures, the dialer keeps retrying without duplicate or premature attempts', async () => {
+  await fc.assert(
     fc.property(fc.integer({ min: 0, max: 2 ** 31 }), (seed) => simulate(seed)),
     { numRuns: 30 },
   );

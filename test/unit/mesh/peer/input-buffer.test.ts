@@ -4,9 +4,9 @@ import { test } from 'node:test';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
 import { fc } from '../../../support/fast-check.js';
 
-test('the input buffer preserves byte order for any sequence of append and take calls', () => {
+test('the input buffer preserves byte order for any sequence of append and take calls', async () => {
   const steps = fc.array(fc.tuple(fc.nat({ max: 9000 }), fc.nat({ max: 9000 })), { maxLength: 60 });
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (pattern) => {
       const buffer = new InputBuffer();
       let written = 0;

@@ -39,7 +39,7 @@ function connect(
   alter: (bytes: Uint8Array, from: number, index: number) => Uint8Array = (bytes) => bytes,
 ): [Uint8Array[], Uint8Array[]] {
   const log: [Uint8Array[], Uint8Array[]] = [[], []];
-  for (let isSilent = false; !isSilent; ) {
+  for (let isSilent = false; !isSilent;) {
     isSilent = true;
     for (const from of [0, 1] as const) {
       for (const bytes of ends[from].writes.splice(0)) {

@@ -83,7 +83,7 @@ class Host {
   pass(ms: number): void {
     this.book.scheduleRecheck();
     const endMs = this.#world.nowMs + ms;
-    for (let atMs = this.book.nextTimeoutMs(); atMs <= endMs; ) {
+    for (let atMs = this.book.nextTimeoutMs(); atMs <= endMs;) {
       this.#world.nowMs = Math.max(this.#world.nowMs, atMs);
       this.book.handleTimeout(this.#world.nowMs);
       atMs = this.book.nextTimeoutMs();

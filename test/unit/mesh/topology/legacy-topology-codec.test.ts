@@ -111,8 +111,8 @@ const peerArbitrary = fc.record({
   ),
 });
 
-test('any valid topology survives an encode and decode round trip', () => {
-  fc.assert(
+test('any valid topology survives an encode and decode round trip', async () => {
+  await fc.assert(
     fc.property(fc.array(peerArbitrary, { maxLength: 6 }), (records) => {
       const peers = records.map(({ name, links, ...rest }) =>
         entry(name, {

@@ -314,8 +314,8 @@ function payloadOf(records: readonly { name: number; version: bigint }[]) {
 const others = (topology: PeerTable) =>
   comparable([...topology.peers.values()].filter((peer) => peer.name !== topology.self.name));
 
-test('topology updates are idempotent and independent of order', () => {
-  fc.assert(
+test('topology updates are idempotent and independent of order', async () => {
+  await fc.assert(
     fc.property(updates, fc.integer(), (list, seed) => {
       const payloads = list.map(payloadOf);
       const forward = newTopology({ shortId: 3 });
@@ -347,8 +347,8 @@ test('topology updates are idempotent and independent of order', () => {
   );
 });
 
-test('two peer tables converge after exchanging their full state', () => {
-  fc.assert(
+test('two peer tables converge after exchanging their full state', async () => {
+  await fc.assert(
     fc.property(updates, updates, (left, right) => {
       const a = newTopology();
       const b = newTopology({ name: 6 as PeerName });

@@ -161,8 +161,8 @@ const anyTopology = fc
 
 const sorted = (hops: readonly PeerName[]): PeerName[] => [...hops].sort((a, b) => a - b);
 
-test('routing tables match a reference implementation for any topology', () => {
-  fc.assert(
+test('routing tables match a reference implementation for any topology', async () => {
+  await fc.assert(
     fc.property(anyTopology, ({ names, links }) => {
       const view = viewOf(names, links);
       for (const self of view.peers.keys()) {
@@ -187,7 +187,7 @@ function sortedMap<V>(map: ReadonlyMap<PeerName, V>): Map<PeerName, V> {
   return new Map([...map].sort(([a], [b]) => a - b));
 }
 
-test('in a symmetric topology, every reachable peer receives each broadcast exactly once', () => {
+test('in a symmetric topology, every reachable peer receives each broadcast exactly once', async () => {
   const names = fc.uniqueArray(fc.integer({ min: 1, max: 999 }), { minLength: 2, maxLength: 14 });
   const graph = names.chain((list) =>
     fc.tuple(
@@ -195,7 +195,7 @@ test('in a symmetric topology, every reachable peer receives each broadcast exac
       fc.array(fc.tuple(fc.constantFrom(...list), fc.constantFrom(...list)), { maxLength: 40 }),
     ),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(graph, ([list, pairs]) => {
       const links = pairs
         .filter(([a, b]) => a !== b)
@@ -324,10 +324,10 @@ test('a relay is left for a clearly cheaper one, and the default returns when it
   }
 });
 
-test('frames take a path with the fewest hops even if all routers disagree about costs', () => {
+test('frames take a path with the fewest hops even if all routers disagree about costs', async () => {
   const names = [1, 2, 3, 4, 5, 6, 7, 8] as PeerName[];
   const name = fc.constantFrom(...names);
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(fc.tuple(name, name), { minLength: 8, maxLength: 20 }),
       fc.nat(),

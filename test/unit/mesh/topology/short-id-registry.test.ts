@@ -41,12 +41,12 @@ test('choose() finds the last free short ID and returns null when all 4,096 are 
   assert.equal(ids.chooseUnused(seededRandom(1)), null);
 });
 
-test('after any sequence of changes, a short ID belongs to the lowest peer name that announces it', () => {
+test('after any sequence of changes, a short ID belongs to the lowest peer name that announces it', async () => {
   const step = fc.record({
     name: fc.integer({ min: 1, max: 6 }),
     id: fc.option(fc.integer({ min: 0, max: 2 })),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const ids = new ShortIdRegistry();
       const announced = new Map<number, number | null>();

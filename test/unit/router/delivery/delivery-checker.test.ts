@@ -99,7 +99,7 @@ class Network {
   /** @param withTraffic Whether A's workloads send to B's meanwhile. B's send nothing. */
   run(durationMs: number, withTraffic = false): void {
     const endMs = this.nowMs + durationMs;
-    for (let atMs = this.nowMs; withTraffic && atMs < endMs; ) {
+    for (let atMs = this.nowMs; withTraffic && atMs < endMs;) {
       this.#events.push({ atMs, run: () => this.reportTraffic() });
       atMs += PEER_ACTIVITY_REPORT_INTERVAL_MS;
     }

@@ -658,12 +658,12 @@ test('redacts passwords and tokens from logged arguments', () => {
   ]);
 });
 
-test('option parsing never throws on arbitrary arguments or config files', () => {
+test('option parsing never throws on arbitrary arguments or config files', async () => {
   const word = fc.oneof(
     fc.string(),
     fc.constantFrom('--port', '--', '-', '--=', '--name=', '-H', '--password', '--check-config'),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(word, { maxLength: 6 }), fc.string(), (argv, yaml) => {
       const request = start(argv, { files: { [YAML]: yaml } });
       assert.ok(request.kind === 'run' || request.kind === 'exit');

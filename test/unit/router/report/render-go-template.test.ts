@@ -72,12 +72,12 @@ test('limits the output size of a report template', () => {
   );
 });
 
-test('any report template either renders or fails with a RequestError', () => {
+test('any report template either renders or fails with a RequestError', async () => {
   const piece = fc.constantFrom(
     ...['{{', '}}', '.Router', '.', ' ', 'range', 'end', 'json', 'len', '"a"', '{{end}}', '\n'],
     ...['{{range .Router.Peers}}', '{{.Name}}', '.__proto__', '.constructor'],
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(fc.oneof(piece, fc.string()), { maxLength: 20 }), (pieces) => {
       try {
         renderReportTemplate(pieces.join(''), report, MAX_CHARS);

@@ -148,7 +148,7 @@ test('a corrupt IPAM journal is backed up and loaded up to its last valid state'
   }
   const whole = readFileSync(rig.journal);
   const middle = whole.indexOf('\n') + 30;
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(whole.length - 1), fc.integer({ min: 1, max: 255 }), (at, change) => {
       const file = Buffer.from(whole);
       file[at] = (file[at] as number) ^ change;

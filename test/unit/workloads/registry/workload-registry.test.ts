@@ -51,7 +51,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
    */
   const pass = (ms: number): string[] => {
     const actions: string[] = [];
-    for (const endMs = state.nowMs + ms; state.nowMs < endMs; ) {
+    for (const endMs = state.nowMs + ms; state.nowMs < endMs;) {
       state.nowMs += 5 * SECOND;
       registry.handleLivenessCheck(ports, state.nowMs);
       actions.push(...done());

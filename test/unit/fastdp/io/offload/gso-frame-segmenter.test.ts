@@ -55,8 +55,8 @@ function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
 
 const plain: Vnet = { flags: 0, gsoType: 0, gsoSize: 0, start: 0, offset: 0 };
 
-test('onesComplementSum matches the reference checksum for any alignment and length', () => {
-  fc.assert(
+test('onesComplementSum matches the reference checksum for any alignment and length', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(9), (bytes, lead) => {
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
       buffer.set(bytes, lead);
@@ -68,7 +68,7 @@ test('onesComplementSum matches the reference checksum for any alignment and len
   assert.equal(onesComplementSum(new DataView(full.buffer), 0, 65536), 0xffff);
 });
 
-test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags and checksums', () => {
+test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags and checksums', async () => {
   const spec = fc.record({
     udp: fc.boolean(),
     ipv6: fc.boolean(),
@@ -81,7 +81,7 @@ test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags
     flags: fc.constantFrom(0x10, 0x18, 0x19, 0x90, 0xd9),
     ecn: fc.boolean(),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(spec, (s) => {
       const payload = Uint8Array.from({ length: s.payloadBytes }, (_, i) => (i * 31) >>> 3);
       const built = buildIpFrame({ ...s, payload, id: 0xfffe });
@@ -174,7 +174,7 @@ test('GSO segmentation stops when the per-segment callback returns false', () =>
   assert.deepEqual(split(withHeader(vnet, built.bytes), 2).frames.length, 2);
 });
 
-test('a virtio-net header that does not match its frame is rejected without an exception', () => {
+test('a virtio-net header that does not match its frame is rejected without an exception', async () => {
   const built = buildIpFrame({ payload: new Uint8Array(500) });
   const good = { flags: 1, gsoType: 1, gsoSize: 100, start: built.transportAt, offset: 16 };
   const bad: Vnet[] = [
@@ -192,7 +192,7 @@ test('a virtio-net header that does not match its frame is rejected without an e
     assert.deepEqual(split(withHeader(vnet, built.bytes)), { count: -1, frames: [] });
   }
   assert.equal(split(new Uint8Array(23)).count, -1);
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uint8Array({ maxLength: 300 }),
       fc.constantFrom(0, 1, 4, 5),

@@ -224,7 +224,7 @@ function withoutId(frame: Uint8Array): Uint8Array {
   return out;
 }
 
-test('segment coalescing preserves packet content and order for any mix of flows and random input', () => {
+test('segment coalescing preserves packet content and order for any mix of flows and random input', async () => {
   const chunk = fc.oneof(
     fc.uint8Array({ maxLength: 100 }).map((bytes) => [bytes]),
     fc
@@ -246,7 +246,7 @@ test('segment coalescing preserves packet content and order for any mix of flows
       })
       .map(({ size, count, ...spec }) => flow(new Array<number>(count).fill(size), spec)),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(chunk, { maxLength: 8 }), (chunks) => {
       const inputs = chunks.flat();
       const { frames, writes } = join(inputs);

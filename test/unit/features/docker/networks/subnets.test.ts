@@ -52,8 +52,8 @@ const claim = (
   kind: NetworkKind = 'automatic',
 ): SubnetClaim => ({ origin, network, subnet: parseCidr(subnet), kind, isInUse: true });
 
-test('connected hosts choose the same subnet for a name, and partitioned hosts never share one', () => {
-  fc.assert(
+test('connected hosts choose the same subnet for a name, and partitioned hosts never share one', async () => {
+  await fc.assert(
     fc.property(fc.string(), fc.string(), (first, second) => {
       assert.equal(choose(first, [A, B]), choose(first, [B, A]));
       assert.match(`${choose(first, [B])}`, /^10\.48\.[01]\.0\/24$/);
@@ -78,8 +78,8 @@ test("a new subnet avoids other networks, full blocks and the host's routes", ()
   assert.match(`${choose('shop', [A], { isRouted })}`, /^100\.1[12]\d\./);
 });
 
-test('every subnet stands for a part of the allocation range, whatever its size', () => {
-  fc.assert(
+test('every subnet stands for a part of the allocation range, whatever its size', async () => {
+  await fc.assert(
     fc.property(fc.string(), fc.integer({ min: 8, max: 26 }), (name, prefixLength) => {
       const universe = parseCidr(`10.0.0.0/${prefixLength}`);
       const size = 2 ** (32 - prefixLength);

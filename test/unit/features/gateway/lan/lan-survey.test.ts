@@ -77,7 +77,7 @@ test('a broken LAN is silent and a working one is not, whatever the ARP cache he
     /** The second at which a workload sends a packet to the printer. */
     trafficAt: fc.option(fc.nat(70)),
   });
-  const check = fc.asyncProperty(lans, async ({ others, isWorking, flushAt, trafficAt }) => {
+  const check = fc.property(lans, async ({ others, isWorking, flushAt, trafficAt }) => {
     // An entry stays resolved until it is used, and packets for an off-link address go elsewhere.
     const cache = new Map([PRINTER, ...others].map((address) => [address, true]));
     let second = -60;

@@ -115,9 +115,9 @@ test('the drop log limits its log lines and metric series during a port scan', (
   assert.equal(log.suppressedLineCount, 60_000 - lines.length);
 });
 
-test('the drop log counts malformed packets instead of throwing', () => {
+test('the drop log counts malformed packets instead of throwing', async () => {
   const { log } = rig();
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
       log.handlePacket(bytes, '', 0);
     }),

@@ -263,7 +263,7 @@ test('the ranges of a host outside the cluster hold no pods', () => {
   assert.deepEqual(podRanges(), ['10.32.0.0/24', 'fd00::a20:0/120']);
 });
 
-test('a denied pod never passes, however late the API server and its own record are', () => {
+test('a denied pod never passes, however late the API server and its own record are', async () => {
   const step = fc.record({
     address: fc.constantFrom(X, Y),
     isIntruder: fc.boolean(),
@@ -271,7 +271,7 @@ test('a denied pod never passes, however late the API server and its own record 
     api: fc.constantFrom('nothing', 'pending', 'running'),
     isRecordLate: fc.boolean(),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 8 }), (steps) => {
       const { addPod, addPolicy, isAllowed, receive } = startNode();
       addPod('server', 1, [SERVER]);

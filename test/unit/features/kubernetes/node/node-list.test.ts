@@ -160,8 +160,8 @@ test('the node list reports a change only when node names or addresses change', 
   assert.equal(seen.changes, 4);
 });
 
-test('the node list never throws on arbitrary JSON from the API server', () => {
-  fc.assert(
+test('the node list never throws on arbitrary JSON from the API server', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.jsonValue()), (values) => {
       const { list } = nodeList();
       list.replaceAll(values);

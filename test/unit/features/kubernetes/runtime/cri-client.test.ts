@@ -1,7 +1,7 @@
 /** Tests the CRI client against a fake container runtime on a real socket. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
-import { createServer } from 'node:http2';
+import { createServer, type ServerHttp2Stream } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -21,7 +21,7 @@ async function runtime(
   const folder = mkdtempSync(join(tmpdir(), 'cri-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const server = createServer();
-  server.on('stream', (stream, headers) => {
+  server.on('stream', (stream: ServerHttp2Stream, headers) => {
     const method = String(headers[':path']).replace('/runtime.v1.RuntimeService/', '');
     const parts: Buffer[] = [];
     stream.on('data', (part: Buffer) => parts.push(part));

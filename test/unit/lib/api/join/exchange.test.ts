@@ -191,8 +191,8 @@ test('the joining host rejects a router reply that contains an all-zero key', ()
   assert.throws(() => host.handleBytes(answer), { code: 'join-tampered' });
 });
 
-test('random input neither crashes nor completes the join exchange on either side', () => {
-  fc.assert(
+test('random input neither crashes nor completes the join exchange on either side', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 3000 }), fc.boolean(), (bytes, greeted) => {
       const input = greeted ? concatBytes(JOIN_GREETING, Uint8Array.of(3), bytes) : bytes;
       const responder = router();

@@ -114,9 +114,9 @@ const exchange = (passwords: readonly [string, string], data: readonly [string, 
   return { a, b };
 };
 
-test('CPace session keys match if and only if the passwords and associated data match', () => {
+test('CPace session keys match if and only if the passwords and associated data match', async () => {
   const word = fc.string({ unit: 'binary', maxLength: 300 });
-  fc.assert(
+  await fc.assert(
     fc.property(word, word, word, (password, other, data) => {
       const { a, b } = exchange([password, password], [data, 'b']);
       const result = a.finish(b.publicShare, encodeUtf8('b'));
@@ -133,12 +133,12 @@ test('CPace session keys match if and only if the passwords and associated data 
   );
 });
 
-test('CPace rejects its own public share if an attacker reflects it, and safely handles random shares', () => {
+test('CPace rejects its own public share if an attacker reflects it, and safely handles random shares', async () => {
   const { a } = exchange(['x', 'x'], ['', '']);
   assert.throws(() => a.finish(a.publicShare.slice(), encodeUtf8('')), {
     code: 'public-key-invalid',
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), (share) => {
       try {
         assert.equal(exchange(['x', 'x'], ['', '']).a.finish(share, encodeUtf8('')).length, 64);

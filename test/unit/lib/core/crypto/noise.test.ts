@@ -155,13 +155,13 @@ const renew = (
   });
 };
 
-test('a Noise handshake still accepts the genuine message after rejecting forged ones', () => {
+test('a Noise handshake still accepts the genuine message after rejecting forged ones', async () => {
   const a = newKey();
   const b = newKey();
   const initiatorSide = renew(true, a, b);
   const responderSide = renew(false, b, a);
   const ask = initiatorSide.write();
-  const forge = (noise: NoiseHandshake, message: Uint8Array): void =>
+  const forge = (noise: NoiseHandshake, message: Uint8Array): Promise<void> =>
     fc.assert(
       fc.property(fc.nat(message.length - 1), fc.integer({ min: 1, max: 255 }), (at, change) => {
         const forged = message.slice();
@@ -171,10 +171,10 @@ test('a Noise handshake still accepts the genuine message after rejecting forged
       }),
       { numRuns: 40 },
     );
-  forge(responderSide, ask);
+  await forge(responderSide, ask);
   responderSide.read(ask);
   const answer = responderSide.write();
-  forge(initiatorSide, answer);
+  await forge(initiatorSide, answer);
   initiatorSide.read(answer);
   assert.deepEqual(
     initiatorSide.export(KeyDerivationLabel.data),

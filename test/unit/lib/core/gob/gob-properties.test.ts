@@ -58,8 +58,8 @@ function decode<T>(bytes: Uint8Array, schema: Parameters<GobDecoder['next']>[0])
   return new GobDecoder(bytes).next(schema) as T;
 }
 
-test('arbitrary values survive a gob encode and decode round trip', () => {
-  fc.assert(
+test('arbitrary values survive a gob encode and decode round trip', async () => {
+  await fc.assert(
     fc.property(anything, anything, (first, second) => {
       const bytes = new GobEncoder().encode(everything, first).encode(everything, second).finish();
       const decoder = new GobDecoder(bytes);

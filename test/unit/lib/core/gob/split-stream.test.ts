@@ -15,8 +15,8 @@ const someItems = fc.array(
   fc.record({ Name: fc.string(), Count: fc.bigInt(0n, 9n) }, { noNullPrototype: true }),
 );
 
-test('splitting a gob stream keeps each group of related values in one part', () => {
-  fc.assert(
+test('splitting a gob stream keeps each group of related values in one part', async () => {
+  await fc.assert(
     fc.property(fc.array(someItems), fc.integer({ min: 1, max: 200 }), (lists, partBytes) => {
       const encoder = new GobEncoder();
       for (const list of lists) {
@@ -35,8 +35,8 @@ test('splitting a gob stream keeps each group of related values in one part', ()
   );
 });
 
-test('when a gob struct is split, its last list is divided up and its other fields are copied to every part', () => {
-  fc.assert(
+test('when a gob struct is split, its last list is divided up and its other fields are copied to every part', async () => {
+  await fc.assert(
     fc.property(someItems, fc.integer({ min: 1, max: 200 }), (Items, partBytes) => {
       const stream = new GobEncoder().encode(message, { Time: -7, Note: 'all', Items }).finish();
       const parts = [...splitGobList(stream, partBytes)];
@@ -50,8 +50,8 @@ test('when a gob struct is split, its last list is divided up and its other fiel
   );
 });
 
-test('splitting a malformed gob stream terminates and throws only DecodeError', () => {
-  fc.assert(
+test('splitting a malformed gob stream terminates and throws only DecodeError', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 60 }), fc.boolean(), (bytes, isList) => {
       try {
         const parts = isList ? splitGobList(bytes, 8) : splitGobValues(bytes, 8, 2);

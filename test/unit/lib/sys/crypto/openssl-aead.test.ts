@@ -127,11 +127,11 @@ test('encrypting and decrypting a batch gives the same result as processing each
   }
 });
 
-test('interleaving batches with different keys does not mix up cipher state', () => {
+test('interleaving batches with different keys does not mix up cipher state', async () => {
   const STRIDE = 60;
   const step = fc.record({ key: fc.nat(2), count: fc.integer({ min: 1, max: 6 }) });
   const keys = [0, 1, 2].map((i) => KEY.map((byte) => byte + i));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { minLength: 2, maxLength: 12 }), (steps) => {
       for (const { makeSealer, makeOpener, libraryName: library } of available) {
         const sealers = keys.map((key) => makeSealer(key, SALT, CONTEXT));
@@ -162,12 +162,12 @@ test('interleaving batches with different keys does not mix up cipher state', ()
   );
 });
 
-test('encrypted datagrams of all sizes match the reference cipher, with counters starting at 0', () => {
+test('encrypted datagrams of all sizes match the reference cipher, with counters starting at 0', async () => {
   const sizes = fc.array(
     fc.oneof(fc.nat(100), fc.nat(2000), fc.nat(MAX_PLAINTEXT), fc.constantFrom(0, MAX_PLAINTEXT)),
     { minLength: 1, maxLength: 6 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(sizes, (list) => {
       for (const { makeSealer, makeOpener, libraryName: library } of available) {
         const sealer = makeSealer(KEY, SALT, CONTEXT);

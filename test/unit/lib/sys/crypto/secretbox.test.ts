@@ -19,7 +19,7 @@ async function available(): Promise<Secretbox[]> {
 
 test('every secretbox library produces the reference ciphertext and can decrypt it', async () => {
   const boxes = await available();
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uint8Array({ maxLength: 2000 }),
       fc.uint8Array({ minLength: 24, maxLength: 24 }),

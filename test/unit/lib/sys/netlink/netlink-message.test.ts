@@ -27,11 +27,11 @@ test('netlink attributes are padded, and nested attributes have the correct leng
   );
 });
 
-test('netlink messages and attributes survive a round trip', () => {
+test('netlink messages and attributes survive a round trip', async () => {
   const values = fc.array(fc.tuple(fc.nat(63), fc.uint8Array({ maxLength: 40 })), {
     maxLength: 20,
   });
-  fc.assert(
+  await fc.assert(
     fc.property(values, (attributes) => {
       const writer = new NetlinkWriter(16, 5);
       for (const [type, value] of attributes) writer.attribute(type, value);
@@ -48,8 +48,8 @@ test('netlink messages and attributes survive a round trip', () => {
   assert.equal(parseStringAttribute(Buffer.from('name\0rest')), 'name');
 });
 
-test('the netlink parsers throw only DecodeError on random input', () => {
-  fc.assert(
+test('the netlink parsers throw only DecodeError on random input', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
       for (const parse of [parseNetlinkMessages, parseNetlinkAttributes]) {
         try {

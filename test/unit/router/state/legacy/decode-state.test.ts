@@ -77,11 +77,11 @@ test('a BoltDB file can be read with one corrupt meta page but not with two', ()
   }
 });
 
-test('a randomly corrupted database either decodes or fails with a DecodeError', () => {
+test('a randomly corrupted database either decodes or fails with a DecodeError', async () => {
   for (const which of ['small', 'wide'] as const) {
     const whole = legacyDatabase(which);
     const changes = fc.array(fc.tuple(fc.nat(whole.length - 1), fc.nat(255)), { maxLength: 8 });
-    fc.assert(
+    await fc.assert(
       fc.property(fc.nat(whole.length), changes, (length, changed) => {
         const file = Buffer.from(whole);
         for (const [at, value] of changed) file[at] = value;

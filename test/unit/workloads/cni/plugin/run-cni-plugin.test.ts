@@ -148,18 +148,12 @@ test('the CNI plugin prints router errors in the format of the CNI specification
 test('the CNI plugin returns a result or a CNI error for any input and environment', async () => {
   const words = fc.oneof(fc.string(), fc.constantFrom('ADD', 'DEL', 'CHECK', 'GC', 'STATUS'));
   await fc.assert(
-    fc.asyncProperty(
-      words,
-      fc.string(),
-      fc.string(),
-      fc.json(),
-      async (command, id, name, stdin) => {
-        const env = { CNI_COMMAND: command, CNI_CONTAINERID: id, CNI_IFNAME: name };
-        const { exitCode, output, asked } = await call({ env, stdin });
-        assert.ok(exitCode === 0 || typeof output?.['code'] === 'number');
-        for (const request of asked) assert.doesNotMatch(request.ifName, /\//);
-      },
-    ),
+    fc.property(words, fc.string(), fc.string(), fc.json(), async (command, id, name, stdin) => {
+      const env = { CNI_COMMAND: command, CNI_CONTAINERID: id, CNI_IFNAME: name };
+      const { exitCode, output, asked } = await call({ env, stdin });
+      assert.ok(exitCode === 0 || typeof output?.['code'] === 'number');
+      for (const request of asked) assert.doesNotMatch(request.ifName, /\//);
+    }),
   );
   assert.equal(new CniError(4, 'x').details, '');
 });

@@ -97,12 +97,12 @@ test("host bits in a network policy's ipBlock CIDR are cleared with a warning", 
   ]);
 });
 
-test('the Kubernetes object parsers return an object or an error for any input', () => {
+test('the Kubernetes object parsers return an object or an error for any input', async () => {
   const inputs = fc.oneof(
     fc.anything(),
     fc.record({ metadata: fc.anything(), spec: fc.anything() }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(inputs, (raw) => {
       for (const parse of [parsePod, parseNamespace, parsePolicy, parseClusterPolicy]) {
         const parsed = parse(raw);

@@ -11,8 +11,8 @@ const portRange = fc
 const expand = (first: number, last: number): number[] =>
   Array.from({ length: last - first + 1 }, (_, index) => first + index);
 
-test('merges nested, overlapping and adjacent port ranges without gaining or losing a port', () => {
-  fc.assert(
+test('merges nested, overlapping and adjacent port ranges without gaining or losing a port', async () => {
+  await fc.assert(
     fc.property(fc.array(portRange, { minLength: 1, maxLength: 5 }), (ports) => {
       const rules = compilePolicyRule('default', { peers: null, ports }, new Map());
       const compiled = rules.flatMap((rule) => rule.ports ?? []).flatMap(([a, b]) => expand(a, b));

@@ -76,31 +76,31 @@ function checkWorld(world: ClusterModel, outside: readonly string[]): void {
   }
 }
 
-test('random IPv4 policies allow exactly the traffic that the specification allows', () => {
-  fc.assert(
+test('random IPv4 policies allow exactly the traffic that the specification allows', async () => {
+  await fc.assert(
     fc.property(arbitraryClusterModel(IPV4), (world) => checkWorld(world, OUTSIDE[4])),
     { numRuns: searchSize(75, 300) },
   );
 });
 
-test('random IPv6 policies allow exactly the traffic that the specification allows', () => {
-  fc.assert(
+test('random IPv6 policies allow exactly the traffic that the specification allows', async () => {
+  await fc.assert(
     fc.property(arbitraryClusterModel(IPV6), (world) => checkWorld(world, OUTSIDE[6])),
     { numRuns: searchSize(37, 150) },
   );
 });
 
 for (const family of [4, 6] as const) {
-  test(`random IPv${family} policies in all three tiers allow exactly the traffic that the specification allows`, () => {
-    fc.assert(
+  test(`random IPv${family} policies in all three tiers allow exactly the traffic that the specification allows`, async () => {
+    await fc.assert(
       fc.property(TIERED[family], (world) => checkWorld(world, OUTSIDE[family])),
       { numRuns: searchSize(75, 300) },
     );
   });
 }
 
-test('for random network policies, the explained verdict agrees with the specification', () => {
-  fc.assert(
+test('for random network policies, the explained verdict agrees with the specification', async () => {
+  await fc.assert(
     fc.property(TIERED[4], fc.nat(), (world, pick) => {
       const attempts = attemptsOf(world, OUTSIDE[4]).filter(({ from, to }) => from !== to);
       for (let at = pick % 37; at < attempts.length; at += 37) {
@@ -135,9 +135,9 @@ function applyChanges(cluster: ClusterState, next: ClusterState): void {
   for (const namespace of next.namespaces.values()) cluster.set('namespaces', namespace);
 }
 
-test('incremental compilation gives the same ruleset as a full compilation', () => {
+test('incremental compilation gives the same ruleset as a full compilation', async () => {
   const options = { allowMulticast: true };
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(TIERED[4], { minLength: 2, maxLength: 5 }), (worlds) => {
       const cluster = new ClusterState();
       const compiler = new PolicyCompiler(cluster, 'n0', options);
