@@ -1,6 +1,6 @@
 /**
- * Runs one scenario of buffer-lifetimes.test.ts in a new network namespace. All of its code is
- * optimised, and garbage is collected before every C call. The exit status is the result.
+ * Runs one scenario of buffer-lifetimes.test.ts in a new network namespace. Once its code is
+ * optimised, garbage is collected before every C call. The exit status is the result.
  */
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
@@ -12,9 +12,10 @@ import { createUnderlayPath } from '../../../../lib/core/socket-address.js';
 import { koffi, spyOnNativeCalls } from './native-call-spy.js';
 
 const collectGarbage = globalThis.gc as () => void;
+let isCollecting = false;
 spyOnNativeCalls((callee) => {
   // Skipping the most frequent calls that take no pointer saves time.
-  if (!/ (close|socket|setns)\(/.test(`${callee}`)) collectGarbage();
+  if (isCollecting && !/ (close|socket|setns)\(/.test(`${callee}`)) collectGarbage();
 });
 
 const { runOffloadSelfTest } = await import('../../../../fastdp/io/offload-self-test.js');
@@ -54,6 +55,7 @@ const { getPathMtu, selectSourceAddress } = await import(
 
 const LOOPBACK = parseIp('127.0.0.1');
 const NFPROTO_INET = 1;
+const WARM_UP_ROUNDS = 12;
 
 /** Returns a loopback port, and a promise of the first datagram that it receives. */
 async function listen(): Promise<{ port: number; received: Promise<Buffer> }> {
@@ -82,10 +84,7 @@ const SCENARIOS = {
 
   async heartbeat() {
     const { port, received } = await listen();
-    // Socket options have their own scenario, and must not hide a fault in this one.
-    setFlagsFromString('--no-always-turbofan');
     const socket = new VxlanSocket(port, silentLogger);
-    setFlagsFromString('--always-turbofan');
     socket.sendHeartbeat({ remoteIp: LOOPBACK, localIp: null, vni: 5 }, 7n, 1390);
     assert.deepEqual(await received, Buffer.from(encodeHeartbeat(7n, 5, 1390)));
   },
@@ -175,7 +174,7 @@ const SCENARIOS = {
     netlink.addBridge({ name: 'br0', mac: '02:00:00:00:00:01', mtu: 1500 });
     netlink.setGroup(netlink.link('br0').index, 7);
     // The pool has one thread, so the request is still queued during the collection.
-    const calls = Promise.all([waitReadable([], 1000), netlink.deleteGroup(7)]);
+    const calls = Promise.all([waitReadable([], isCollecting ? 1000 : 1), netlink.deleteGroup(7)]);
     collectGarbage();
     await calls;
     assert.throws(() => netlink.link('br0'), { code: 'ENODEV' });
@@ -184,8 +183,11 @@ const SCENARIOS = {
 
 export type Scenario = keyof typeof SCENARIOS;
 
-// From here on, V8 optimises each function before its first call. Optimised code drops a variable
-// after its last use, whereas the interpreter keeps it until the function returns.
-setFlagsFromString('--always-turbofan');
-await SCENARIOS[process.argv[2] as Scenario]();
+// Optimised code drops a variable after its last use, whereas the interpreter keeps it until the
+// function returns. With this flag, V8 optimises a function within the rounds without collections.
+setFlagsFromString('--invocation-count-for-turbofan=1');
+for (let round = 0; round <= WARM_UP_ROUNDS; round++) {
+  isCollecting = round === WARM_UP_ROUNDS;
+  await SCENARIOS[process.argv[2] as Scenario]();
+}
 process.exit(0);

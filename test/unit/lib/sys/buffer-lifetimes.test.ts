@@ -14,14 +14,16 @@ import type { Scenario } from './buffer-lifetimes-agent.js';
 import { addNetns, sysctl } from './netns-lab.js';
 
 const AGENT = fileURLToPath(new URL('./buffer-lifetimes-agent.js', import.meta.url));
-const FLAGS = ['--expose-gc', '--no-concurrent-array-buffer-sweeping'];
+/** Without inlining, the start of the collections does not deoptimise the spy's callers. */
+const FLAGS = [
+  ...['--expose-gc', '--no-concurrent-array-buffer-sweeping', '--no-concurrent-recompilation'],
+  ...['--no-lazy-feedback-allocation', '--no-maglev', '--no-turbo-inlining'],
+];
 const ENVIRONMENT = {
   ...process.env,
   GLIBC_TUNABLES: 'glibc.malloc.perturb=165:glibc.malloc.tcache_count=0',
   UV_THREADPOOL_SIZE: '1',
 };
-/** In Node.js 24, V8 does not optimise a first call, so the scenarios could not fail. */
-const skip = !process.version.startsWith('v20.') && 'forcing optimisation requires Node.js 20';
 
 const SUBJECTS: Record<Exclude<Scenario, 'control'>, string> = {
   heartbeat: 'VXLAN heartbeats',
@@ -49,14 +51,12 @@ function runScenario(t: TestContext, scenario: string): void {
   assert.equal(signal ?? status, 0, stderr);
 }
 
-test('the scenarios detect a call that holds only the address of a buffer', { skip }, (t) => {
+test('the scenarios detect a call that holds only the address of a buffer', (t) => {
   assert.throws(() => runScenario(t, 'control'), /used freed memory/);
 });
 
 for (const [scenario, subject] of Object.entries(SUBJECTS)) {
-  test(`the buffers of ${subject} survive a garbage collection before the C call`, {
-    skip,
-  }, (t) => {
+  test(`the buffers of ${subject} survive a garbage collection before the C call`, (t) => {
     if (scenario !== 'bpf' || requireBpf(t)) runScenario(t, scenario);
   });
 }
