@@ -14,9 +14,12 @@ process.umask(0o022);
 // Exit quietly if a reader such as `head` closes the pipe early. A command that has not finished
 // exits with 141, like a process that SIGPIPE has killed.
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-  if (error.code === 'EPIPE') process.exit(process.exitCode ?? 141);
-  process.stderr.write(`weave: cannot write to standard output: ${error.message}\n`);
-  process.exit(1);
+  if (error.code !== 'EPIPE') {
+    process.stderr.write(`weave: cannot write to standard output: ${error.message}\n`);
+    process.exit(1);
+  }
+  // A command that has written its last line sets its exit code before the loop's next turn.
+  setImmediate(() => process.exit(process.exitCode ?? 141));
 });
 // Only the Weave Net pod has this file. See features/kubernetes/node/pod-volume.ts.
 setPodState(readTextOrNull('/run/ready/weave')?.split('\n')[1]);

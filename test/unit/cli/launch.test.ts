@@ -503,7 +503,7 @@ test('weave reset names a file that it cannot remove and reports incomplete clea
     return true;
   };
   const { code, stderr } = await weave(['reset', '--force']);
-  assert.match(stderr, /^Warning: E[A-Z]+: .*'\/proc\/version'\nCleanup is incomplete\./);
+  assert.match(stderr, /^Warning: E[A-Z]+, .*'\/proc\/version'\nCleanup is incomplete\./);
   assert.equal(code, 1);
 });
 

@@ -1,6 +1,6 @@
 /** Tests which Node.js `npm start` installs. boot/source-installation tests the whole service. */
 import assert from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
@@ -21,12 +21,32 @@ function rig(t: TestContext) {
   return { cache, printed };
 }
 
-test("the service gets the Node.js of the packages, not the user's", (t) => {
-  const { cache } = rig(t);
+/** Stores a shell script in the cache as the downloaded Node.js, and returns its path. */
+function cacheNode(cache: string, script: string) {
   const hash = NODE_RUNTIME.integrity[process.arch as Architecture].slice(0, 20);
   const name = `node-linux-${process.arch}@${NODE_RUNTIME.version}-${hash}`.replaceAll('/', '+');
-  mkdirSync(join(cache, name, 'package'), { recursive: true });
-  assert.equal(provideNode(cache), join(cache, name, 'package/bin/node'));
+  const bin = join(cache, name, 'package/bin');
+  mkdirSync(bin, { recursive: true });
+  writeFileSync(join(bin, 'node'), `#!/bin/sh\n${script}\n`, { mode: 0o755 });
+  return join(bin, 'node');
+}
+
+test("the service gets the Node.js of the packages, not the user's", (t) => {
+  const { cache } = rig(t);
+  const node = cacheNode(cache, 'exit 0');
+  assert.equal(provideNode(cache), node);
+});
+
+test('a downloaded Node.js that cannot start is not installed, and the cause is named', (t) => {
+  const { cache, printed } = rig(t);
+  const node = cacheNode(cache, 'echo libatomic.so.1: cannot open >&2; exit 127');
+  try {
+    assert.notEqual(provideNode(cache), node);
+  } catch (error) {
+    // A Node.js with shared libraries is no fallback.
+    printed.push(String(error));
+  }
+  assert.match(printed.join(), /libatomic\.so\.1: cannot open/);
 });
 
 test("if the download fails, the user's Node.js is never copied without a warning", (t) => {
