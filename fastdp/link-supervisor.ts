@@ -137,8 +137,7 @@ export class LinkSupervisor {
     if (subTag === LinkControlMessageType.mtuVerified && data.length >= 2) {
       link.rttProber.handleMtuProbeAck(readU16(data, 0), this.#deps.preciseMs());
     }
-    if (subTag === LinkControlMessageType.pieces && link.pieces !== null)
-      link.pieces.maySend = data[0] === 1;
+    if (subTag === LinkControlMessageType.pieces) link.pieces?.handleDecision(data[0] === 1);
     link.lifecycle.handleControl(subTag, data, nowMs);
     this.markDirty(link);
   }

@@ -20,7 +20,6 @@ import {
 } from './overlay-transport.js';
 import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.js';
 import { createLocalCloseReason } from './peer/close-reasons.js';
-import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
 import type { SessionLifecycle } from './session-lifecycle.js';
 import { TcpFallbackQueues } from './tcp-fallback-queues.js';
@@ -37,7 +36,7 @@ const TCP_COST: LinkCost = { ms: LAST_RESORT_COST_MS, reason: 'blocked-udp' };
 
 type SessionTransportOptions = Pick<
   MeshOptions,
-  'name' | 'ciphers' | 'isOverlayAddress' | 'extraFeatures'
+  'name' | 'maxVersion' | 'isOverlayAddress' | 'extraFeatures'
 >;
 type EstablishedAction = Extract<TransportSelectorAction, { type: 'established' }>;
 
@@ -104,9 +103,7 @@ export class DataLinks {
         remoteIp: remote?.ip ?? '',
         remotePort: outbound || session.isPunched ? (remote?.port ?? null) : null,
         cipher,
-        partialChecksums:
-          introduction.ciphers !== null &&
-          formatCiphersHandshakeField(this.#options.ciphers) !== null,
+        partialChecksums: introduction.ciphers !== null && this.#options.maxVersion >= 3,
         isPinned,
         hasTcpFallback: canCarryDatagrams(this.#options, session),
         alternativeEndpoints: isPinned ? [] : this.#listOtherEndpoints(session),

@@ -6,7 +6,6 @@
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';
 import type { MeshOptions } from './mesh-types.js';
-import { formatCiphersHandshakeField } from './peer/negotiate-cipher.js';
 import type { AdmittedSession, SessionTable } from './peer/session-table.js';
 import { FORCE_TCP_INEFFECTIVE } from './problems.js';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
@@ -16,17 +15,16 @@ import type { PeerTable } from './topology/peer-table.js';
 const ALL = 'all';
 const AREA = 'forced TCP';
 
-type ForcedTcpOptions = Pick<MeshOptions, 'forceTcp' | 'members' | 'ciphers' | 'extraFeatures'>;
+type ForcedTcpOptions = Pick<MeshOptions, 'forceTcp' | 'members' | 'extraFeatures'>;
 
 /** Returns whether both ends of a session can carry datagrams over it. */
 export const canCarryDatagrams = (
-  { extraFeatures, ciphers }: Pick<MeshOptions, 'ciphers' | 'extraFeatures'>,
+  { extraFeatures }: Pick<MeshOptions, 'extraFeatures'>,
   { introduction, isPunched }: AdmittedSession,
 ): boolean =>
   !isPunched &&
   extraFeatures[TCP_FALLBACK_FEATURE_KEY] === '1' &&
   introduction.features.get(TCP_FALLBACK_FEATURE_KEY) === '1' &&
-  formatCiphersHandshakeField(ciphers) !== null &&
   introduction.ciphers !== null;
 
 export class ForcedTcpList {
@@ -54,8 +52,8 @@ export class ForcedTcpList {
       .map((peer) =>
         FORCE_TCP_INEFFECTIVE.create(
           `${AREA}/${this.#labelOf(peer)}`,
-          `traffic to ${this.#labelOf(peer)} uses UDP despite --force-tcp, because one of the two hosts runs Weave Net 2 or is limited to its protocol or cipher`,
-          'run Weave Net 3 on both hosts, without --max-protocol-version=2 or --cipher=nacl',
+          `traffic to ${this.#labelOf(peer)} uses UDP despite --force-tcp, because one of the two hosts runs Weave Net 2 or is limited to its protocol`,
+          'run Weave Net 3 on both hosts, without --max-protocol-version=2',
         ),
       );
     const names = this.#entries.filter((entry) => entry !== ALL);

@@ -12,6 +12,7 @@ import { TCP_SOURCE } from '../link/tcp-fallback.js';
 import {
   AEAD_NONCE_COUNTER_OFFSET,
   forEachEncapsulatedFrame,
+  NACL_SEQUENCE_NUMBER_OFFSET,
   readU32,
 } from '../packet/datagram-layout.js';
 import { Ecn } from '../packet/ecn.js';
@@ -84,7 +85,12 @@ export class InboundPipeline {
   #watchForDisturbances(link: Link, datagram: ReceivedDatagram, pieceCount: number): boolean {
     if (link.pieces === null || !this.#deps.wantsPieces || datagram.from === TCP_SOURCE)
       return false;
-    const counter = readU32(datagram.buffer, datagram.offset + AEAD_NONCE_COUNTER_OFFSET + 4);
-    return link.pieces.handleDatagram(counter, pieceCount, datagram.ecn === Ecn.ce, datagram.nowMs);
+    const { buffer, offset, ecn, nowMs } = datagram;
+    const at =
+      offset +
+      (link.secretboxKeys === null ? AEAD_NONCE_COUNTER_OFFSET : NACL_SEQUENCE_NUMBER_OFFSET);
+    const sequence = (buffer[at] as number) >>> 7;
+    const counter = readU32(buffer, at + 4);
+    return link.pieces.handleDatagram(sequence, counter, pieceCount, ecn === Ecn.ce, nowMs);
   }
 }

@@ -57,7 +57,7 @@ export class Link {
   /** The AEAD keys, or null if the link uses NaCl or no encryption. */
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
-  /** Null unless the link has AEAD keys, because only such links carry GSO frames whole. */
+  /** Null unless the link is encrypted and leads to a v3 peer. Others carry no GSO frame whole. */
   readonly pieces: PieceNegotiator | null = null;
   /** Key derivation parameters for the send and receive directions. */
   readonly #sendKeyContext: KeyDerivationContext;
@@ -149,12 +149,16 @@ export class Link {
     };
     const key = sessionKey ?? new Uint8Array(0);
     this.secretboxKeys = cipher === 'nacl' ? new SecretboxKeys(key) : null;
+    if (this.isEncrypted && isV3Peer)
+      this.pieces = new PieceNegotiator(
+        derivePieceAlias(this.#sendKeyContext, key),
+        readU48(derivePieceAlias(this.#receiveKeyContext, key), 0),
+        !isLegacyCipher,
+      );
     if (isLegacyCipher) return;
     const aead = getAeadFactory(deps, cipher);
     this.sendKeys = new SendKeys(deriveEpochKeys(this.#sendKeyContext, 1, key), aead);
     this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#receiveKeyContext, 1, key), aead);
-    const receiveAlias = readU48(derivePieceAlias(this.#receiveKeyContext, key), 0);
-    this.pieces = new PieceNegotiator(derivePieceAlias(this.#sendKeyContext, key), receiveAlias);
   }
 
   /**
@@ -176,7 +180,8 @@ export class Link {
   /** Whether the link currently loses so little that GSO frames should cross it whole. */
   get welcomesWholeFrames(): boolean {
     const { pieces, lifecycle } = this;
-    return pieces !== null && (lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown));
+    if (pieces?.areUnderstood !== true) return false;
+    return lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown);
   }
 
   /** Whether frames have been exchanged since the last call to `takeActivity`. */

@@ -23,11 +23,14 @@ const REMINDER_MS = 1000;
 export class PieceNegotiator {
   /** Whether the neighbour allows this host to send pieces. */
   maySend = false;
+  /** Whether the neighbour can open whole frames. With NaCl, only its first decision shows that. */
+  areUnderstood: boolean;
   /** The aliases that start the pieces of each direction. */
   readonly sendAlias: Uint8Array;
   readonly receiveAlias: number;
   #sentCount = 0;
-  #expectedCounter = 0;
+  /** The next counter of each sequence. NaCl numbers its two DF classes separately. */
+  readonly #expectedCounters = new Uint32Array(2);
   /** It starts above zero, so that links without bulk traffic exchange no messages. */
   #penalty = DISTURBANCE_PENALTY;
   #disturbedAtMs = 0;
@@ -35,9 +38,15 @@ export class PieceNegotiator {
   #announcedAtMs = 0;
   #mustAnnounce = false;
 
-  constructor(sendAlias: Uint8Array, receiveAlias: number) {
+  constructor(sendAlias: Uint8Array, receiveAlias: number, areUnderstood: boolean) {
     this.sendAlias = sendAlias;
     this.receiveAlias = receiveAlias;
+    this.areUnderstood = areUnderstood;
+  }
+
+  handleDecision(allowsPieces: boolean): void {
+    this.areUnderstood = true;
+    this.maySend = allowsPieces;
   }
 
   takeDatagramNumber(): number {
@@ -47,12 +56,19 @@ export class PieceNegotiator {
 
   /**
    * Handles an authenticated datagram. Returns true if `pollDecision` has a result.
-   * @param counter The datagram's nonce counter, which restarts at 0 with each key.
+   * @param sequence 1 for a NaCl datagram with DF, and otherwise 0.
+   * @param counter The low 32 bits of the nonce counter, which may restart at 0 with a new key.
    * @param pieceCount The number of pieces, or 0 if the datagram arrived uncut.
    */
-  handleDatagram(counter: number, pieceCount: number, isMarked: boolean, nowMs: number): boolean {
-    const isOrderly = !isMarked && (counter === this.#expectedCounter || counter === 0);
-    this.#expectedCounter = counter + 1;
+  handleDatagram(
+    sequence: number,
+    counter: number,
+    pieceCount: number,
+    isMarked: boolean,
+    nowMs: number,
+  ): boolean {
+    const isOrderly = !isMarked && (counter === this.#expectedCounters[sequence] || counter === 0);
+    this.#expectedCounters[sequence] = counter + 1;
     if (nowMs - this.#disturbedAtMs > MEMORY_MS)
       this.#penalty = Math.min(this.#penalty, DISTURBANCE_PENALTY);
     if (isOrderly) this.#penalty = Math.max(0, this.#penalty - (pieceCount || 1));

@@ -544,7 +544,7 @@ export function canSendWhole(link: Link, frame: GsoFrame): boolean {
 
 /** Returns whether a link is able to carry a frame in pieces or over TCP, even if it is lossy. */
 export function canCarryWhole(link: Link, frameBytes: number): boolean {
-  if (link.pieces === null || link.lifecycle.sendPath === null) return false;
+  if (link.pieces?.areUnderstood !== true || link.lifecycle.sendPath === null) return false;
   return ENCAPSULATION_HEADER_BYTES + frameBytes <= maxWholeRecordBytes(link);
 }
 

@@ -23,11 +23,7 @@ import {
   OPEN_CONNECTIONS_FEATURE_KEY,
   parseOpenConnectionsHandshakeField,
 } from './detect-stale-connection.js';
-import {
-  CIPHERS_FEATURE_KEY,
-  type Cipher,
-  formatCiphersHandshakeField,
-} from './negotiate-cipher.js';
+import { CIPHERS_FEATURE_KEY, type Cipher } from './negotiate-cipher.js';
 import {
   NAME_PRIORITY_FEATURE_KEY,
   parseNamePriorityHandshakeField,
@@ -41,8 +37,8 @@ export interface HandshakeFeatureOptions {
   readonly transportNames: readonly string[];
   /** Accepted data plane ciphers, in order of preference. */
   readonly ciphers: readonly Cipher[];
-  /** Whether this router supports digest comparison (gossip/digest-sync.ts). */
-  readonly supportsDigestSync: boolean;
+  /** A router that is limited to protocol 2 announces only what Weave Net 2 does. */
+  readonly maxVersion: number;
   /** Additional feature map entries. Routers ignore keys that they do not recognise. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
@@ -114,9 +110,10 @@ export function buildHandshakeFeatureMap(options: HandshakeFeatureOptions): Hand
     UID: identity.uid.toString(),
   };
   if (identity.shortId !== null) features['ShortID'] = identity.shortId.toString();
-  const ciphers = formatCiphersHandshakeField(options.ciphers);
-  if (ciphers !== null) features[CIPHERS_FEATURE_KEY] = ciphers;
-  if (options.supportsDigestSync) features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
+  if (options.maxVersion >= 3) {
+    features[CIPHERS_FEATURE_KEY] = options.ciphers.join(' ');
+    features[DIGEST_SYNC_FEATURE_KEY] = DIGEST_PROTOCOL_VERSION;
+  }
   return new Map(Object.entries(features).sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 

@@ -16,8 +16,7 @@ import type { InputBuffer } from './input-buffer.js';
 
 export type ProtocolVersion = 2 | 3;
 
-export interface HandshakeOptions
-  extends Omit<HandshakeFeatureOptions, 'connectionId' | 'supportsDigestSync'> {
+export interface HandshakeOptions extends Omit<HandshakeFeatureOptions, 'connectionId'> {
   readonly outbound: boolean;
   /** The handshake credentials, or null if the network has no password. */
   readonly credentials: HandshakeCredentials | null;
@@ -123,7 +122,6 @@ export function buildLocalFeatureMap(
 ): HandshakeFeatureMap {
   return buildHandshakeFeatureMap({
     ...options,
-    supportsDigestSync: options.maxVersion >= 3,
     extraFeatures: { ...options.extraFeatures, ...options.latestFeatures?.() },
   });
 }

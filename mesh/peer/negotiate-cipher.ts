@@ -20,15 +20,6 @@ export const CIPHERS_FEATURE_KEY = 'Ciphers';
 const LEGACY_CIPHERS: readonly string[] = ['nacl'];
 
 /**
- * Returns the value of the `Ciphers` feature, or null if only NaCl is supported and the feature is
- * omitted.
- */
-export function formatCiphersHandshakeField(ciphers: readonly Cipher[]): string | null {
-  const text = ciphers.join(' ');
-  return text === LEGACY_CIPHERS.join(' ') ? null : text;
-}
-
-/**
  * Returns the best cipher that both ends accept, or null if there is none. ChaCha20-Poly1305 is the
  * best if either end lists it first, because the end without AES instructions limits the link.
  * @param peerCiphers The peer's ciphers, or null if it announced none.

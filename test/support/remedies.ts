@@ -220,8 +220,13 @@ const REMEDIES: Remedies = {
   },
   namesake: 'the fault takes minutes to appear; unit/api/host-health covers it',
   'no-datagrams': {
-    // A router that is limited to the cipher of Weave Net 2 does not fall back to TCP.
-    inject: relaunch(`${PASSWORD} --cipher=nacl`, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
+    // A router that is limited to the protocol of Weave Net 2 does not fall back to TCP.
+    inject: relaunch(
+      `${PASSWORD} --max-protocol-version=2`,
+      PASSWORD,
+      '',
+      `${STATELESS}; ${ufw('6783/tcp')}`,
+    ),
     on: 'there',
     rest: ({ there }, output) => pasteFirewallFixes(there, output),
     cleanUp: together,

@@ -209,6 +209,8 @@ export class DataPlaneNetwork {
   nextConnId = 1;
   /** Whether new connections may fall back to TCP. */
   hasTcpFallback = false;
+  /** Whether peers that use NaCl or no cipher run Weave Net 3. */
+  areV3Peers = false;
   /** Whether the TAP devices of new nodes take GSO frames. */
   takesGsoFrames = false;
   /** Whether everything that is sent over TCP sessions is lost. */
@@ -291,6 +293,7 @@ export class DataPlaneNetwork {
       cipher,
       sessionKey,
       hasTcpFallback: this.hasTcpFallback,
+      partialChecksums: this.areV3Peers,
     };
     a.plane.prepare({
       ...common,

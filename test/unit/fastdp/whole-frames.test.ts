@@ -318,7 +318,7 @@ test('a lost request to stop sending pieces is repeated', () => {
   assert.ok(transfer(here, 50) < 0.2);
 });
 
-test('pieces are not used for UDP, without an AEAD cipher, or to a host without the offload', () => {
+test('pieces are not used for UDP, to Weave Net 2, or to a host without the offload', () => {
   assert.equal(transfer(warmUp(), 5, { ...BULK, udp: true }), 0);
   const lacking = connect('aes-256-gcm', (network) => {
     network.takesGsoFrames = false;
@@ -345,6 +345,35 @@ for (const takesGsoFrames of [true, false]) {
     assertSegments(here.b, BULK);
   });
 }
+
+test('NaCl frames go whole between v3 peers, and in segments again once the path loses some', () => {
+  const here = connect('nacl', (network) => {
+    network.areV3Peers = true;
+  });
+  for (let i = 0; i < 20 && transfer(here, 50) < 1; i++);
+  assert.ok(send(here));
+  assertSegments(here.b, BULK);
+  here.network.underlay.loss = 0.02;
+  transfer(here, 50);
+  assert.equal(transfer(here, 50), 0);
+});
+
+test('a NaCl peer that has never mentioned pieces gets no whole frame, even over TCP', () => {
+  const here = connect('nacl', (network) => {
+    Object.assign(network, { areV3Peers: true, hasTcpFallback: true });
+    network.underlay.loss = 1;
+  });
+  assert.ok(!send(here));
+  here.a.plane.handleControl(
+    here.aId,
+    LinkControlMessageType.pieces,
+    Uint8Array.of(0),
+    here.network.nowMs,
+  );
+  takeSegments(here.b);
+  assert.ok(send(here));
+  assertSegments(here.b, BULK);
+});
 
 interface RelayedPath extends DataPlanePair {
   /** Allows or forbids pieces on a hop, as the host at its end would. */

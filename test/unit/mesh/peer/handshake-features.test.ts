@@ -69,7 +69,7 @@ test('the handshake feature list contains both the Weave Net 2 keys and the v3 k
     trustsRemote: false,
     transportNames: ['fastdp', 'sleeve'],
     ciphers: ['aes-256-gcm', 'nacl'],
-    supportsDigestSync: true,
+    maxVersion: 3,
     extraFeatures: { Zebra: '1' },
   });
   assert.deepEqual(
@@ -83,14 +83,14 @@ test('the handshake feature list contains both the Weave Net 2 keys and the v3 k
   );
 });
 
-test('the handshake omits the ShortID and Ciphers fields if there is no short ID and NaCl is the only cipher', () => {
+test('the handshake omits the ShortID and Ciphers fields if there is no short ID and the router is limited to protocol 2', () => {
   const features = buildHandshakeFeatureMap({
     identity: { ...identity, shortId: null },
     connectionId: 1n,
     trustsRemote: true,
     transportNames: ['sleeve'],
     ciphers: ['nacl'],
-    supportsDigestSync: false,
+    maxVersion: 2,
     extraFeatures: {},
   });
   assert.ok(!features.has('ShortID'));
