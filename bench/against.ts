@@ -18,7 +18,7 @@ const PROJECT_ROOT = join(import.meta.dirname, '../..');
 const CACHE = join(PROJECT_ROOT, 'node_modules/.cache/bench-commits');
 
 /** Builds a commit unless it is cached, and returns its `dist` directory. */
-function buildCommit(commit: string): string {
+export function buildCommit(commit: string): string {
   const git = (...args: string[]): string =>
     execFileSync('git', args, { cwd: PROJECT_ROOT, encoding: 'utf8' }).trim();
   const hash = git('rev-parse', '--verify', '--end-of-options', `${commit}^{commit}`);

@@ -176,6 +176,10 @@ const BENCHMARKS = {
   publish: ['bench/publish.js', { ssh: 'openssh-client' }],
   lanes: ['bench/lanes.js', {}],
   growth: ['bench/growth/run.js', { nebula: 'nebula' }],
+  interfaces: [
+    'bench/interfaces.js',
+    { dockerd: 'docker.io', busybox: 'busybox', dig: 'bind9-dnsutils' },
+  ],
   limits: ['bench/limits/run.js', {}],
   outages: ['bench/outages.js', { conntrack: 'conntrack', nebula: 'nebula' }],
   paths: ['bench/paths/run.js', { ...PACKAGE_TOOLS, ethtool: 'ethtool', iptables: 'iptables' }],

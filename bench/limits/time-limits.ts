@@ -36,6 +36,11 @@ export const TIME_LIMITS = {
       "A router that started before kube-proxy connects soon after kube-proxy's first rules.",
     files: ['cluster/start-order'],
   },
+  'dashboard-opens': {
+    limitMs: 1_000,
+    promise: 'The dashboard of a network with 300 hosts opens within a second.',
+    files: ['e2e/dashboard/dashboard'],
+  },
   'api-outage-status': {
     limitMs: 15_000,
     promise: 'The status shows when packets to the API server are dropped, and when that ends.',

@@ -280,16 +280,23 @@ export interface NetworkHistory {
 
 export const RTT_ENCODING = { leastMs: 0.1, step: 1.25 } as const;
 
-/** Decodes a packed RTT list into a map from peer name to milliseconds. */
-export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number> {
-  const bytes = [...atob(base64)].map((char) => char.charCodeAt(0));
+/**
+ * Decodes a packed RTT list into a map from peer name to milliseconds.
+ * @param names A cache of formatted names, for callers that decode many lists.
+ */
+export function decodeRoundTripTimes(
+  base64: string,
+  names = new Map<string, string>(),
+): ReadonlyMap<string, number> {
+  const bytes = atob(base64);
   const found = new Map<string, number>();
   for (let at = 0; at + 7 <= bytes.length; at += 7) {
-    const name = bytes.slice(at, at + 6).map((byte) => byte.toString(16).padStart(2, '0'));
-    found.set(
-      name.join(':'),
-      RTT_ENCODING.leastMs * RTT_ENCODING.step ** (bytes[at + 6] as number),
-    );
+    const raw = bytes.slice(at, at + 6);
+    const name =
+      names.get(raw) ??
+      [...raw].map((char) => char.charCodeAt(0).toString(16).padStart(2, '0')).join(':');
+    names.set(raw, name);
+    found.set(name, RTT_ENCODING.leastMs * RTT_ENCODING.step ** bytes.charCodeAt(at + 6));
   }
   return found;
 }

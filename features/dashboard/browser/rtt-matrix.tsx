@@ -224,18 +224,28 @@ function paint(
     const moreY = Math.max(0, least - tall);
     context.fillRect(snap(x - moreX / 2), snap(y - moreY / 2), wide + moreX, tall + moreY);
   };
-  context.fillStyle = palette.ok;
+  // The shades are written as pixels, because 300 hosts would need 90,000 drawing calls.
+  const shades = context.createImageData(canvas.width, canvas.height);
+  const toPixel = (position: number): number => Math.round(position * scale);
   for (const [row, from] of hostOrder.entries()) {
+    const [top, bottom] = [toPixel(topOf(row)), toPixel(topOf(row + 1) - gap)];
     for (const [column, to] of hostOrder.entries()) {
       const milliseconds = network.rtts.rttMsBetween(from, to);
       if (milliseconds === null) continue;
       const isSelected = from === selectedHost || to === selectedHost || selectedHost === null;
-      context.globalAlpha =
-        shadeOf(milliseconds) * (matchingHosts.has(from) && isSelected ? 1 : 0.4);
-      fill(row, column);
+      const alpha = 255 * shadeOf(milliseconds) * (matchingHosts.has(from) && isSelected ? 1 : 0.4);
+      const left = firstColumnX + column * columnWidthPx;
+      const right = toPixel(left + columnWidthPx - gap);
+      for (let y = top; y < bottom; y++)
+        for (let x = toPixel(left); x < right; x++)
+          shades.data[4 * (y * shades.width + x) + 3] = alpha;
     }
   }
-  context.globalAlpha = 1;
+  context.putImageData(shades, 0, 0);
+  context.fillStyle = palette.ok;
+  context.globalCompositeOperation = 'source-in';
+  context.fillRect(0, 0, width, height);
+  context.globalCompositeOperation = 'source-over';
   const places = new Map(hostOrder.map((host, place) => [host, place]));
   context.fillStyle = palette.warning;
   for (const key of degradedLinks(network)) {

@@ -64,4 +64,4 @@ export class RttTable {
 }
 
 const quantile = (fraction: number, values: number[]): number | undefined =>
-  values.sort((a, b) => a - b)[Math.floor(fraction * (values.length - 1))];
+  Float64Array.from(values).sort()[Math.floor(fraction * (values.length - 1))];

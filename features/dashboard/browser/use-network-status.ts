@@ -55,18 +55,22 @@ export function useNetwork(): { network: NetworkStatus | null; isStale: boolean 
 }
 
 async function fetchNetwork(previous: NetworkStatus | null): Promise<NetworkStatus> {
-  const overview = await fetchJson(OverviewEndpoints.overview);
+  const [overview, firstHistory] = await Promise.all([
+    fetchJson(OverviewEndpoints.overview),
+    previous === null ? fetchJson(OverviewEndpoints.history) : null,
+  ]);
   const { hosts } = overview;
   const nowMs = performance.now();
   const current = { ...overview, fetchedAtMs: nowMs };
   if (previous !== null && !isHistoryDue(previous, hosts, nowMs)) {
     return { ...previous, ...current, rtts: new RttTable(hosts, previous.rtts.publishedRttsMs) };
   }
-  const history = await fetchJson(OverviewEndpoints.history);
+  const history = firstHistory ?? (await fetchJson(OverviewEndpoints.history));
+  const names = new Map<string, string>();
   const published = new Map(
     Object.entries(history.roundTrips).map(([from, encoded]) => [
       from,
-      decodeRoundTripTimes(encoded),
+      decodeRoundTripTimes(encoded, names),
     ]),
   );
   return { ...current, history, historyFetchedAtMs: nowMs, rtts: new RttTable(hosts, published) };

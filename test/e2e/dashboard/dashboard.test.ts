@@ -20,6 +20,7 @@ import {
   syntheticHistory,
   syntheticReportWithRoles as syntheticReport,
 } from '../../support/browser/synthetic-network.js';
+import { reportDuration } from '../../support/durations.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 import type { Host } from '../../support/lab/host.js';
@@ -285,6 +286,8 @@ test('a newly opened dashboard highlights a slow host and a past outage in a 300
   // The slow host is relayed, so only other hosts have measured its latency.
   const { page, errors } = await openSyntheticNetwork(t, program, 300, { slow: 211, relayed: 211 });
   await waitForText(page, 'h1', /^All 300 hosts are connected$/);
+  await page.waitForFunction(IS_DRAWN);
+  reportDuration('dashboard-opens', await page.evaluate<number>('performance.now()'));
   const [slow, away] = [211, 224].map(nicknameOf);
   for (const size of [PHONE, WIDE]) {
     await resize(page, size);
