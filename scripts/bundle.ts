@@ -21,7 +21,7 @@ const root = dirname(dist);
 const EXTERNAL_PACKAGES = ['koffi', 'sodium-native'];
 
 /**
- * Loads Node's modules, the external packages and the protobuf library with `require`, when the
+ * Loads Node's modules, the external packages and the protobuf library when the
  * code that uses them first runs. esbuild would move their `import` statements to the top of the
  * bundle, which loads them at startup. It would also evaluate all lazy exports of the HTTP modules,
  * which include the whole fetch and WebSocket client.
@@ -34,9 +34,23 @@ const requireOnFirstUse: Plugin = {
       path: './protobuf.cjs',
       namespace: 'required',
     }));
-    bundler.onResolve({ filter: /^[^./]/ }, ({ path }) =>
-      isBuiltin(path) || EXTERNAL_PACKAGES.includes(path) ? { path, namespace: 'required' } : null,
-    );
+    bundler.onResolve({ filter: /^[^./]/ }, ({ path, kind }) => {
+      if (isBuiltin(path) && kind !== 'require-call') return { path, namespace: 'builtin' };
+      const isExternal = isBuiltin(path) || EXTERNAL_PACKAGES.includes(path);
+      return isExternal ? { path, namespace: 'required' } : null;
+    });
+    // esbuild drops the pure exports that the bundle does not use, so they are never evaluated.
+    bundler.onLoad({ filter: /./, namespace: 'builtin' }, ({ path }) => {
+      const exports = Object.keys(process.getBuiltinModule(path) as object).map(
+        (name) =>
+          `const _${name} = /* @__PURE__ */ read('${name}'); export { _${name} as ${name} };`,
+      );
+      return {
+        contents: `const builtin = /* @__PURE__ */ process.getBuiltinModule('${path}');
+          const read = (name) => builtin[name];
+          export default builtin; ${exports.join('\n')}`,
+      };
+    });
     bundler.onLoad({ filter: /./, namespace: 'required' }, ({ path }) => ({
       contents: `module.exports = require('${path}');`,
     }));

@@ -6,12 +6,15 @@
  * a cache fits its version and flags, but not that it is intact or was made from the same source.
  * The file therefore starts with a CRC-32 of both. A cache that does not match is ignored.
  */
-import { readFileSync } from 'node:fs';
-import { createRequire } from 'node:module';
-import { pathToFileURL } from 'node:url';
-import { setFlagsFromString } from 'node:v8';
-import { Script } from 'node:vm';
-import { crc32 } from 'node:zlib';
+import type { Script } from 'node:vm';
+
+// An `import` would evaluate every lazy export of these modules, which slows down each command.
+const { readFileSync } = process.getBuiltinModule('node:fs');
+const { createRequire } = process.getBuiltinModule('node:module');
+const { pathToFileURL } = process.getBuiltinModule('node:url');
+const { setFlagsFromString } = process.getBuiltinModule('node:v8');
+const vm = process.getBuiltinModule('node:vm');
+const { crc32 } = process.getBuiltinModule('node:zlib');
 
 const CHECKSUM_BYTES = 4;
 
@@ -59,7 +62,7 @@ export function runBundle(path: string, isWarmUp = false): Script {
   const source = readFileSync(path);
   const cachedData = readCodeCache(path, source);
   const script = withoutCompilationCache(
-    () => new Script(source.toString('latin1'), { filename: path, cachedData }),
+    () => new vm.Script(source.toString('latin1'), { filename: path, cachedData }),
   );
   script.runInThisContext()(createRequire(path), pathToFileURL(path).href, isWarmUp);
   return script;
