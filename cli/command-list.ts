@@ -29,15 +29,22 @@ import { top } from './commands/top.js';
 import { trace } from './commands/trace.js';
 import { version } from './commands/version.js';
 
+/** The commands that exist only for compatibility. `weave help --all` lists them apart. */
+export const WEAVE_NET_2_GROUP: CommandGroup = [
+  "For Weave Net 2's scripts",
+  [prime, dockerBridgeIp, bridgeType],
+];
+
 export const COMMAND_GROUPS: readonly CommandGroup[] = [
   ['Router', [launch, stop, reset, status, top, events, doctor, report, bugreport, version]],
   ['Peers', [join, joinToken, rename, remove, password, connect, forget, rmpeer, ping, trace]],
   ['Workloads and this host', [attach, detach, ps, expose, hide, setup]],
-  ['Addresses', [prime, ipam]],
+  ['Addresses', [ipam]],
   ['Names', [dnsAdd, dnsRemove, dnsLookup, dnsArgs]],
-  ['Docker', [compose, dockerBridgeIp, bridgeType]],
+  ['Docker', [compose]],
   ['Rules and routes', [allow, grant, route, publish]],
   ['Network policies', [npc]],
+  WEAVE_NET_2_GROUP,
 ];
 
 /** The commands that `weave --help` shows. They must fit on a screen of 24 lines by 80 columns. */

@@ -12,6 +12,7 @@ declare module 'yargs' {
 
 const USAGE = '$0 <COMMAND> [ARGUMENT..]';
 const COMMAND_NAME_COLUMNS = 12;
+const APART_NAME_COLUMNS = 18;
 
 const EXAMPLE = `Example: connect two hosts, as root.
   host1# weave launch                         # prints the next command
@@ -45,12 +46,26 @@ export function formatOverview(groups: readonly CommandGroup[]): string {
   return render(parser, 80);
 }
 
-/** Formats the help for the command that `words` select, or else the list of all commands. */
-export function formatHelp(commands: readonly Command[], words: readonly string[]): string {
-  const parser = createParser(commands, words)
+/**
+ * Formats the help for the command that `words` select, or else the list of all commands.
+ * @param apart The commands that the list shows under a title of their own.
+ */
+export function formatHelp(
+  commands: readonly Command[],
+  words: readonly string[],
+  [title, apart]: CommandGroup,
+): string {
+  const known = commands.filter(
+    (command) => !apart.includes(command) || words.includes(commandName(command)),
+  );
+  const rows = apart.map(
+    (command) => `  weave ${commandName(command).padEnd(APART_NAME_COLUMNS)}${command.describe}`,
+  );
+  const parser = createParser(known, words)
     .usage(USAGE)
     .options(GLOBAL_OPTIONS)
     .group(Object.keys(GLOBAL_OPTIONS), 'Global options:')
+    .epilogue(`${title}:\n${rows.join('\n')}\n`)
     .epilogue(EXAMPLE);
   return render(parser, 100);
 }

@@ -1,6 +1,6 @@
 /**
  * Runs a command line: lets yargs dispatch it, and converts failures to messages and exit codes.
- * Source: docs/weave-net-2/cli.md 2.
+ * Source: spec/weave-net-2/cli.md 2.
  */
 
 import { RouterClient } from '../lib/api/router-client.js';
@@ -21,6 +21,7 @@ import {
   findCommand,
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
+  WEAVE_NET_2_GROUP,
 } from './command-list.js';
 import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
 import { formatHelp, formatOverview } from './help.js';
@@ -63,7 +64,9 @@ export async function runCli(argv: readonly string[], given: CliDeps): Promise<n
     if (argv.length === 0 || name === 'help' || asksForHelp(words)) {
       const topic = name === 'help' ? words.slice(1) : words;
       const isOverview = topic.every((word) => word === '--help' || word === '-h');
-      const help = isOverview ? formatOverview(EVERYDAY_GROUPS) : formatHelp(ALL_COMMANDS, topic);
+      const help = isOverview
+        ? formatOverview(EVERYDAY_GROUPS)
+        : formatHelp(ALL_COMMANDS, topic, WEAVE_NET_2_GROUP);
       given.stdout(`${help}\n`);
       if (topic[0] === 'launch') given.stdout(`\n${given.host.readRouterHelp()}`);
       return EXIT_CODES.ok;

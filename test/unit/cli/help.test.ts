@@ -27,7 +27,11 @@ test('weave shows the everyday commands on one screen with no arguments, -h, --h
 test('weave help --all lists every command and the global options', async (t) => {
   const { weave } = await fixture(t, false);
   const { stdout } = await weave(['help', '--all']);
-  assert.deepEqual(listedCommands(stdout), [...NAMES, 'completion']);
+  const [current = '', legacy = ''] = stdout.split("\nFor Weave Net 2's scripts:\n");
+  const apart = ['prime', 'docker-bridge-ip', 'bridge-type'];
+  const others = NAMES.filter((name) => !apart.includes(name));
+  assert.deepEqual(listedCommands(current), [...others, 'completion']);
+  assert.deepEqual(listedCommands(legacy), apart);
   assert.match(stdout, /--socket +PATH/);
   assert.match(stdout, /^Example.*\n.*weave launch/m);
 });
