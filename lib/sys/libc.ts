@@ -2,7 +2,7 @@
  * Bindings to the C library, through koffi. Symbols are resolved in the running process, so both
  * glibc and musl work.
  *
- * Structures are laid out by hand for 64-bit little-endian Linux. x86-64 and arm64 use the same
+ * Structures have explicit offsets for 64-bit little-endian Linux. x86-64 and arm64 use the same
  * constants.
  */
 import { constants } from 'node:os';

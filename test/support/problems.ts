@@ -15,7 +15,7 @@ import type { ServedReport } from './served-report.js';
 /** Returns a tracker's problems as `weave status --full` prints them. */
 export const problemLines = (health: HealthTracker): string[] => health.list().map(formatProblem);
 
-/** Completes a handwritten report with the list of problems that a router would assemble. */
+/** Completes a partial report with the list of problems that a router would assemble. */
 export function withProblems(
   report: ServedReport,
   reported: readonly Problem[] = [],

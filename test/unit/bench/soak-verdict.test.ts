@@ -52,7 +52,7 @@ test('the soak test detects leaks, stalls, errors, lost connections and too few 
 test('fitLine returns the least-squares slope and its standard error', () => {
   const exact = fitLine([0, 1, 2, 5].map((x) => [x, 3 * x + 7] as const));
   assert.ok(Math.abs(exact.slope - 3) < 1e-12 && exact.slopeError < 1e-6);
-  // Calculated by hand: the slope is 1 and the residuals are -0.1, 0.2 and -0.1.
+  // The slope is 1 and the residuals are -0.1, 0.2 and -0.1.
   const rough = fitLine([
     [0, 0],
     [1, 1.3],
