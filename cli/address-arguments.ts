@@ -2,7 +2,7 @@
  * Parses the address arguments of a command. The addresses come first, and the list ends at the
  * first argument that is not an address. If no address is given, the router allocates an address
  * from its default subnet.
- * Source: docs/weave-net-2/cli.md 3.
+ * Source: spec/weave-net-2/cli.md 3.
  */
 import { isIP } from 'node:net';
 import {

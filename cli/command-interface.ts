@@ -122,7 +122,7 @@ export function printResult(context: CommandContext, text: string, value: unknow
   context.stdout(context.isJsonOutput ? `${JSON.stringify(value)}\n` : text);
 }
 
-// Exit codes, and the exceptions that carry them. Source: docs/weave-net-2/cli.md 2.
+// Exit codes, and the exceptions that carry them. Source: spec/weave-net-2/cli.md 2.
 
 export const EXIT_CODES = {
   ok: 0,

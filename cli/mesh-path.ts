@@ -2,7 +2,7 @@
  * Computes the path that a frame takes through the mesh, using the local router's status report.
  * The report contains the whole topology. Link details, such as RTT and MTU, are only available for
  * the local router's own connections.
- * Source: docs/weave-net-2/wire-protocol.md 7.
+ * Source: spec/weave-net-2/wire-protocol.md 7.
  */
 
 import type { ClaimedLink } from '../lib/api/host-survey.js';

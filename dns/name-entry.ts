@@ -1,7 +1,7 @@
 /**
  * Defines an entry of the name table: a DNS name, its record data, the peer that registered it, and
  * a version. Entries are immutable, so a newer version replaces the whole object.
- * Source: docs/weave-net-2/weavedns.md 2, 4.3.
+ * Source: spec/weave-net-2/weavedns.md 2, 4.3.
  */
 import { parseIpv4 } from '../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../lib/core/peer-name.js';

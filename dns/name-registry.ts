@@ -1,7 +1,7 @@
 /**
  * The state machine for the name table. It registers and removes local names, merges names from
  * other peers and expires old entries. Its inputs are messages, commands and time, and its output
- * is gossip (legacy/nameserver-gossip-channel.ts). Source: docs/weave-net-2/weavedns.md 3 to 5.
+ * is gossip (legacy/nameserver-gossip-channel.ts). Source: spec/weave-net-2/weavedns.md 3 to 5.
  *
  *    register, remove ────────────> table ──> broadcast the changes
  *    gossip ── known peer? ──yes──> table ──> relay new entries

@@ -2,7 +2,7 @@
  * Stores the DNS entries of all peers, and indexes the entries that have not been deleted. Peers
  * that have received the same entries have equal tables, whatever the order of arrival. See
  * `isNewerNameEntry` in name-entry.ts for the merge rule.
- * Source: docs/weave-net-2/weavedns.md 2, 4.3, 5.
+ * Source: spec/weave-net-2/weavedns.md 2, 4.3, 5.
  */
 
 import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';

@@ -1,7 +1,7 @@
 /**
  * Keeps guarded addresses to the hosts that may use them: a host can neither send from such an
  * address nor receive packets for it.
- * Source: docs/protocol.md 10.2.
+ * Source: spec/protocol.md 10.2.
  */
 import { type Cidr, getCidrBounds, type Ip, ipFromBytes, isIpv6 } from '../lib/core/ip.js';
 import type { PeerName } from '../lib/core/peer-name.js';

@@ -1,7 +1,7 @@
 /**
  * Maps each destination peer in the forwarding tables directly to its next-hop link, so that the
  * pipeline needs only one lookup per frame.
- * Source: docs/weave-net-2/wire-protocol.md 12.3, 12.4.
+ * Source: spec/weave-net-2/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../lib/core/peer-name.js';
 import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.js';
@@ -130,7 +130,7 @@ export class ForwardingTable {
   /**
    * Maps each reachable host to the neighbour through which it receives the broadcasts that
    * originate on this host.
-   * Source: docs/weave-net-2/wire-protocol.md 7.3.
+   * Source: spec/weave-net-2/wire-protocol.md 7.3.
    */
   get ownBranches(): ReadonlyMap<PeerName, PeerName> {
     const { unicast, ownBranches = [] } = this.#tables;

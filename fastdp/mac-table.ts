@@ -1,6 +1,6 @@
 /**
  * The MAC learning table, which maps each MAC address to the peer that hosts it.
- * Source: docs/weave-net-2/wire-protocol.md 12.1, 12.2, 12.5, notes C7 and C8.
+ * Source: spec/weave-net-2/wire-protocol.md 12.1, 12.2, 12.5, notes C7 and C8.
  *
  * The table holds at most `maxMacs` entries in total and `maxMacsPerPeer` entries per peer. When a
  * peer reaches its own limit, its least recently seen entry is evicted. When the whole table is

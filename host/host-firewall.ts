@@ -2,7 +2,7 @@
  * Maintains the host's own firewall: the tables `inet weave`, `bridge weave` and `arp weave`, and
  * the rules in other programs' chains. The methods are not reentrant, so `HostNetwork`
  * calls them through its queue.
- * Source: docs/weave-net-2/host-network.md 6, 7.
+ * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
 import { NFT_TABLE } from '../lib/api/host-resource-names.js';

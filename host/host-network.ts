@@ -3,7 +3,7 @@
  * addresses and firewall rules. A queue serialises the calls, because each one reads the host's
  * state and then changes it. Nothing is undone when the router stops, so local workloads can still
  * reach each other.
- * Source: docs/weave-net-2/host-network.md.
+ * Source: spec/weave-net-2/host-network.md.
  */
 
 import { isDeepStrictEqual } from 'node:util';

@@ -3,7 +3,7 @@
  * reset`, `weave doctor` and the uninstaller all rely on this list. Resources are never identified
  * by firewall rule comments, because other tools may drop those when they save and restore rules.
  * test/e2e/host/leftovers.test.ts checks that the list is complete.
- * Source: docs/weave-net-2/host-network.md 3.
+ * Source: spec/weave-net-2/host-network.md 3.
  */
 
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';

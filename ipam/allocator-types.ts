@@ -6,7 +6,7 @@
  * `persist` action precedes every action that depends on it, so a crash between two actions can
  * never leave an address allocated twice. Error and status messages use the same wording as their
  * Weave Net 2 equivalents.
- * Source: docs/weave-net-2/ipam.md 7, 8, 10 to 13, 16.
+ * Source: spec/weave-net-2/ipam.md 7, 8, 10 to 13, 16.
  */
 
 import type { LogFields } from '../lib/core/log.js';

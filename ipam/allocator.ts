@@ -6,7 +6,7 @@
  *        │            │                 │                       │
  *    pause         election        departures           range handshakes
  *
- * Source: docs/weave-net-2/ipam.md.
+ * Source: spec/weave-net-2/ipam.md.
  */
 
 import { strict as assert } from 'node:assert';

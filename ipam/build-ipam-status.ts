@@ -1,6 +1,6 @@
 /**
  * Builds the IPAM data for `weave status`, `weave report` and the metrics. Source:
- * docs/weave-net-2/http-api.md 7, 8.
+ * spec/weave-net-2/http-api.md 7, 8.
  */
 
 import { formatMac } from '../lib/core/mac.js';

@@ -1,6 +1,6 @@
 /**
  * Handles the IPAM states, handshakes and space requests that peers send.
- * Source: docs/weave-net-2/ipam.md 8.
+ * Source: spec/weave-net-2/ipam.md 8.
  */
 import { ProtocolError } from '../lib/core/errors.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';

@@ -1,6 +1,6 @@
 /**
  * Converts the allocator's state to and from the snapshot stored on disk. Source:
- * docs/weave-net-2/ipam.md 11.
+ * spec/weave-net-2/ipam.md 11.
  */
 import { DecodeError, ProtocolError } from '../lib/core/errors.js';
 import type { Ipv4 } from '../lib/core/numeric-ipv4.js';

@@ -3,7 +3,7 @@
  * checks pass: the peer has a valid certificate (members/membership-exchange.ts), no other running
  * host uses its name (peer/peer-name-conflict-resolver.ts), and the admission rules accept it
  * (peer/decide-admission.ts). The order matters, because the name check sends messages to other
- * hosts. Source: docs/protocol.md 4.6, docs/weave-net-2/wire-protocol.md 3.10.
+ * hosts. Source: spec/protocol.md 4.6, spec/weave-net-2/wire-protocol.md 3.10.
  *
  *   handshake ─> certificate check ─> name check ─> admission rules ─> onAdmit
  *                    └────────────────────┴───────────────┴──────────> refused

@@ -5,7 +5,7 @@
  *
  * Gossip payloads are gob streams, and transport control payloads have a fixed layout. These
  * functions handle the payload only. `Connection.send(tag, payload)` adds the tag.
- * Source: docs/weave-net-2/wire-protocol.md 3.8, 5.2, 9.4.
+ * Source: spec/weave-net-2/wire-protocol.md 3.8, 5.2, 9.4.
  */
 import { concatBytes } from '../lib/core/bytes.js';
 import { GobDecoder, GobEncoder, gob } from '../lib/core/gob/index.js';

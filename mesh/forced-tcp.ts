@@ -1,7 +1,7 @@
 /**
  * Implements the host list of `--force-tcp`, and warns about entries that have no effect. The switch
  * to TCP is in data-links.ts.
- * Source: docs/protocol.md 9.8.
+ * Source: spec/protocol.md 9.8.
  */
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
 import type { Problem } from '../lib/core/problem.js';

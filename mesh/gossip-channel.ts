@@ -1,7 +1,7 @@
 /**
  * The interface between the gossip layer and the components that replicate state through it.
  * Components such as IPAM and DNS implement `GossipChannel` and are given a `GossipSender`.
- * Source: docs/weave-net-2/wire-protocol.md 5.
+ * Source: spec/weave-net-2/wire-protocol.md 5.
  */
 import type { PeerName } from '../lib/core/peer-name.js';
 

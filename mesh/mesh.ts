@@ -2,7 +2,7 @@
  * The router's control plane as a single state machine that ties together sessions, topology,
  * gossip, overlay transports and the dialer. It takes bytes, time and commands as input, and
  * `pollAction` returns what to write, dial and close.
- * Source: docs/weave-net-2/wire-protocol.md 3 to 9.
+ * Source: spec/weave-net-2/wire-protocol.md 3 to 9.
  *
  *   sockets ──> sessions ── admitted ──> topology.addLink, gossip, overlays
  *                        ── message ───> gossip or overlays

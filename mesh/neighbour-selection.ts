@@ -16,7 +16,7 @@ import type { SessionLifecycle } from './session-lifecycle.js';
 import type { LinkSelector } from './topology/link-selector.js';
 import type { PeerTable } from './topology/peer-table.js';
 
-/** The values of the first byte of a forget message (docs/protocol.md 4.7). */
+/** The values of the first byte of a forget message (spec/protocol.md 4.7). */
 const REMEMBER = 0;
 const FORGET = 1;
 

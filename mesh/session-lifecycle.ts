@@ -2,7 +2,7 @@
  * Manages each session with another router, from the moment its socket is accepted or dialled until
  * it is closed. It admits peers and remembers why connections were refused. The mesh then adds
  * admitted peers to the topology, gossip and overlay transports.
- * Source: docs/weave-net-2/wire-protocol.md 3.1, 3.8 to 3.13.
+ * Source: spec/weave-net-2/wire-protocol.md 3.1, 3.8 to 3.13.
  *
  *   handleAccepted ─> accept gate ─┐
  *   handleDialed ──────────────────┴─> handshake ─> members ─> admitted ─> message* ─> ended

@@ -3,7 +3,7 @@
  * blocked. The mesh dequeues a datagram only when the socket is writable and no gossip is waiting.
  * When a queue is full, new datagrams are dropped, which signals congestion to the sending
  * workloads.
- * Source: docs/protocol.md 9.8.
+ * Source: spec/protocol.md 9.8.
  */
 
 /** The handshake feature that a router advertises if it accepts datagrams over TCP. */

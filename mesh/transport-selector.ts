@@ -1,6 +1,6 @@
 /**
  * Runs a connection's overlay transports (such as fastdp and sleeve) in parallel and selects the
- * one to use (docs/weave-net-2/wire-protocol.md 9). All transports that both ends support are
+ * one to use (spec/weave-net-2/wire-protocol.md 9). All transports that both ends support are
  * started at the same time. The connection is established as soon as one transport works, and
  * closes when all have failed. A partial transport is one that can carry only some of the frames.
  * It can neither establish a connection nor keep one open.

@@ -52,11 +52,13 @@ function run(command: string, isShown = true): string {
 
 /** Throws unless only documents and benchmark results have changed since the verified commit. */
 function assertVerified(): void {
-  const page = readFileSync(join(root, 'docs/verification.md'), 'utf8');
+  const page = readFileSync(join(root, 'docs/development/verification.md'), 'utf8');
   const commit = /`npm run verify` passed on commit `(\w[\w.-]*)`/.exec(page)?.[1];
   const code = `':!*.md' ':!bench/results'`;
   if (commit === undefined || run(`git diff --name-only ${commit} -- ${code}`, false) !== '') {
-    throw new Error('run npm run verify on this code, and copy its result to docs/verification.md');
+    throw new Error(
+      'run npm run verify on this code, and copy its result to docs/development/verification.md',
+    );
   }
 }
 

@@ -153,24 +153,24 @@ test('every citation of a specification names an existing file and section', () 
     const prose = text.replace(/\n\s*(?:\*|\/\/) ?/g, ' ');
     for (const [, name = '', sections = ''] of prose.matchAll(CITATION)) {
       const headings = headingsOf(name);
-      if (headings === null) wrong.push(`${path} cites docs/${name}.md, which is missing`);
+      if (headings === null) wrong.push(`${path} cites spec/${name}.md, which is missing`);
       for (const [section] of sections.matchAll(/\d+(?:\.\d+)?/g)) {
         if (headings?.has(section) === false) wrong.push(`${path} cites ${name}.md ${section}`);
       }
     }
-    const bare = /(?<!docs\/)weave-net-2\/[a-z-]+\.md/.exec(text);
-    if (bare !== null) wrong.push(`${path} cites ${bare[0]} without docs/`);
+    const bare = /(?<!spec\/)weave-net-2\/[a-z-]+\.md/.exec(text);
+    if (bare !== null) wrong.push(`${path} cites ${bare[0]} without spec/`);
   }
   assertNone(wrong);
 });
 
-/** Captures the document and the sections of `docs/weave-net-2/NAME.md 3, 4.1 to 4.3 and 7`. */
+/** Captures the document and the sections of `spec/weave-net-2/NAME.md 3, 4.1 to 4.3 and 7`. */
 const CITATION =
-  /docs\/(protocol|weave-net-2\/[a-z-]+)\.md( \d+(?:\.\d+)?(?:(?:,| to| and) \d+(?:\.\d+)?)*)?/g;
+  /spec\/(protocol|weave-net-2\/[a-z-]+)\.md( \d+(?:\.\d+)?(?:(?:,| to| and) \d+(?:\.\d+)?)*)?/g;
 
 /** Returns the section numbers of a document, such as `4.1`, or null if it does not exist. */
 function headingsOf(name: string): ReadonlySet<string> | null {
-  const path = join(projectRoot, 'docs', `${name}.md`);
+  const path = join(projectRoot, 'spec', `${name}.md`);
   if (!existsSync(path)) return null;
   const numbers = readFileSync(path, 'utf8').matchAll(/^#+ (\d+(?:\.\d+)?)\.? /gm);
   return new Set([...numbers].map(([, number]) => number as string));

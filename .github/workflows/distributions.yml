@@ -1,4 +1,4 @@
-# Follows docs/guides/kubernetes.md on real distributions, whose paths the cluster tests only imitate.
+# Follows docs/kubernetes.md on real distributions, whose paths the cluster tests only imitate.
 name: Distributions
 
 on:

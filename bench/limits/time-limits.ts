@@ -12,12 +12,12 @@ export interface TimeLimit {
 export const TIME_LIMITS = {
   failover: {
     limitMs: 2_000,
-    promise: 'Traffic leaves a broken path (CHANGELOG.md, fastdp/README.md).',
+    promise: 'Traffic leaves a broken path (docs/how-it-works.md, fastdp/README.md).',
     files: ['e2e/overlay/paths', 'e2e/overlay/paths-in-kernel', 'interop/paths'],
   },
   'lossy-link-reroute': {
     limitMs: 10_000,
-    promise: 'Traffic leaves a lossy link for a clean relay (CHANGELOG.md).',
+    promise: 'Traffic leaves a lossy link for a clean relay (spec/behaviour/paths.md).',
     files: ['e2e/overlay/link-quality'],
   },
   'nat-restart-pause': {
@@ -78,17 +78,17 @@ export const TIME_LIMITS = {
   },
   'firewall-repair': {
     limitMs: 1_000,
-    promise: 'Deleted or modified nftables rules are restored (docs/guides/rules.md).',
+    promise: 'Deleted or modified nftables rules are restored (docs/security.md).',
     files: ['e2e/host/expose'],
   },
   'flood-hold': {
     limitMs: 1_000,
-    promise: 'No flood holds the main thread, in CPU time (docs/concepts/security.md).',
+    promise: 'No flood holds the main thread, in CPU time (docs/security.md).',
     files: ['e2e/host/floods', 'e2e/docker/resolver'],
   },
   'package-upgrade-pause': {
     limitMs: 5_000,
-    promise: 'A TCP stream resumes during a package upgrade (docs/guides/operate.md).',
+    promise: 'A TCP stream resumes during a package upgrade (docs/operate.md).',
     files: ['boot/first-minutes'],
   },
   'router-crash-pause': {
@@ -98,7 +98,7 @@ export const TIME_LIMITS = {
   },
   'helm-upgrade-pause': {
     limitMs: 3_000,
-    promise: 'Traffic resumes during a Helm upgrade or rollback (docs/guides/kubernetes.md).',
+    promise: 'Traffic resumes during a Helm upgrade or rollback (docs/kubernetes.md).',
     files: ['cluster/life'],
   },
   'invalid-rollout-pause': {

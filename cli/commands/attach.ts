@@ -1,6 +1,6 @@
 /**
  * `weave attach` and `weave detach` connect workloads to the overlay and disconnect them.
- * Source: docs/weave-net-2/cli.md 3, 4.
+ * Source: spec/weave-net-2/cli.md 3, 4.
  */
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';

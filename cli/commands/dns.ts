@@ -1,6 +1,6 @@
 /**
  * `weave dns-add`, `dns-remove`, `dns-lookup` and `dns-args` manage and query workload DNS names.
- * Source: docs/weave-net-2/cli.md 3, 4; docs/weave-net-2/weavedns.md 10.
+ * Source: spec/weave-net-2/cli.md 3, 4; spec/weave-net-2/weavedns.md 10.
  */
 
 import { isIPv6 } from 'node:net';

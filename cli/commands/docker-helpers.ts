@@ -1,6 +1,6 @@
 /**
  * `weave docker-bridge-ip` and `bridge-type` are helpers for scripts that use Docker.
- * Source: docs/weave-net-2/cli.md 4.
+ * Source: spec/weave-net-2/cli.md 4.
  */
 import { CliCommandError, defineCommand, printResult } from '../command-interface.js';
 

@@ -1,6 +1,6 @@
 /**
  * `weave expose` and `weave hide` add and remove this host's overlay addresses.
- * Source: docs/weave-net-2/cli.md 3, 4.
+ * Source: spec/weave-net-2/cli.md 3, 4.
  */
 import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
 import { parseHostName } from '../../lib/core/domain-name.js';

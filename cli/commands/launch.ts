@@ -2,7 +2,7 @@
  * `weave launch` starts the router in the background and returns once the router responds. It
  * accepts the same options as `weaver`, the router executable. The password is never passed to
  * `weaver` on the command line. If a router is running, the command applies only what differs.
- * Source: docs/weave-net-2/cli.md 4 "launch".
+ * Source: spec/weave-net-2/cli.md 4 "launch".
  */
 
 import { DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.js';
@@ -192,7 +192,7 @@ async function describeNextSteps(
   else context.printNote(isFounder ? await inviteFirstHost(context) : explainAddingHosts(report));
   if (!hasPeers && !report.encryption) {
     context.printNote(
-      'Warning: this network has no password, so its traffic is not encrypted and any host that can reach this one can join. To set a password, see docs/guides/membership.md.',
+      'Warning: this network has no password, so its traffic is not encrypted and any host that can reach this one can join. To set a password, see spec/behaviour/hosts.md.',
     );
   }
   const thisHost = await waitAndDescribeOverlayAddress(context);

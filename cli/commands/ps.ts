@@ -1,7 +1,7 @@
 /**
  * `weave ps` shows a table of the whole network's workloads. With `--legacy`, or if workloads are
  * named, it lists this host's attachments in the format of Weave Net 2.
- * Source: docs/weave-net-2/cli.md 5.
+ * Source: spec/weave-net-2/cli.md 5.
  */
 
 import type { RouterStatusReport } from '../../lib/api/status-report.js';

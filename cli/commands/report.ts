@@ -1,6 +1,6 @@
 /**
  * `weave report [-f TEMPLATE]` prints the router's complete state.
- * Source: docs/weave-net-2/cli.md 5, docs/weave-net-2/http-api.md 8.
+ * Source: spec/weave-net-2/cli.md 5, spec/weave-net-2/http-api.md 8.
  */
 
 import { singleValue } from '../argument-types.js';

@@ -79,7 +79,7 @@ const gatewayCommand = (action: 'approve' | 'revoke', describe: string) =>
   });
 
 const UNPROTECTED_AT_BOOT =
-  'Note: after a reboot, traffic bypasses the exit node until the router has started; see "Exit nodes" in docs/concepts/security.md';
+  'Note: after a reboot, traffic bypasses the exit node until the router has started; see "Exit nodes" in spec/behaviour/threat-model.md';
 
 /** Returns whether deploy/weave-exit-block.service will run at boot, and find its rules. */
 function blocksAtBoot(): boolean {

@@ -1,4 +1,4 @@
-/** `weave setup` installs the CNI plugin on this host. Source: docs/weave-net-2/cli.md 4. */
+/** `weave setup` installs the CNI plugin on this host. Source: spec/weave-net-2/cli.md 4. */
 import {
   assertRoot,
   CliCommandError,

@@ -1,4 +1,4 @@
-/** `weave status [VIEW]` prints the state of the network. Source: docs/weave-net-2/cli.md 5. */
+/** `weave status [VIEW]` prints the state of the network. Source: spec/weave-net-2/cli.md 5. */
 import { OverviewEndpoints } from '../../lib/api/network-overview.js';
 import type { RouterClient } from '../../lib/api/router-client.js';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.js';

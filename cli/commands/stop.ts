@@ -1,4 +1,4 @@
-/** Implements `weave stop` and `weave reset`. Source: docs/weave-net-2/cli.md 4 "stop, reset". */
+/** Implements `weave stop` and `weave reset`. Source: spec/weave-net-2/cli.md 4 "stop, reset". */
 
 import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
 import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
@@ -27,7 +27,7 @@ const LEAVE_DELAY_MS = 500;
 const LEFT_SILENTLY =
   "Note: no router was running to announce that this host has left. If its network has other hosts, free its addresses by running 'weave rmpeer HOST' on an admin, five minutes after this host was last seen.";
 const SERVES_PODS =
-  "A reset would disconnect this Kubernetes node's pods, so it needs --force. To uninstall, see docs/guides/kubernetes.md.";
+  "A reset would disconnect this Kubernetes node's pods, so it needs --force. To uninstall, see docs/kubernetes.md.";
 
 export const stop = defineChangeCommand({
   command: 'stop',

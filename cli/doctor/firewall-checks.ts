@@ -551,7 +551,7 @@ function explainDrop(
       by: "the kernel's strict reverse-path filter",
       fix: ALLOW_COMMANDS['strict-routes'](),
       alsoAllows:
-        'containers and machines on the LAN to forge source addresses (see rp_filter in docs/concepts/security.md)',
+        'containers and machines on the LAN to forge source addresses (see rp_filter in spec/behaviour/threat-model.md)',
     };
   }
   const by = `${rule ?? 'the chain policy'} (${chain})`;

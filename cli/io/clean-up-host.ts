@@ -1,6 +1,6 @@
 /**
  * Finds and removes the resources that a router left behind, for use when no router is running.
- * Source: docs/weave-net-2/cli.md 4 "reset", docs/weave-net-2/host-network.md.
+ * Source: spec/weave-net-2/cli.md 4 "reset", spec/weave-net-2/host-network.md.
  */
 
 import { spawnSync } from 'node:child_process';

@@ -1,7 +1,7 @@
 /**
  * Installs the CNI plugin for this host's container runtimes, as `weave setup` does in Weave Net 2.
  * On Kubernetes nodes, the Weave Net pod installs a faster plugin instead.
- * Source: docs/weave-net-2/cli.md 4 "setup", 7.
+ * Source: spec/weave-net-2/cli.md 4 "setup", 7.
  */
 
 import { existsSync, mkdirSync, readFileSync, rmSync, statSync } from 'node:fs';

@@ -2,7 +2,7 @@
  * Starts the router in the background: as the systemd unit `weave.service` if it is installed, and
  * otherwise as a detached process. In both cases the router reads its settings from the config
  * file.
- * Source: docs/weave-net-2/cli.md 4 "launch".
+ * Source: spec/weave-net-2/cli.md 4 "launch".
  */
 
 import { spawn, spawnSync } from 'node:child_process';

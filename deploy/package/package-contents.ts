@@ -138,8 +138,10 @@ export function writeSystemFiles(root: string, tree: string, zshCompletionsDir: 
 
 /** Lists the user documentation, which the packages install. */
 function listDocumentPaths(root: string): string[] {
-  return readdirSync(join(root, 'docs'), { encoding: 'utf8', recursive: true })
-    .filter((name) => name.endsWith('.md') && !/^(weave-net-2|development)\//.test(name))
-    .sort()
-    .map((name) => join(root, 'docs', name));
+  return ['docs', 'examples', 'spec'].flatMap((folder) =>
+    readdirSync(join(root, folder), { encoding: 'utf8', recursive: true })
+      .filter((name) => name.endsWith('.md') && !/^(weave-net-2|development)\//.test(name))
+      .sort()
+      .map((name) => join(root, folder, name)),
+  );
 }

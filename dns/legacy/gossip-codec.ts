@@ -4,7 +4,7 @@
  *
  *   {Timestamp, Entries: [{ContainerID, Origin, Addr, Hostname, Version, Tombstone}]}
  *
- * Source: docs/weave-net-2/weavedns.md 4.1.
+ * Source: spec/weave-net-2/weavedns.md 4.1.
  */
 import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';

@@ -2,7 +2,7 @@
  * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
  * legacy peers. Some hosts publish their names as signed records (dns/name-replicator.ts). Gossiped
  * entries for those hosts are relayed, but are not added to the local name table.
- * Source: docs/weave-net-2/weavedns.md 4.
+ * Source: spec/weave-net-2/weavedns.md 4.
  */
 import type { Clock } from '../../lib/core/clock.js';
 import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';

@@ -5,7 +5,7 @@
  *
  * TCP needs no state: without its SYN, a connection cannot exist. For other protocols, the gate
  * remembers the flows that leave this host, and admits their replies.
- * Source: docs/protocol.md 10.2.
+ * Source: spec/protocol.md 10.2.
  */
 import { ipFromBytes } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -1,7 +1,7 @@
 /**
  * Last inbound stage: handles frames that are addressed to this host. It writes each frame to the
  * bridge, and also forwards broadcasts along the source peer's broadcast tree.
- * Source: docs/weave-net-2/wire-protocol.md 12.2 steps 2 to 4.
+ * Source: spec/weave-net-2/wire-protocol.md 12.2 steps 2 to 4.
  */
 import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

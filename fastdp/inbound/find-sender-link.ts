@@ -1,7 +1,7 @@
 /**
  * First inbound stage: reads the sender's peer name from the datagram header, and looks up the link
  * to that peer.
- * Source: docs/weave-net-2/wire-protocol.md 10.3 step 1.
+ * Source: spec/weave-net-2/wire-protocol.md 10.3 step 1.
  */
 
 import type { ForwardingTable } from '../forwarding-table.js';

@@ -2,7 +2,7 @@
  * Third stage of the inbound pipeline: dispatches each frame in a decrypted datagram. Control
  * frames go to the link's state machine. Frames for other peers are relayed. All other frames are
  * written to the local bridge.
- * Source: docs/weave-net-2/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
+ * Source: spec/weave-net-2/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
@@ -298,7 +298,7 @@ export class InboundFrameDispatcher implements EncapsulatedFrameSink {
   /**
    * Returns whether the current frame, which came through a relay, must be sealed.
    * Nothing else proves its source, because a relay can write any peer name into a frame record.
-   * Source: docs/protocol.md 10.2.
+   * Source: spec/protocol.md 10.2.
    */
   #needsSeal(source: PeerName): boolean {
     const { routes, macs } = this.#deps;

@@ -2,7 +2,7 @@
  * Handles a TCP GSO frame that its source sent whole. It normally goes to the TAP device in one
  * write. If its destination is not known to be local, or the device lacks the offload, it is
  * segmented instead.
- * Source: docs/protocol.md 9.9.
+ * Source: spec/protocol.md 9.9.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { DropReason } from '../drop-reason.js';

@@ -1,7 +1,7 @@
 /**
  * Second inbound stage: decrypts the datagram and rejects replays. The plaintext stays in the
  * receive buffer, at `offset + link.headerBytes`.
- * Source: docs/weave-net-2/wire-protocol.md 10.3 step 2, 10.4, 10.5.
+ * Source: spec/weave-net-2/wire-protocol.md 10.3 step 2, 10.4, 10.5.
  */
 
 import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';

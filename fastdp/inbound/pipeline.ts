@@ -1,6 +1,6 @@
 /**
  * Runs the inbound pipeline for each received datagram: ingest → open → dispatch → write.
- * Source: docs/weave-net-2/wire-protocol.md 10.3.
+ * Source: spec/weave-net-2/wire-protocol.md 10.3.
  */
 
 import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';

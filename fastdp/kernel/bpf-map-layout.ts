@@ -19,7 +19,7 @@ export const VXLAN_SKB_PRIORITY = 0x574e_0000;
 
 /**
  * Size of the eBPF arrays that are indexed by a peer's short ID. Short IDs have 12 bits.
- * Source: docs/weave-net-2/wire-protocol.md 4.3.
+ * Source: spec/weave-net-2/wire-protocol.md 4.3.
  */
 export const SHORT_PEER_ID_COUNT = 4096;
 
@@ -130,7 +130,7 @@ export const PUNT_HEADER_BYTES = 14;
 /**
  * Builds a 24-bit VXLAN network identifier (VNI) from the 12-bit short IDs of the source and
  * destination peers.
- * Source: docs/weave-net-2/wire-protocol.md 11.1.
+ * Source: spec/weave-net-2/wire-protocol.md 11.1.
  */
 export function makeVni(sourceShortId: number, destinationShortId: number): number {
   return sourceShortId | (destinationShortId << 12);

@@ -10,7 +10,7 @@
  *   28      rest   zeros
  *
  * Weave Net 2 sends zeros in place of MARK and ignores the field.
- * Source: docs/weave-net-2/wire-protocol.md 11.2.
+ * Source: spec/weave-net-2/wire-protocol.md 11.2.
  */
 
 import { viewOf } from '../../lib/core/bytes.js';

@@ -1,7 +1,7 @@
 /**
  * Finds the largest frame that a VXLAN path carries. Heartbeats are the probes: they are padded to
  * the maximum frame size and sent with the DF bit. If they go unacknowledged, smaller sizes are
- * tried too. Source: docs/weave-net-2/wire-protocol.md 11.2.
+ * tried too. Source: spec/weave-net-2/wire-protocol.md 11.2.
  */
 import { nextBackoffMs } from '../../lib/core/backoff.js';
 

@@ -6,7 +6,7 @@
  *                            └──"heard" and a heartbeat received──▶ in use
  *
  * The heartbeats also measure the path MTU (vxlan-mtu-prober.ts).
- * Source: docs/weave-net-2/wire-protocol.md 11.2.
+ * Source: spec/weave-net-2/wire-protocol.md 11.2.
  *
  * Weave Net 3 peers send heartbeats only while there is traffic, so an idle path has no overhead.
  * The state machine detects two kinds of failure:

@@ -2,7 +2,7 @@
  * Replay protection for NaCl datagrams. Each direction has one filter for datagrams with the DF bit
  * and another for datagrams without it. Sequence numbers are divided into windows of 2^20. The
  * filter records every sequence number seen in the current and previous windows, and rejects all
- * older sequence numbers. Source: docs/weave-net-2/wire-protocol.md 10.5.
+ * older sequence numbers. Source: spec/weave-net-2/wire-protocol.md 10.5.
  *
  * The bitmaps consist of 2 KiB pages, which are allocated on demand and reused when the window
  * advances. A filter uses one page on an idle connection, and at most 256 KiB on a busy connection.

@@ -2,7 +2,7 @@
  * The sans-IO state machine for the link to one neighbour. It tracks reachability and path MTU, and
  * handles the related control messages. The data plane feeds it input and performs the actions
  * returned by `pollAction`.
- * Source: docs/weave-net-2/wire-protocol.md 10.1, 10.6, 10.7, 9.4.
+ * Source: spec/weave-net-2/wire-protocol.md 10.1, 10.6, 10.7, 9.4.
  *
  *   prepared ──confirm──▶ probing ──both directions work──▶ established
  *                         │   ▲────── either direction fails ──────┘

@@ -1,7 +1,7 @@
 /**
  * Per-neighbour state that the pipeline needs for every datagram: keys, counters and replay
  * windows. The link's state machine is in link-lifecycle.ts.
- * Source: docs/weave-net-2/wire-protocol.md 10.4.
+ * Source: spec/weave-net-2/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
 import type { AeadCiphers } from '../../lib/core/crypto/datagram-ciphers.js';

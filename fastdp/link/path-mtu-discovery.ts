@@ -2,7 +2,7 @@
  * Path MTU discovery: finds the largest overlay packet that reaches a neighbour unfragmented, and
  * detects changes. This is a sans-IO state machine. `pollProbeSize` returns the probes to send, and
  * the inputs are EMSGSIZE errors from the kernel and "PMTU verified" messages from the neighbour.
- * Source: docs/weave-net-2/wire-protocol.md 10.7, notes C9, C10.
+ * Source: spec/weave-net-2/wire-protocol.md 10.7, notes C9, C10.
  *
  *   idle ──start──▶ probe ──EMSGSIZE──▶ verify ──answered──▶ verified
  *                     │ no answer       │   ▲                 │

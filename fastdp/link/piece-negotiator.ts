@@ -2,7 +2,7 @@
  * Decides whether a link carries GSO frames whole, in pieces (packet/pieces.ts). That saves CPU
  * time, but one lost piece then costs the whole frame. Each end therefore watches the counters of
  * the datagrams that it receives, and allows pieces only while nearly all of them arrive in order.
- * Source: docs/protocol.md 9.9.
+ * Source: spec/protocol.md 9.9.
  */
 import { DATAGRAM_NUMBERS } from '../packet/pieces.js';
 

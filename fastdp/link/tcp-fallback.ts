@@ -1,7 +1,7 @@
 /**
  * Decides when a link sends its datagrams over the TCP session instead of UDP. This is a sans-IO
  * state machine.
- * Source: docs/protocol.md 9.8.
+ * Source: spec/protocol.md 9.8.
  *
  * Each end reports over TCP whether its UDP path works. The link falls back to TCP if either end
  * reports a failure, because only one end may notice a firewall that blocks a single direction. The

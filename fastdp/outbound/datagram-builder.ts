@@ -1,7 +1,7 @@
 /**
  * Fourth outbound stage: packs frames with the same next hop and DF flag into datagrams, and
  * encrypts them.
- * Source: docs/weave-net-2/wire-protocol.md 10.2, 10.4, 10.8.
+ * Source: spec/weave-net-2/wire-protocol.md 10.2, 10.4, 10.8.
  *
  * Frames are buffered at most until the end of the current batch. A frame that nearly fills a
  * datagram is written directly to the UDP port's send buffer (the arena). Smaller frames are

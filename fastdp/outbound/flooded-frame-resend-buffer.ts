@@ -10,7 +10,7 @@
  *
  *   the frame's MAC addresses (12) ‖ 88 b5 57 4e ‖ frame ID u32
  *
- * Source: docs/protocol.md 10.2.
+ * Source: spec/protocol.md 10.2.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 import { readU16, readU32, readU48, writeU32, writeU48 } from '../packet/datagram-layout.js';

@@ -1,7 +1,7 @@
 /**
  * Third outbound stage: decides how to send a frame given the next hop's MTU, and fragments
  * oversized IPv4 packets.
- * Source: docs/weave-net-2/wire-protocol.md 10.8, 10.10, notes C22 to C24.
+ * Source: spec/weave-net-2/wire-protocol.md 10.8, 10.10, notes C22 to C24.
  *
  * Weave Net 2 relies on underlay fragmentation for everything except untagged IPv4. This stage
  * avoids that where it can, because fragments are slow and often filtered. It returns an ICMP error

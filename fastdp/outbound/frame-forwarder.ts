@@ -11,7 +11,7 @@
  *
  * A frame is never sent back on the link that received it (split horizon), which prevents most
  * loops while routers disagree about the topology.
- * Source: docs/weave-net-2/wire-protocol.md 12.1 to 12.4, note C15.
+ * Source: spec/weave-net-2/wire-protocol.md 12.1 to 12.4, note C15.
  */
 
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';

@@ -1,6 +1,6 @@
 /**
  * First outbound stage: parses a captured frame and decides whether it may leave this host.
- * Source: docs/weave-net-2/wire-protocol.md 12.1 steps 1 to 3.
+ * Source: spec/weave-net-2/wire-protocol.md 12.1 steps 1 to 3.
  */
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { DropReason } from '../drop-reason.js';

@@ -1,7 +1,7 @@
 /**
  * Runs the outbound pipeline for each captured frame: capture → forward → fragment → seal →
  * transmit. Relayed frames enter at the forwarding stage.
- * Source: docs/weave-net-2/wire-protocol.md 12.1.
+ * Source: spec/weave-net-2/wire-protocol.md 12.1.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { DataPlaneCounters } from '../counters.js';

@@ -1,7 +1,7 @@
 /**
  * Last outbound stage: queues a finished datagram on the UDP port, addressed to the neighbour's
  * current endpoint.
- * Source: docs/weave-net-2/wire-protocol.md 10.1.
+ * Source: spec/weave-net-2/wire-protocol.md 10.1.
  */
 import type { UnderlayPath } from '../../lib/core/socket-address.js';
 import type { DatagramPort } from '../datagram-and-tap-ports.js';

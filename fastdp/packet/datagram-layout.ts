@@ -1,7 +1,7 @@
 /**
  * Byte layouts of datagrams. The unencrypted and NaCl layouts come from Weave Net 2's sleeve
  * overlay, and the AEAD layout is new in v3.
- * Source: docs/weave-net-2/wire-protocol.md 10.2 to 10.4; docs/protocol.md 9.1.
+ * Source: spec/weave-net-2/wire-protocol.md 10.2 to 10.4; spec/protocol.md 9.1.
  *
  *   offset  unencrypted             offset  NaCl
  *   0       sender name (6)         0       sender name (6)

@@ -1,7 +1,7 @@
 /**
  * Recognises the frames of the delivery check (router/delivery/). They are forwarded like any other
  * frame, but do not count as a workload's traffic.
- * Source: docs/protocol.md 6.4.
+ * Source: spec/protocol.md 6.4.
  */
 import { readU16, readU32 } from './datagram-layout.js';
 import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.js';

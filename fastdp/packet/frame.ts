@@ -2,7 +2,7 @@
  * Parses the parts of an Ethernet frame that the data plane needs: the MAC addresses, the VLAN tags
  * and the position of the IP header. The caller reuses the result object, so parsing allocates only
  * when a MAC address differs from the previous frame's.
- * Source: docs/weave-net-2/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
+ * Source: spec/weave-net-2/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
 import { readU16, readU32, readU48 } from './datagram-layout.js';

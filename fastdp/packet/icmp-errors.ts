@@ -2,7 +2,7 @@
  * Builds the ICMP errors for packets that exceed the path MTU, and for those that are refused. Each
  * error is a complete Ethernet frame that appears to come from the packet's destination. VLAN tags
  * are copied, so that the error is delivered on the same VLAN.
- * Source: docs/weave-net-2/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
+ * Source: spec/weave-net-2/wire-protocol.md 10.9; RFC 792, 1122 section 3.2.2, 1191, 4443.
  *
  *   IPv4   Ethernet, tags | IP header (20) | type code sum 0000 mtu16 | original IP header, 8 bytes
  *   IPv6   Ethernet, tags | IP header (40) | type code sum mtu32      | packet; 1280 in total

@@ -1,6 +1,6 @@
 /**
  * Cuts a sealed datagram that exceeds the path MTU into pieces, each of which is one UDP datagram.
- * Source: docs/protocol.md 9.9.
+ * Source: spec/protocol.md 9.9.
  *
  *   offset  piece
  *   0       sender's alias (6)    a secret of the connection, which off-path attackers cannot know

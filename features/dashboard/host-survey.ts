@@ -1,7 +1,7 @@
 /**
  * Asks the other hosts for their problems, links, traffic and workloads, and remembers the answers.
  * Only a request of a user starts a round, so an idle network sends nothing. This is a sans-IO
- * state machine. Source: docs/protocol.md 6.7.
+ * state machine. Source: spec/protocol.md 6.7.
  */
 import {
   type ByteCounts,

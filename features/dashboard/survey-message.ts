@@ -1,4 +1,4 @@
-/** The survey's messages, which hold codes and words only. Source: docs/protocol.md 6.7. */
+/** The survey's messages, which hold codes and words only. Source: spec/protocol.md 6.7. */
 import * as z from 'zod';
 import { MAX_CLAIMED } from '../../lib/api/host-survey.js';
 import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';

@@ -6,7 +6,7 @@
  * Docker's request for a pool does not say which network it is for. A network without a subnet
  * therefore gets a random token, which is both part of its pool ID and its gateway address. The
  * engine stores the gateway with the network, so the token later leads to the network's name.
- * Source: docs/weave-net-2/docker.md 1 "Routes".
+ * Source: spec/weave-net-2/docker.md 1 "Routes".
  */
 
 import { randomBytes } from 'node:crypto';

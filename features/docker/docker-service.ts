@@ -370,7 +370,7 @@ export class DockerService implements WorkloadListener {
   }
 }
 
-/** Builds the `plugin` section of the report. Source: docs/weave-net-2/http-api.md 8. */
+/** Builds the `plugin` section of the report. Source: spec/weave-net-2/http-api.md 8. */
 function buildPluginReport({ globalSocket, meshSocket }: DockerConfig['docker']): PluginReport {
   // Docker names a driver after its socket file.
   const driver = (path: string | null): string => basename(path ?? '', '.sock');

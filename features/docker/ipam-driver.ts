@@ -5,7 +5,7 @@
  *                   └─ any ─ reserved for it? ─ yes ─> reuse its previous address
  *                                             └ no ──> allocate
  *
- * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
+ * Source: spec/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
  */
 
 import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';

@@ -5,7 +5,7 @@
  *   Join                    the engine moves the other end into the container as eth0 or ethwe0
  *   Leave, DeleteEndpoint   removes the veth pair
  *
- * Source: docs/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
+ * Source: spec/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
 
 import { RequestError } from '../../lib/core/errors.js';

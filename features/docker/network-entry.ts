@@ -9,7 +9,7 @@
  *
  *   IPv4 address 4 ‖ IPv6 address 16 ‖ prefix length u8
  *
- * Source: docs/protocol.md 8.2.
+ * Source: spec/protocol.md 8.2.
  */
 import {
   ByteReader,

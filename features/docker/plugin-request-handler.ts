@@ -1,7 +1,7 @@
 /**
  * Implements the Docker plugin protocol, which consists of POST requests with JSON bodies. An error
  * is returned as `{"Err": TEXT}` with status 400 or 500, and the engine shows the text to the user.
- * Source: docs/weave-net-2/docker.md 1 "Routes"; Docker Engine plugin API.
+ * Source: spec/weave-net-2/docker.md 1 "Routes"; Docker Engine plugin API.
  */
 
 import * as z from 'zod';

@@ -1,4 +1,4 @@
-/** The records in which a host offers LAN routes and an exit node. See docs/protocol.md. */
+/** The records in which a host offers LAN routes and an exit node. See spec/protocol.md. */
 
 import * as z from 'zod';
 import { decodeUtf8 } from '../../lib/core/bytes.js';

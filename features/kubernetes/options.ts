@@ -2,7 +2,7 @@
  * Implements the `--kubernetes` option, which reads the same environment variables as the Weave Net
  * 2 manifest. Most of the variables map to router options, and the rest configure node setup
  * (features/kubernetes/node/).
- * Source: docs/weave-net-2/kubernetes.md 4, 5.
+ * Source: spec/weave-net-2/kubernetes.md 4, 5.
  */
 
 import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';

@@ -1,7 +1,7 @@
 /**
  * Hands a network over from its founder to its successor, the admin that joined with a hand-over
  * token. The successor rotates the password, so the network has an admin at every moment, and the
- * founder never sees the new password. Source: docs/protocol.md 12.2.
+ * founder never sees the new password. Source: spec/protocol.md 12.2.
  */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';

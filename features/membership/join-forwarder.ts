@@ -1,7 +1,7 @@
 /**
  * Carries a join between the member that a new host has reached and the admin that issued its
  * token, which may be behind NAT. The bytes are passed on unchanged, and the exchange is encrypted
- * and authenticated from end to end. Source: docs/protocol.md 12.1.
+ * and authenticated from end to end. Source: spec/protocol.md 12.1.
  */
 import { JOIN_GREETING, JoinRejectionCode } from '../../lib/api/join/exchange.js';
 import { ByteReader, concatBytes, decodeUtf8, encodeUtf8, toHex } from '../../lib/core/bytes.js';

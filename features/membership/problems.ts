@@ -9,7 +9,7 @@ export const HOST_ISOLATED = defineFault('host-isolated', {
 
 export const FLEET_ABSENT = defineWarning('fleet-absent', {
   meaning:
-    'This admin has lost all [ephemeral hosts](../guides/membership.md#add-hosts-that-come-and-go) without notice.',
+    'This admin has lost all [ephemeral hosts](../hosts.md#add-hosts-that-come-and-go) without notice.',
   advice:
     'check the connection to those hosts; they expire after their timeout, and rejoin if they are still running when it is restored',
 });

@@ -3,7 +3,7 @@
  * the asker keeps to the rate that the other host accepts, so that no question is dropped.
  *
  * The messages are not authenticated, so an answer holds no text.
- * Source: docs/protocol.md 6.5.
+ * Source: spec/protocol.md 6.5.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';

@@ -4,7 +4,7 @@
  *
  *   SERVER-NAME KEY-ID PORTS/PROTOCOL TARGET-NAME KEY-ID FIRST-PORT [dual] [in=NAME] [rule=NAME]
  *
- * Source: docs/protocol.md 5.2.
+ * Source: spec/protocol.md 5.2.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { PortRange } from '../../lib/sys/netlink/route-messages.js';

@@ -4,7 +4,7 @@
  *
  *   hash of the publication's text 8 ‖ IPv4 finding u8 ‖ IPv6 finding u8
  *
- * Source: docs/protocol.md 8.2.
+ * Source: spec/protocol.md 8.2.
  */
 import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
 import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';

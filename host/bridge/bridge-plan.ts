@@ -1,7 +1,7 @@
 /**
  * Plans the setup and the repairs of the Weave bridge. The setup either creates a new bridge or
  * adopts an existing bridge from a previous run or from Weave Net 2.
- * Source: docs/weave-net-2/host-network.md 1, 3.
+ * Source: spec/weave-net-2/host-network.md 1, 3.
  */
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
 import { WeaveError } from '../../lib/core/errors.js';

@@ -8,7 +8,7 @@ import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
  * Returns the sysctl settings for an overlay interface. The settings shorten the ARP and NDP
  * timers, so that the interface quickly notices when an IP address moves to another workload. They
  * also disable IPv6 router advertisements and duplicate address detection.
- * Source: docs/weave-net-2/host-network.md 5.
+ * Source: spec/weave-net-2/host-network.md 5.
  * @param addresses The addresses that will be assigned to the interface.
  */
 export function buildNeighbourSysctls(

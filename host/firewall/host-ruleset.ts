@@ -10,7 +10,7 @@
  *   forward          -10   ┘
  *
  * With br_netfilter, frames between workloads also traverse these chains, so they leave early, as
- * does the host's own traffic. Source: docs/weave-net-2/host-network.md 4, 6, 7; nft(8).
+ * does the host's own traffic. Source: spec/weave-net-2/host-network.md 4, 6, 7; nft(8).
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';

@@ -1,7 +1,7 @@
 /**
  * Builds the rules for the zones outside the overlay: the underlay, routed LANs and containers on
  * other bridges. They also stop a host from routing between overlay subnets. See "Isolation" in
- * docs/guides/rules.md.
+ * docs/access.md.
  *
  * Containers are recognised by the kind of interface on which their packets arrive, not by its
  * name. The rules therefore cover every container engine, and bridges that are created while the

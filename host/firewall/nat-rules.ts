@@ -1,6 +1,6 @@
 /**
  * Builds the host's address translation, and the rules that keep other programs from translating.
- * Source: docs/weave-net-2/host-network.md 6, 7.
+ * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';

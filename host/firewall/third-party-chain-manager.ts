@@ -9,7 +9,7 @@
  * `getAcceptChainRef`). iptables-legacy tables are never modified; if they drop workload traffic,
  * `weave status` shows a warning. The methods are not reentrant, so `HostNetwork` calls them
  * through its queue.
- * Source: docs/weave-net-2/host-network.md 6, 7; nft(8).
+ * Source: spec/weave-net-2/host-network.md 6, 7; nft(8).
  */
 
 import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.js';

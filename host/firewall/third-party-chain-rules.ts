@@ -1,7 +1,7 @@
 /**
  * Analyses nftables chains that belong to other programs, and builds the `nft` scripts that make
  * them accept overlay traffic. third-party-chain-manager.ts applies the scripts.
- * Source: docs/weave-net-2/host-network.md 6; nft(8).
+ * Source: spec/weave-net-2/host-network.md 6; nft(8).
  */
 
 import { NFT_TABLE } from '../../lib/api/host-resource-names.js';

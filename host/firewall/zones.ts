@@ -1,7 +1,7 @@
 /**
  * Says who may reach what through this host, before any `weave allow` rule or network policy
  * narrows it. A pair of zones without a row is denied, and replies need no row. Frames that the
- * bridge only switches are open to every member. docs/concepts/security.md shows the same table,
+ * bridge only switches are open to every member. docs/security.md shows the same table,
  * and test/e2e/host/zones.test.ts walks it with real packets. The document's next table has the
  * rows for `weave publish`, whose senders only the data plane can tell apart.
  */

@@ -2,7 +2,7 @@
  * Names of the router's host interfaces. Names shared with other components are in
  * lib/api/host-resource-names.ts. The `vethwe` prefix is the same as in Weave Net 2, so that `weave
  * reset` removes the interfaces no matter which version created them.
- * Source: docs/weave-net-2/host-network.md 3.
+ * Source: spec/weave-net-2/host-network.md 3.
  */
 import { hash } from 'node:crypto';
 import {

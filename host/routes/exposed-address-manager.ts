@@ -2,7 +2,7 @@
  * Manages this host's overlay addresses (`weave expose`), on the bridge and on disk. The methods
  * are not reentrant, so `HostNetwork` calls them through its queue. The caller flushes the stored
  * addresses to disk before it reports success.
- * Source: docs/weave-net-2/host-network.md 6, 7.
+ * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
 import { isDeepStrictEqual } from 'node:util';

@@ -7,7 +7,7 @@
  * - It is in a range that this peer owns, and is marked as used.
  * - It is in a range that another peer owns. Such an address is called "stranded".
  * - It is outside the network's allocation range.
- * Source: docs/weave-net-2/ipam.md 1, 4.4.
+ * Source: spec/weave-net-2/ipam.md 1, 4.4.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

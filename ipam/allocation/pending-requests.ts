@@ -1,6 +1,6 @@
 /**
  * Tracks pending address requests and fulfils them, either from local free space or by requesting
- * space from another peer. Source: docs/weave-net-2/ipam.md 7, 8.3.
+ * space from another peer. Source: spec/weave-net-2/ipam.md 7, 8.3.
  *
  *    allocate ── local space? ── no ──> ask a peer with space ──> granted: ring update, retry
  *    claim ───── local range? ── no ──> ask the owner          └> denied: ask the next peer

@@ -1,7 +1,7 @@
 /**
  * Decodes the values that the Weave Net 2 allocator and router store in their database. The
  * database file itself is read by router/state/legacy/.
- * Source: docs/weave-net-2/ipam.md 11, appendix B.
+ * Source: spec/weave-net-2/ipam.md 11, appendix B.
  */
 import { DecodeError } from '../../lib/core/errors.js';
 import { GobDecoder, gob } from '../../lib/core/gob/index.js';

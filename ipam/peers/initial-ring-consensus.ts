@@ -6,7 +6,7 @@
  * plus one for this router. The quorum is raised if more voters appear than expected. The quorum is
  * never lowered. This reduces the risk that routers with different lists of peers form separate
  * quorums, but two groups can still divide the range independently if they expect too few peers.
- * Source: docs/weave-net-2/ipam.md 9.3, 9.5, 9.6.
+ * Source: spec/weave-net-2/ipam.md 9.3, 9.5, 9.6.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';

@@ -1,7 +1,7 @@
 /**
  * Encodes and decodes IPAM messages. Messages are gob values, and a unicast is prefixed with a type
  * byte. Fields added in v3 come at the end of the Weave Net 2 struct, where legacy decoders skip
- * them. Source: docs/weave-net-2/ipam.md 8, appendix B.
+ * them. Source: spec/weave-net-2/ipam.md 8, appendix B.
  *
  *    gossip, broadcast:  gossip state
  *    unicast:            0 space request | 1 gossip state | 2 space denied | 3 handshake

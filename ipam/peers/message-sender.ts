@@ -1,6 +1,6 @@
 /**
  * Encodes the local IPAM state, and queues the messages that carry it to peers.
- * Source: docs/weave-net-2/ipam.md 8.
+ * Source: spec/weave-net-2/ipam.md 8.
  */
 import { ByteWriter } from '../../lib/core/bytes.js';
 import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';

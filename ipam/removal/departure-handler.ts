@@ -155,7 +155,7 @@ function formatObjection(objection: PeerRemovalRefusalReason, name: string): str
  * Chooses the peer that inherits this peer's address ranges when it leaves the network. Connected
  * peers are preferred to disconnected peers. Within each group, permanent peers are preferred, and
  * then those that own the most addresses, so that free space collects in one place. Returns null if
- * no other peer is known. Source: docs/weave-net-2/ipam.md 12.2.
+ * no other peer is known. Source: spec/weave-net-2/ipam.md 12.2.
  */
 function chooseSuccessor(
   localPeer: PeerName,

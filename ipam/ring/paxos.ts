@@ -4,7 +4,7 @@
  *
  *   propose ──> others promise ──> proposer accepts a value ──> others accept ──> agreed
  *
- * Source: docs/weave-net-2/ipam.md 9.
+ * Source: spec/weave-net-2/ipam.md 9.
  */
 import type { PeerName } from '../../lib/core/peer-name.js';
 

@@ -6,7 +6,7 @@
  * Keeping the newer entry is sufficient in a healthy network, where each entry is modified only by
  * its owner. After a takeover, a restore from backup or a partition, two peers may claim the same
  * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
- * Source: docs/weave-net-2/ipam.md 4.
+ * Source: spec/weave-net-2/ipam.md 4.
  */
 import { ProtocolError } from '../../lib/core/errors.js';
 import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';

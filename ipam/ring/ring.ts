@@ -5,7 +5,7 @@
  * except in takeovers and conflict resolution. Every change increments the entry's version.
  *
  * This file operates on the local copy of the ring. ring-merge.ts merges copies from other peers.
- * Source: docs/weave-net-2/ipam.md 2.3, 3.
+ * Source: spec/weave-net-2/ipam.md 2.3, 3.
  */
 import { strict as assert } from 'node:assert';
 import { ProtocolError } from '../../lib/core/errors.js';

@@ -1,6 +1,6 @@
 /**
  * Arithmetic on IPv4 address ranges. Bounds go up to 2^32, so that a range can include
- * 255.255.255.255 without wrapping. Source: docs/weave-net-2/ipam.md 2.1.
+ * 255.255.255.255 without wrapping. Source: spec/weave-net-2/ipam.md 2.1.
  */
 
 import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.js';

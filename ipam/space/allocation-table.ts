@@ -2,7 +2,7 @@
  * Records which workload each address on this host is allocated to. A workload is identified by a
  * string called `ident`, such as a container ID. Each address belongs to one workload. The table
  * also holds addresses outside the allocation range.
- * Source: docs/weave-net-2/ipam.md 2.5.
+ * Source: spec/weave-net-2/ipam.md 2.5.
  */
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
 import {

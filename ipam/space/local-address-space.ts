@@ -1,6 +1,6 @@
 /**
  * Tracks which addresses in the locally owned ranges are allocated and which are free. `setOwned`
- * keeps the ranges in sync with the ring. Source: docs/weave-net-2/ipam.md 5.
+ * keeps the ranges in sync with the ring. Source: spec/weave-net-2/ipam.md 5.
  */
 import { strict as assert } from 'node:assert';
 import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';

@@ -3,7 +3,7 @@
  * replaced. A generated file contains a checksum of its own contents. While the checksum matches,
  * the file is kept up to date. An edited file is never changed, but is checked for settings that
  * would silently have no effect.
- * Source: CNI specification 1.0.0 section 1; CNI conventions; docs/weave-net-2/kubernetes.md 2.
+ * Source: CNI specification 1.0.0 section 1; CNI conventions; spec/weave-net-2/kubernetes.md 2.
  */
 import { hash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';

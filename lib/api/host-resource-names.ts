@@ -2,7 +2,7 @@
  * Names of the interfaces, tables and files that the router creates on its host. `weave reset
  * --force` uses them to clean up when no router is running.
  * This file has no imports, so that the CLI starts quickly.
- * Source: docs/weave-net-2/host-network.md 3, docs/weave-net-2/http-api.md 1.
+ * Source: spec/weave-net-2/host-network.md 3, spec/weave-net-2/http-api.md 1.
  */
 
 export const DEFAULT_HTTP_ADDRESS = '127.0.0.1:6784';
@@ -191,7 +191,7 @@ export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;
 
 /**
  * The CNI configuration. The kubelet considers the network ready as soon as this file exists, so it
- * is written last. Source: CNI specification 1.0.0 section 1; docs/weave-net-2/kubernetes.md 2.
+ * is written last. Source: CNI specification 1.0.0 section 1; spec/weave-net-2/kubernetes.md 2.
  */
 export const CONFLIST_FILE = '10-weave.conflist';
 /**

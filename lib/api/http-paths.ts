@@ -1,6 +1,6 @@
 /**
  * URL paths of the router's API. `:name` is a placeholder for one percent-encoded segment.
- * Source: docs/weave-net-2/http-api.md 2, for the paths inherited from Weave Net 2.
+ * Source: spec/weave-net-2/http-api.md 2, for the paths inherited from Weave Net 2.
  */
 export const ApiPath = {
   // The following routes are read-only. They are served on the status port as well as by the

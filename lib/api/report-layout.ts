@@ -2,7 +2,7 @@
  * Converts between the router's report and the document that `GET /report` serves. In that
  * document, the facts that Weave Net 2 also reported keep its capitalised keys and their order, and
  * all others are under `WeaveNet`. The tables here are the only code that knows those keys, and
- * serve both directions. Source: docs/weave-net-2/http-api.md 8.
+ * serve both directions. Source: spec/weave-net-2/http-api.md 8.
  */
 
 import { preserveEmptyJsonArrays, toSortedDictionary } from '../core/report-json.js';

@@ -1,6 +1,6 @@
 /**
  * Determines the address at which clients contact the router.
- * Source: docs/weave-net-2/cli.md 7 (WEAVE_HTTP_ADDR).
+ * Source: spec/weave-net-2/cli.md 7 (WEAVE_HTTP_ADDR).
  */
 import { RequestError } from '../core/errors.js';
 import { joinHostPort, parseIpOrNull } from '../core/ip.js';

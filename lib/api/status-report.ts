@@ -182,7 +182,7 @@ export interface PluginReport {
 }
 
 /**
- * State of port security, which restricts what workloads may send. See docs/concepts/security.md.
+ * State of port security, which restricts what workloads may send. See docs/security.md.
  */
 export interface PortSecurityReport {
   /**

@@ -66,7 +66,7 @@ const GROUP = /^ *[0-9a-fA-F]{1,2}$/;
 /**
  * Parses a peer name: six groups of one or two hex digits, or up to four groups with `::` standing
  * for the missing zeros.
- * Source: docs/weave-net-2/wire-protocol.md 4.1, test/vectors/data/names.json.
+ * Source: spec/weave-net-2/wire-protocol.md 4.1, test/vectors/data/names.json.
  * @throws {DecodeError} `peer-name-invalid` if the string is malformed.
  */
 export function parsePeerName(text: string): PeerName {

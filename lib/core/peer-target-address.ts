@@ -1,6 +1,6 @@
 /**
  * Parses peer addresses in the form `host[:port]`. An IPv6 address needs brackets only if a port
- * follows. Source: docs/weave-net-2/wire-protocol.md 8.1.
+ * follows. Source: spec/weave-net-2/wire-protocol.md 8.1.
  */
 
 import { parseUnicastIpOrNull } from './cidr-validation.js';

@@ -4,7 +4,7 @@
  * - Map keys are sorted.
  * - `<`, `>` and `&` are escaped.
  * - Empty lists are written as `null`. Use `preserveEmptyJsonArrays` to get `[]` instead.
- * Source: docs/weave-net-2/http-api.md 8, test/vectors/data/status-pages.json.
+ * Source: spec/weave-net-2/http-api.md 8, test/vectors/data/status-pages.json.
  */
 import { toUnicodeEscape } from './untrusted-text.js';
 

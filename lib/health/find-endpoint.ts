@@ -1,7 +1,7 @@
 /**
  * Resolves a user-supplied name to a host, an overlay address, a pod (`NAMESPACE/NAME`), a
  * container or other workload, or a DNS name. All commands and routes share this lookup.
- * Source: docs/weave-net-2/cli.md 5.
+ * Source: spec/weave-net-2/cli.md 5.
  */
 
 import { spellHostName } from '../api/host-labels.js';

@@ -1,6 +1,6 @@
 /**
  * The gossip layer: dispatches received messages to registered channels, relays them, and queues
- * outgoing messages (docs/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
+ * outgoing messages (spec/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
 import { getOrInsert } from '../../lib/core/caches.js';

@@ -1,6 +1,6 @@
 /**
  * Relays gossip for a channel that this router does not implement, so that peers that do implement
- * it can communicate through this router (docs/weave-net-2/wire-protocol.md 5.5). The payloads are
+ * it can communicate through this router (spec/weave-net-2/wire-protocol.md 5.5). The payloads are
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { hash } from 'node:crypto';

@@ -1,6 +1,6 @@
 /**
  * The outgoing gossip queue of one connection. While the socket is blocked, a channel's updates are
- * merged into one slot instead of queueing up (docs/weave-net-2/wire-protocol.md 5.4). The merged
+ * merged into one slot instead of queueing up (spec/weave-net-2/wire-protocol.md 5.4). The merged
  * updates are encoded when the socket becomes writable. Unicasts cannot be merged, so they wait in
  * a bounded queue.
  *

@@ -1,7 +1,7 @@
 /**
  * Formats socket errors exactly as Weave Net 2 does, because users search for these messages. An
  * example is `dial tcp :0->192.0.2.1:6783: connect: connection refused`
- * (docs/weave-net-2/http-api.md 7).
+ * (spec/weave-net-2/http-api.md 7).
  */
 import { WeaveError } from '../../lib/core/errors.js';
 import { type Ip, isIpv6, joinHostPort, parseEndpoint } from '../../lib/core/ip.js';

@@ -4,7 +4,7 @@
  *
  * Admins that cannot reach each other may certify the same name for two hosts. The name then
  * belongs to the host that got it first, and the other host's name gets a suffix. The result
- * depends only on the certificates, so all hosts agree. Source: docs/protocol.md 5.2.
+ * depends only on the certificates, so all hosts agree. Source: spec/protocol.md 5.2.
  */
 
 import {

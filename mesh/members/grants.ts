@@ -4,7 +4,7 @@
  * - `PEER-NAME KEY-ID`. The key ID keeps another host from inheriting the grant with the peer name.
  * - `token:TOKEN-ID`, for all hosts that joined with that token. A fleet thus needs only one entry.
  *
- * Source: docs/protocol.md 5.
+ * Source: spec/protocol.md 5.
  */
 import { getOrInsert } from '../../lib/core/caches.js';
 import { coversSubject, EVERY_SUBJECT, isGrantSubject } from '../../lib/core/grant.js';

@@ -10,7 +10,7 @@
  *   name free    04
  *   stored       05 ‖ record ID 16
  *
- * Source: docs/protocol.md 5.4.
+ * Source: spec/protocol.md 5.4.
  */
 import { ByteReader, ByteWriter, fromHex, toHex } from '../../lib/core/bytes.js';
 import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.js';

@@ -21,7 +21,7 @@
  * `author` field, so that the original author is preserved when a password rotation copies all
  * entries into a single record (a snapshot).
  *
- * Source: docs/protocol.md 5.1.
+ * Source: spec/protocol.md 5.1.
  */
 
 import { hash } from 'node:crypto';

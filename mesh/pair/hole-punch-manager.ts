@@ -10,7 +10,7 @@
  *
  * Without a route to a former neighbour, both hosts keep sending hellos to each other's last
  * addresses instead.
- * Source: docs/protocol.md 10.3.
+ * Source: spec/protocol.md 10.3.
  */
 import { concatBytes } from '../../lib/core/bytes.js';
 import { DecodeError } from '../../lib/core/errors.js';

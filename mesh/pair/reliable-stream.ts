@@ -2,7 +2,7 @@
  * A reliable, ordered byte stream over datagrams, which takes the place of TCP on a hole-punched
  * path. It numbers segments instead of bytes, acknowledges them cumulatively, and limits its rate
  * like NewReno. It carries only control messages, so it is simple rather than fast.
- * Source: docs/protocol.md 10.3; RFC 6298 for the timer; RFC 5681 and RFC 6582 for the window.
+ * Source: spec/protocol.md 10.3; RFC 6298 for the timer; RFC 5681 and RFC 6582 for the window.
  */
 
 /** The data in one segment. With its header, a segment fits the minimum IPv6 MTU. */

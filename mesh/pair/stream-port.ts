@@ -8,7 +8,7 @@
  *
  * An ID is a cookie: a MAC of the peer's address. A host therefore stores nothing for a hello, and
  * sends data only to an address that has echoed the ID. No reply is larger than its request.
- * Source: docs/protocol.md 10.3.
+ * Source: spec/protocol.md 10.3.
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
 import {

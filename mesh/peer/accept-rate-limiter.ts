@@ -1,6 +1,6 @@
 /**
  * Rate-limits inbound connections to a burst of 20 and then one per 50 ms, as Weave Net 2 does
- * (docs/weave-net-2/wire-protocol.md 3.1). This limits password guessing and the CPU time that
+ * (spec/weave-net-2/wire-protocol.md 3.1). This limits password guessing and the CPU time that
  * unauthenticated clients can consume. A connection that passes authentication and is admitted does
  * not count against the limit, so a thousand hosts can join through one router within seconds.
  *

@@ -1,8 +1,8 @@
 /**
  * The reasons for closing a session, and the error message for each reason. The protocol does not
  * transmit a reason, so some messages suggest the likely cause.
- * Source of the Weave Net 2 messages: docs/weave-net-2/http-api.md 7,
- * docs/weave-net-2/wire-protocol.md 3.
+ * Source of the Weave Net 2 messages: spec/weave-net-2/http-api.md 7,
+ * spec/weave-net-2/wire-protocol.md 3.
  */
 import { errorCode, errorText } from '../../lib/core/errors.js';
 

@@ -2,7 +2,7 @@
  * The rules for admitting a peer after the handshake. Both ends decide independently. If there are
  * two connections between the same peers, both ends compare the same pair of connection UIDs, so
  * they keep the same connection.
- * Source: docs/weave-net-2/wire-protocol.md 3.10, 3.11.
+ * Source: spec/weave-net-2/wire-protocol.md 3.10, 3.11.
  */
 import { isIpv6, parseEndpointIp } from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';

@@ -8,7 +8,7 @@
  * they form one _speculative_ target. They may lead to other machines, so the status omits them.
  *
  * The dialer does no I/O. The owner dials the addresses from `pollAction` and reports the results.
- * Source: docs/weave-net-2/wire-protocol.md 8.
+ * Source: spec/weave-net-2/wire-protocol.md 8.
  *
  *            +----------- wanted and due ------------+
  *            |                                       v

@@ -4,7 +4,7 @@
  *
  *   length u32be ‖ message
  *
- * Source: docs/weave-net-2/wire-protocol.md 3.6, 3.7.
+ * Source: spec/weave-net-2/wire-protocol.md 3.6, 3.7.
  */
 import { ByteWriter } from '../../lib/core/bytes.js';
 import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/sizes.js';

@@ -1,7 +1,7 @@
 /**
  * Builds and parses the feature map, in which a router describes itself during the handshake. All
  * values are strings.
- * Source: docs/weave-net-2/wire-protocol.md 3.5.
+ * Source: spec/weave-net-2/wire-protocol.md 3.5.
  */
 import { ProtocolError } from '../../lib/core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';

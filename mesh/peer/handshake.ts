@@ -5,7 +5,7 @@
  *   "weave" ‖ min u8 ‖ max u8
  *
  * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
- * Source: docs/weave-net-2/wire-protocol.md 3.2.
+ * Source: spec/weave-net-2/wire-protocol.md 3.2.
  */
 import { concatBytes, encodeUtf8, equalBytes } from '../../lib/core/bytes.js';
 import { ProtocolError } from '../../lib/core/errors.js';

@@ -3,7 +3,7 @@
  * regardless of other traffic. The peer is considered dead if no complete message arrives for 60 s.
  * The deadline is extended while parts of a message keep arriving, so that a large message can
  * cross a slow link. Weave Net 2 does not extend it.
- * Source: docs/weave-net-2/wire-protocol.md 3.2, 3.9, 14 C19.
+ * Source: spec/weave-net-2/wire-protocol.md 3.2, 3.9, 14 C19.
  */
 
 const HEADER_TIMEOUT_MS = 10_000;

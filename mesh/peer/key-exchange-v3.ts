@@ -21,7 +21,7 @@
  * signing key 32 ‖ feature map. If the initiator has the wrong PSK, the responder sends an empty
  * message instead of its introduction.
  *
- * Source: docs/protocol.md 4.4.
+ * Source: spec/protocol.md 4.4.
  */
 import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
 import { Cpace, deriveCpaceGenerator, deriveKey } from '../../lib/core/crypto/cpace.js';

@@ -14,7 +14,7 @@ export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): 
 
 /**
  * Returns true if datagrams are unencrypted, because there is no password or both ends trust each
- * other's subnet (docs/weave-net-2/wire-protocol.md 3.11).
+ * other's subnet (spec/weave-net-2/wire-protocol.md 3.11).
  */
 export function isDataUnencrypted(session: Session, introduction: PeerHandshakeInfo): boolean {
   return introduction.sessionKey === null || (session.trustsRemote && introduction.trustsUs);

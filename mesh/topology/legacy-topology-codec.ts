@@ -1,7 +1,7 @@
 /**
  * Encodes and decodes topology updates in the Weave Net 2 format: a gob stream with two values per
  * peer, a summary and a list of connections. An update with no peers is zero bytes long.
- * Source: docs/weave-net-2/wire-protocol.md 2.3, 6.1.
+ * Source: spec/weave-net-2/wire-protocol.md 2.3, 6.1.
  */
 import { DecodeError } from '../../lib/core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';

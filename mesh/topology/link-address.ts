@@ -5,7 +5,7 @@
  * use IPv6. Weave Net 2 skips an inbound link whose address does not parse as host:port. An IPv6
  * link is therefore always marked as inbound, and its address is written in a non-standard form:
  * `[2001:db8::7].6783` for an outbound connection, and `[2001:db8::7]` for an inbound one.
- * Source: docs/weave-net-2/wire-protocol.md 6.1.
+ * Source: spec/weave-net-2/wire-protocol.md 6.1.
  */
 import {
   cidrContains,
@@ -39,7 +39,7 @@ export const toSafeLinkAddress = (text: string): string => (LINK_ADDRESS.test(te
 
 /**
  * A hole-punched link is listed as inbound and without an address, so that no router dials it or
- * learns from it. Source: docs/protocol.md 7.1.
+ * learns from it. Source: spec/protocol.md 7.1.
  */
 export const PUNCHED_LINK_ADDRESS: LinkAddress = { remoteTcpAddr: '', outbound: false };
 

@@ -3,7 +3,7 @@
  * Only an entry's owner increments its version, and all other peers keep the highest version seen,
  * so the tables converge regardless of update order. Any member can forge another peer's entry. The
  * real owner then overrides the forgery by publishing a higher version (see
- * entry-version-limits.ts). Source: docs/weave-net-2/wire-protocol.md 3.10, 4.2, 4.3, 6.
+ * entry-version-limits.ts). Source: spec/weave-net-2/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
 import { hashNumbers } from '../../lib/core/crypto/digest.js';
 import { DecodeError, ProtocolError } from '../../lib/core/errors.js';

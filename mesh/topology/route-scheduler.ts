@@ -1,6 +1,6 @@
 /**
  * Schedules route recalculation. Topology changes arrive in bursts, so recalculation is debounced
- * (docs/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
+ * (spec/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
 import type { Clock } from '../../lib/core/clock.js';

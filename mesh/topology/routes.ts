@@ -3,7 +3,7 @@
  * "strict" tables, used for data frames, only include links that both ends report as established.
  * The "all" tables, used for gossip, include every reported link. All routers order peers by name,
  * so each broadcast reaches every peer exactly once.
- * Source: docs/weave-net-2/wire-protocol.md 7.
+ * Source: spec/weave-net-2/wire-protocol.md 7.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { PeerName } from '../../lib/core/peer-name.js';
@@ -167,7 +167,7 @@ export class Routes {
    *
    * The default relay in `unicast` wins a tie, and needs no margin to take over again. A network
    * without costly links therefore has the same routes as Weave Net 2.
-   * Source: docs/protocol.md 7.4.
+   * Source: spec/protocol.md 7.4.
    * @param current The previous result, which is returned if nothing has changed.
    */
   selectRelays(

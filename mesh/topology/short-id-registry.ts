@@ -1,7 +1,7 @@
 /**
  * Tracks the owners of short IDs, the 12-bit numbers that identify peers in VXLAN headers. Each
  * router picks its ID at random, and picks again if a peer with a lower name has the same ID.
- * Source: docs/weave-net-2/wire-protocol.md 4.3.
+ * Source: spec/weave-net-2/wire-protocol.md 4.3.
  */
 import { MAX_PEERS } from '../../lib/core/limits.js';
 import type { PeerName } from '../../lib/core/peer-name.js';

@@ -1,7 +1,7 @@
 /**
  * The `topology` gossip channel. A pending update is a set of peer names. Their entries are encoded
  * at send time, so a message always contains the latest versions.
- * Source: docs/weave-net-2/wire-protocol.md 6.4, C31.
+ * Source: spec/weave-net-2/wire-protocol.md 6.4, C31.
  */
 import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
 import { splitGobValues } from '../../lib/core/gob/split-stream.js';

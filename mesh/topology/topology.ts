@@ -1,7 +1,7 @@
 /**
  * Owns the mesh topology. All changes to the peer table go through this class, which triggers route
  * recalculation, gossip about the local entry, garbage collection and dialling.
- * Source: docs/weave-net-2/wire-protocol.md 3.12, 3.13, 6 and 7.
+ * Source: spec/weave-net-2/wire-protocol.md 3.12, 3.13, 6 and 7.
  *
  *   addLink ─> setLinkEstablished ─> removeLink      our own links, one per neighbour
  *   channel                                          gossip about the links of other peers

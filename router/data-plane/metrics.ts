@@ -1,4 +1,4 @@
-/** The Prometheus metrics of the data plane. Source: docs/weave-net-2/metrics.md 4. */
+/** The Prometheus metrics of the data plane. Source: spec/weave-net-2/metrics.md 4. */
 
 import type { RouterStatusReport } from '../../lib/api/status-report.js';
 import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';

@@ -8,7 +8,7 @@
  * A check passes once every probe has arrived in both directions. It fails if some are missing
  * after FAIL_MS of rounds that the peer has answered, so a stalled router causes no failure. Each
  * host reports only what its own check has found.
- * Source: docs/protocol.md 6.4.
+ * Source: spec/protocol.md 6.4.
  */
 import { MAX_DELIVERY_CHECKS } from '../../lib/api/probe-endpoints.js';
 import type { DeliveryFailure } from '../../lib/api/status-report.js';

@@ -1,7 +1,7 @@
 /**
  * One host's half of a delivery check: the probes that it still awaits, and what it has seen at the
  * overlay's bridge port. Both halves are alike, and send each other their state in messages.
- * Source: docs/protocol.md 6.4.
+ * Source: spec/protocol.md 6.4.
  */
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
 import type { CapturedProbe, Probe } from './probe-frames.js';

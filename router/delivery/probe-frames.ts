@@ -2,7 +2,7 @@
  * Builds and parses the frames of the delivery check. No network stack accepts them: ARP ignores
  * the operation, and TCP ignores a multicast destination. The source address 0.0.0.0 passes reverse
  * path filters, even on a host without an overlay address.
- * Source: docs/protocol.md 6.4.
+ * Source: spec/protocol.md 6.4.
  */
 import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
 import { PROBE_ADDRESS, PROBE_ARP_OPERATION } from '../../fastdp/packet/delivery-probe.js';

@@ -2,7 +2,7 @@
  * Creates the request handlers of the HTTP API. The handlers reject cross-site requests from web
  * pages. They also reject write requests that non-root users send over TCP. Every rejected request
  * is counted.
- * Source: docs/weave-net-2/http-api.md 1.
+ * Source: spec/weave-net-2/http-api.md 1.
  */
 
 import { MAX_BODY_BYTES } from '../../lib/api/transport.js';

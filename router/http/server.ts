@@ -3,7 +3,7 @@
  * one on a root-only Unix socket. The other three are read-only, and serve the status, the router's
  * metrics and the network policy metrics. Request size and duration are limited, and malformed
  * requests are counted.
- * Source: docs/weave-net-2/http-api.md 1.
+ * Source: spec/weave-net-2/http-api.md 1.
  */
 
 import type { ListenerKind } from '../../lib/core/http/io/route-helpers.js';

@@ -1,7 +1,7 @@
 /**
  * Reads raw settings from the command line, the environment and the configuration file. Values are
  * parsed and validated later.
- * Source: docs/weave-net-2/cli.md 6 (syntax), 7 (variables).
+ * Source: spec/weave-net-2/cli.md 6 (syntax), 7 (variables).
  */
 
 import { formatConfigValue, loadYaml, parseConfigDocument } from '../../lib/api/io/config-file.js';

@@ -1,7 +1,7 @@
 /**
  * Defines the parser, default, help text and environment variable of each daemon option. It also
  * lists the Weave Net 2 options that are no longer supported.
- * Source: docs/weave-net-2/cli.md 6, 7.
+ * Source: spec/weave-net-2/cli.md 6, 7.
  */
 
 import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';

@@ -9,7 +9,7 @@
  *
  * Weave Net 2 prefers the bridge's MAC address to the stored name. That is unsafe, because other
  * software can change the MAC address. A peer whose name changes loses its IP address ranges.
- * Source: docs/weave-net-2/cli.md 6 "Peer name".
+ * Source: spec/weave-net-2/cli.md 6 "Peer name".
  */
 
 import { createHash } from 'node:crypto';
@@ -72,7 +72,7 @@ export interface SystemIds {
 
 /**
  * Derives the peer name from the machine ID and the hardware UUID, as Weave Net 2 does.
- * Source: docs/weave-net-2/wire-protocol.md 4.1.
+ * Source: spec/weave-net-2/wire-protocol.md 4.1.
  * @returns Null if the machine has neither.
  */
 export function derivePeerName(ids: SystemIds): PeerName | null {

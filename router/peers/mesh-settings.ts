@@ -29,7 +29,7 @@ interface InitialPeerSelectionInput {
  * Returns the peers to connect to at startup. If the configured peers are the same as at the last
  * start, the saved list is used. Changes made with `weave connect` and `weave forget` therefore
  * survive a restart, which they did not in Weave Net 2.
- * Source: docs/weave-net-2/cli.md 4 "launch", 6 "restart.sentinel".
+ * Source: spec/weave-net-2/cli.md 4 "launch", 6 "restart.sentinel".
  */
 export function chooseInitialPeers(input: InitialPeerSelectionInput): readonly string[] {
   return shouldReuseStoredPeers(input) ? input.stored.targets : input.given;

@@ -1,4 +1,4 @@
-/** The Prometheus metrics of the mesh. Source: docs/weave-net-2/metrics.md 2, 4. */
+/** The Prometheus metrics of the mesh. Source: spec/weave-net-2/metrics.md 2, 4. */
 
 import { HOST_STATES } from '../../lib/api/network-overview.js';
 import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';

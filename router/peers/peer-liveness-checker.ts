@@ -8,7 +8,7 @@
  * enough, because the host would then appear to be reachable through the idle links of the others.
  *
  * The probes also measure the RTT, which is otherwise unknown for a host without a session.
- * Source: docs/protocol.md 6.3.
+ * Source: spec/protocol.md 6.3.
  */
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.js';

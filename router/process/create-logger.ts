@@ -3,7 +3,7 @@
  *   INFO: 2022/04/06 12:30:00.123456 text key=value
  * The JSON format is pino's. Fields may contain data from peers, so control characters are escaped
  * to prevent log injection.
- * Source: docs/weave-net-2/cli.md 6 "Log line".
+ * Source: spec/weave-net-2/cli.md 6 "Log line".
  */
 
 import { createRequire } from 'node:module';

@@ -1,7 +1,7 @@
 /**
  * Builds the router's report, from which `weave report`, `weave status` and the metrics are
  * generated. Strings from peers are passed through `escapeUnprintable`, because the report is shown
- * in terminals. source: docs/weave-net-2/http-api.md 7 (connection states), 8.
+ * in terminals. source: spec/weave-net-2/http-api.md 7 (connection states), 8.
  */
 
 import type { ReportSection } from '../../lib/api/router-feature.js';

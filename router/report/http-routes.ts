@@ -1,7 +1,7 @@
 /**
  * The read-only routes: status, report, metrics, health probes and endpoint lookup. Routes that
  * exist in Weave Net 2 keep their error messages and status codes.
- * Source: docs/weave-net-2/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
+ * Source: spec/weave-net-2/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
 import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.js';

@@ -2,7 +2,7 @@
  * The router's Prometheus registry. Metric names, labels and units are the same as in Weave Net 2,
  * because existing dashboards and alerts depend on them. The metrics of a disabled service are
  * omitted rather than set to 0, which could trigger an alert.
- * Source: docs/weave-net-2/metrics.md 2, 4.
+ * Source: spec/weave-net-2/metrics.md 2, 4.
  */
 
 import { createHistogram } from 'node:perf_hooks';

@@ -1,7 +1,7 @@
 /**
  * Evaluates the templates of `weave report -f`. It supports the subset of Go's template syntax that
  * scripts use: fields, `json`, `len`, `range` and string literals. Source:
- * docs/weave-net-2/http-api.md 8.
+ * spec/weave-net-2/http-api.md 8.
  *
  * Any local user can submit a template, and evaluation blocks the event loop. A template can only
  * access fields of the current value, so its length bounds the amount of work.

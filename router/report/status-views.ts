@@ -7,7 +7,7 @@
  * - Peers without a direct connection are listed after the connections.
  * - The main view begins with the overall health and the problems, and ends with the hosts.
  *
- * Source: docs/weave-net-2/http-api.md 7, docs/weave-net-2/cli.md 5.
+ * Source: spec/weave-net-2/http-api.md 7, spec/weave-net-2/cli.md 5.
  */
 
 import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.js';

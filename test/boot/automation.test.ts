@@ -1,6 +1,6 @@
 /**
  * Runs the files in examples/ with the real ansible-playbook and cloud-init, and restores the only
- * admin with the commands of docs/guides/automation.md. The test itself is Ansible's control node,
+ * admin with the commands of docs/recovery.md. The test itself is Ansible's control node,
  * and the HTTPS server from which cloud-init downloads the package.
  *
  *   [host1] admin   [host2]   [host3]   [runner] cloud-init
@@ -109,7 +109,7 @@ async function servePackage(t: TestContext, built: Packages, machine: Machine): 
 
 /** Returns the command of the guide that starts with `prefix`. */
 function commandFromGuide(prefix: string): string {
-  const lines = readFileSync(join(projectRoot, 'docs/guides/automation.md'), 'utf8').split('\n');
+  const lines = readFileSync(join(projectRoot, 'docs/recovery.md'), 'utf8').split('\n');
   const line = lines.find((text) => text.startsWith(`host1# ${prefix}`));
   assert.ok(line !== undefined, prefix);
   return line.slice('host1# '.length);

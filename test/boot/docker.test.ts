@@ -1,5 +1,5 @@
 /**
- * Tests the commands in docs/guides/docker.md on booted machines that have the package and Debian's
+ * Tests the commands in docs/docker.md on booted machines that have the package and Debian's
  * Docker installed.
  *
  *   [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2]

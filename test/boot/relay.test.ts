@@ -15,7 +15,7 @@ import { buildNextVersion, providePackages } from '../support/lab/packages.js';
 import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
 
-const manual = readFileSync(join(projectRoot, 'docs/guides/difficult-networks.md'), 'utf8');
+const manual = readFileSync(join(projectRoot, 'spec/behaviour/paths.md'), 'utf8');
 const SET_UP = /^ +useradd .*?try-restart weave$/ms.exec(manual)?.[0] ?? 'false';
 const DROP_IN = '/etc/systemd/system/weave.service.d/unprivileged-relay.conf';
 /** A unit that gives /dev/net/tun the mode that udev would, without changing the test machine's. */

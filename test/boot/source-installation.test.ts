@@ -39,7 +39,7 @@ test('npm start installs a service that needs neither the clone nor its owner', 
   };
   await host.ok(`set -e; systemd-id128 new > /etc/machine-id
     umask 077; mkdir -p ${CLONE}/dist; cp /usr/bin/node /home/user; cd /opt/weave-net
-    cp -r *.json *.md deploy docs ${CLONE}; ln -s $PWD/node_modules ${CLONE}
+    cp -r *.json *.md deploy docs examples spec ${CLONE}; ln -s $PWD/node_modules ${CLONE}
     cd dist; cp -r --parents cli router scripts features/dashboard workloads/cni ${CLONE}/dist
     echo 3.0.1 > ${CLONE}/dist/version; chown -hR 1000 /home/user`);
   const pristine = await host.ok(LIST_FILES);

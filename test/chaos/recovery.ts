@@ -7,17 +7,17 @@ import type { Environment } from './environment.js';
  * test checks that each source still contains the quoted words.
  */
 export const TIMERS = {
-  gossip: [1, 'docs/protocol.md', 'One second after a change, it also compares digests'],
+  gossip: [1, 'spec/protocol.md', 'One second after a change, it also compares digests'],
   reconcile: [5, 'host/README.md', 'It runs within five seconds of any netlink event'],
-  pathTimeout: [5, 'docs/protocol.md', 'but at least 750 ms and at most 5 seconds'],
-  pathProbe: [5, 'docs/protocol.md', 'Path probes continue at least every 5 seconds.'],
+  pathTimeout: [5, 'spec/protocol.md', 'but at least 750 ms and at most 5 seconds'],
+  pathProbe: [5, 'spec/protocol.md', 'Path probes continue at least every 5 seconds.'],
   nameRemoval: [5, 'dns/README.md', '5 s after it leaves the topology'],
-  failover: [8, 'docs/guides/routes.md', 'cut off from the LAN for eight seconds'],
+  failover: [8, 'spec/behaviour/routes.md', 'cut off from the LAN for eight seconds'],
   redial: [10, 'mesh/README.md', 'The retry interval grows to 10 s for unreachable hosts'],
-  vmName: [20, 'docs/guides/workloads.md', 'if that becomes free within 20 seconds'],
-  idleLink: [50, 'docs/protocol.md', 'every 25 to 40 seconds on an idle link'],
+  vmName: [20, 'spec/behaviour/workloads.md', 'if that becomes free within 20 seconds'],
+  idleLink: [50, 'spec/protocol.md', 'every 25 to 40 seconds on an idle link'],
   // An expired host presents its token this often.
-  rejoin: [15, 'docs/guides/membership.md', 'It tries every 15 seconds'],
+  rejoin: [15, 'spec/behaviour/hosts.md', 'It tries every 15 seconds'],
   lanSurvey: [30, 'features/gateway/lan/offer-prober.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;

@@ -200,7 +200,7 @@ class ScenarioRun {
   async #settle(timers: readonly Timer[], ...stages: Stage[]): Promise<Setback | null> {
     const isReported = (found: Violation): boolean => this.#isReported(found);
     // The checks need not send traffic over every link to a host that has lost power. See "names of
-    // a host that loses power" in docs/guides/names.md.
+    // a host that loses power" in spec/behaviour/workloads.md.
     const mayAwaitIdleLink =
       timers.includes('pathTimeout') && members(this.#model).some(({ isPowered }) => !isPowered);
     const limitMs = ({ kind }: Violation): number => {

@@ -1,5 +1,5 @@
 /**
- * Follows docs/guides/home-and-cloud.md. No node has a public address on its interface, both homes
+ * Follows docs/home-and-cloud.md. No node has a public address on its interface, both homes
  * use the same LAN addresses, and their lines have the MTU of PPPoE. The Dockerfile builds the
  * image.
  *
@@ -49,7 +49,8 @@ const PUBLIC_IP = '198.51.100.1';
 const CLOUD_IP = '10.0.0.4';
 const METRICS_IMAGE = 'gcr.io/k8s-staging-metrics-server/metrics-server:master';
 const MANIFEST = manifestText('base/weave-net.yaml');
-const GUIDE = readFileSync(join(projectRoot, 'docs/guides/home-and-cloud.md'), 'utf8');
+const GUIDE = readFileSync(join(projectRoot, 'docs/home-and-cloud.md'), 'utf8');
+const DETAILS = readFileSync(join(projectRoot, 'spec/behaviour/kubernetes.md'), 'utf8');
 
 const eventually = <T>(what: string, probe: () => Promise<T | false>): Promise<T> =>
   waitFor(what, LIMIT_MS, probe, KUBECTL_INTERVAL_MS);
@@ -306,7 +307,7 @@ test('a cloud VM and nodes in two homes form one cluster', async (t) => {
       await importImage(two, buildProgramImage(lab.folder, metricsServer, [METRICS_IMAGE]));
       const manifests = join(dirname(metricsServer), 'manifests');
       await cluster.kubectlOk('apply', '-k', manifests);
-      const patch = JSON.parse(/deploy metrics-server -p '(.*?)'/s.exec(GUIDE)?.[1] ?? '');
+      const patch = JSON.parse(/deploy metrics-server -p '(.*?)'/s.exec(DETAILS)?.[1] ?? '');
       patch.spec.template.spec.nodeName = two.name;
       const deployment = ['-n', 'kube-system', 'deploy/metrics-server'];
       await cluster.kubectlOk('patch', ...deployment, '-p', JSON.stringify(patch));

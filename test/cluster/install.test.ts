@@ -1,5 +1,5 @@
 /**
- * Types the commands of "Install" and "Move from Flannel" in docs/guides/kubernetes.md, and checks
+ * Types the commands of "Install" and "Move from Flannel" in docs/kubernetes.md, and checks
  * the pod range that results. Only Docker, SSH and `reboot` are replaced, and Flannel is imitated.
  *
  * @suite explore
@@ -44,7 +44,7 @@ function readBlocks<Name extends string>(file: string, title: string, names: rea
   return Object.fromEntries(names.map((name, at) => [name, blocks[at]])) as Record<Name, string>;
 }
 
-const GUIDE = 'docs/guides/kubernetes.md';
+const GUIDE = 'docs/kubernetes.md';
 const INSTALL = readBlocks(GUIDE, 'Install', [
   ...(['withRegistry', 'withoutRegistry', 'wait', 'ping', 'policy', 'helm', 'kustomize'] as const),
 ]);

@@ -457,7 +457,7 @@ step('uninstalling removes all state from the nodes, including hostPort rules', 
   await cluster.apply([webPod('entry', first, { hostPort: 18_080 })]);
   await readyPods(cluster, ['entry']);
   assert.match(await snapshotNode(first), /CNI-HOSTPORT-DNAT .*18080/);
-  // Follow the uninstall steps in docs/guides/kubernetes.md.
+  // Follow the uninstall steps in docs/kubernetes.md.
   await uninstall(cluster);
   await cluster.finishUninstall();
   const nodes = await cluster.kubectlOk('get', 'nodes', '-o', 'yaml');

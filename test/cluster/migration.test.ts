@@ -23,10 +23,10 @@ import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 120_000;
-const MIGRATION_GUIDE = readFileSync(join(projectRoot, 'docs/guides/migration.md'), 'utf8');
+const MIGRATION_GUIDE = readFileSync(join(projectRoot, 'docs/migration.md'), 'utf8');
 const PREFIX = '/var/lib/weave/weave-net';
 const MANIFEST = manifestText('base/weave-net.yaml');
-/** The manifest with the OnDelete update strategy, as docs/guides/migration.md recommends. */
+/** The manifest with the OnDelete update strategy, as docs/migration.md recommends. */
 const ON_DELETE_MANIFEST = MANIFEST.replace('type: RollingUpdate', 'type: OnDelete').replace(
   /^ *rollingUpdate:.*?maxUnavailable:[^\n]*\n/ms,
   '',
@@ -191,7 +191,7 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
     await cluster.apply(MANIFEST);
     assert.equal(await cluster.podOn(first), router);
 
-    // Roll back to Weave Net 2, following docs/guides/migration.md.
+    // Roll back to Weave Net 2, following docs/migration.md.
     for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
     await cluster.apply([legacy]);
     for (const node of cluster.nodes) await replace(node, 'Weave Net 2');

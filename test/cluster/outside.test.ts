@@ -1,5 +1,5 @@
 /**
- * Follows "Hosts outside the cluster" in docs/guides/kubernetes.md, and then tests network
+ * Follows "Hosts outside the cluster" in docs/kubernetes.md, and then tests network
  * policies.
  *
  *   control plane ──┬─ node-1: pod a
@@ -33,7 +33,7 @@ const IN_WORKLOAD = 'ip netns exec client';
 
 /** Returns the commands of each `sh` block in the guide's section. */
 function readGuideCommands(): string[] {
-  const guide = readFileSync(join(projectRoot, 'docs/guides/kubernetes.md'), 'utf8');
+  const guide = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
   const section = guide.split(/^## /m).find((text) => text.startsWith('Hosts outside the cluster'));
   return [...(section ?? '').matchAll(/```sh\n(.*?)```/gs)].map(([, block = '']) => block.trim());
 }

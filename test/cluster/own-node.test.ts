@@ -1,6 +1,6 @@
 /**
  * Tests that an egress policy covers a pod's own node, which runs the control plane, and that
- * `weave npc explain` agrees. The rule for the API server is the one in docs/guides/kubernetes.md.
+ * `weave npc explain` agrees. The rule for the API server is from docs/kubernetes-policies.md.
  *
  * @suite explore
  * @tools busybox iptables kubernetes openssl
@@ -21,7 +21,7 @@ import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
 
 const LIMIT_MS = 60_000;
-const GUIDE = readFileSync(join(projectRoot, 'docs/guides/kubernetes.md'), 'utf8');
+const GUIDE = readFileSync(join(projectRoot, 'docs/kubernetes-policies.md'), 'utf8');
 
 /** Returns a pod that is Ready only while the kubelet's probes get an answer. */
 function probedPod(name: string, node: ClusterNode): object {

@@ -1,5 +1,5 @@
 /**
- * Follows docs/guides/migration.md on a host of a running Weave Net 2 network, and types a bare
+ * Follows docs/migration.md on a host of a running Weave Net 2 network, and types a bare
  * `npm start` too early at each step. The old router runs without Docker, so `kill` and `cp` stand
  * in for `weave stop` and `docker cp`.
  *

@@ -103,7 +103,7 @@ function stageRow(title: string, attempts: readonly Attempt[]): string {
 
 /**
  * Returns the report of `npm run verify` as Markdown. scripts/release.ts looks for its first
- * sentence in docs/verification.md.
+ * sentence in docs/development/verification.md.
  * @param code What was tested, such as "commit `1a2b3c4`".
  * @param fileCount The number of files in a complete run.
  */

@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * Implements the minimal client of docs/protocol.md section 2. It imports nothing from this
+ * Implements the minimal client of spec/protocol.md section 2. It imports nothing from this
  * project, so it checks the specification as well as the router. It sends an ARP request, prints
  * the MAC address from the reply, and exits.
  *

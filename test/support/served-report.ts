@@ -1,7 +1,7 @@
 /**
  * The document that `GET /report` serves, for tests that read or imitate it. It is declared apart
  * from `lib/api/report-layout.ts`, so that the tests notice if a key of Weave Net 2 changes.
- * Source: docs/weave-net-2/http-api.md 8.
+ * Source: spec/weave-net-2/http-api.md 8.
  */
 import { toServedReport } from '../../lib/api/report-layout.js';
 import type * as Native from '../../lib/api/status-report.js';

@@ -39,7 +39,7 @@ export class StreamEnd {
     this.port.addPeer((3 - number) as PeerName, 0);
   }
 
-  /** Adds this end's alias and MAC to arbitrary bytes, following docs/protocol.md 10.3. */
+  /** Adds this end's alias and MAC to arbitrary bytes, following spec/protocol.md 10.3. */
   sign(body: Uint8Array): Uint8Array {
     const [own, other] = (this.name === 1 ? KEYS : KEYS.toReversed()) as [HostKey, HostKey];
     const secret = own.agreementKeyPair.agreeWith(extractX25519PublicKey(other.publicKey));

@@ -227,7 +227,7 @@ test('kustomize builds the base manifests', (t) => {
 });
 
 test('the release manifest and the quick start in the Kubernetes guide name the pushed image', () => {
-  const guide = readFileSync(join(projectRoot, 'docs/guides/kubernetes.md'), 'utf8');
+  const guide = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
   const [, pushed, command = ''] = /--push .* -t (\S+) \.\n(sed .*) \| kubectl/.exec(guide) ?? [];
   const manifest = runSync(['sh', '-c', `cd "$0" && ${command}`, projectRoot]);
   const images = [...manifest.matchAll(/^ *image: (\S+)$/gm)].map(([, image]) => image);
@@ -244,7 +244,7 @@ test('kustomize builds the example from the Kubernetes guide', (t) => {
   if (kubectl === null || /v1\.20\./.test(runSync([kubectl, 'version', '--client']))) {
     return t.skip('needs kubectl 1.21 or later');
   }
-  const manual = readFileSync(join(projectRoot, 'docs/guides/kubernetes.md'), 'utf8');
+  const manual = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
   const [, example = ''] = /```yaml\n(.*?kind: Kustomization.*?)```/s.exec(manual) ?? [];
   const own = mkdtempSync(join(tmpdir(), 'kustomize-'));
   t.after(() => rmSync(own, { recursive: true }));

@@ -1,5 +1,5 @@
 /**
- * Guards the frozen wire formats in docs/protocol.md. For each input in `protocol-3.json`, the
+ * Guards the frozen wire formats in spec/protocol.md. For each input in `protocol-3.json`, the
  * router must produce the recorded bytes and decode them again. See test/vectors/README.md for how
  * to add a case.
  *

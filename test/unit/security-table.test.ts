@@ -6,7 +6,7 @@ import { CONTROL_TAG } from '../../mesh/control-message.js';
 import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.js';
 import { readTableRows } from '../support/markdown-tables.js';
 
-const rows = readTableRows('docs/concepts/security-details.md', 'Messages and records');
+const rows = readTableRows('spec/security-details.md', 'Messages and records');
 const findRow = (pattern: string) => rows.find(([name = '']) => new RegExp(pattern).test(name));
 
 test('the threat model lists every control message and gossip channel', () => {
@@ -27,10 +27,7 @@ test('the threat model gives the role that each record type requires', () => {
 });
 
 test('the security guide shows the same table of zones as the firewall', () => {
-  const [[, ...sources] = [], ...lines] = readTableRows(
-    'docs/concepts/security.md',
-    'Who may reach what',
-  );
+  const [[, ...sources] = [], ...lines] = readTableRows('docs/security.md', 'Who may reach what');
   const toZone = (text: string) => text.toLowerCase().replaceAll(' ', '-');
   const cells: Record<string, true | ZoneFeature> = {
     yes: true,

@@ -8,7 +8,7 @@
  *
  * Specific addresses can be assigned even if IPAM is disabled. Requesting an IPv6 address creates
  * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
- * Source: docs/weave-net-2/cli.md 3, 4.
+ * Source: spec/weave-net-2/cli.md 3, 4.
  */
 import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
 import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';

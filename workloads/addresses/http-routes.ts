@@ -1,7 +1,7 @@
 /**
  * The allocator's HTTP routes. Apart from `/ipam/check`, the paths, responses and error messages
  * match Weave Net 2.
- * Source: docs/weave-net-2/ipam.md 16;
+ * Source: spec/weave-net-2/ipam.md 16;
  * test/vectors/data/http-api-calls.json.
  */
 

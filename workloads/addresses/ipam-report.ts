@@ -59,7 +59,7 @@ export function buildIpamReport(input: IpamReportInput): IpamStatusReport {
 
 /**
  * The Prometheus metrics of the allocator. They are omitted while IPAM is disabled, because values
- * of 0 would trigger alerts. Source: docs/weave-net-2/metrics.md 2, 4.
+ * of 0 would trigger alerts. Source: spec/weave-net-2/metrics.md 2, 4.
  */
 export function registerIpamMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   metrics.addGauge({

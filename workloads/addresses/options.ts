@@ -1,6 +1,6 @@
 /**
  * Parses the allocator's options and builds its configuration. Error messages match Weave Net 2's
- * where it had an equivalent. Source: docs/weave-net-2/ipam.md 2.1, 10.1.
+ * where it had an equivalent. Source: spec/weave-net-2/ipam.md 2.1, 10.1.
  */
 
 import type { IpamInitMode } from '../../ipam/allocator-types.js';

@@ -3,7 +3,7 @@
  * when a step fails. Commands for the same attachment are serialised, and all others run
  * concurrently. A pod's address stays allocated until a DEL or GC command releases it, even if the
  * pod's interface disappears earlier.
- * Source: CNI specification 1.1.0 section 2; docs/weave-net-2/kubernetes.md 1.
+ * Source: CNI specification 1.1.0 section 2; spec/weave-net-2/kubernetes.md 1.
  */
 
 import { setImmediate } from 'node:timers/promises';

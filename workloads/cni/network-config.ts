@@ -2,7 +2,7 @@
  * Parses and validates the CNI network configuration. An unsupported field is rejected if ignoring
  * it would leave a pod exposed or unreachable. Other unknown fields are ignored, as in Weave Net 2,
  * so that they cannot prevent a node's pods from starting.
- * Source: CNI specification 1.1.0 section 1; CNI conventions; docs/weave-net-2/kubernetes.md 1.
+ * Source: CNI specification 1.1.0 section 1; CNI conventions; spec/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
 import type { BandwidthLimits, RateLimit } from '../../host/linux/limit-bandwidth.js';

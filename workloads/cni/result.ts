@@ -2,7 +2,7 @@
  * Builds a pod's CNI result, formats it for each version of the specification, and parses the
  * results of other plugins. By default, each address family gets its own gateway and default route.
  * The network configuration or a third-party IPAM plugin can override this.
- * Source: CNI specification 0.2.0 to 1.1.0, "Result types"; docs/weave-net-2/kubernetes.md 1.
+ * Source: CNI specification 0.2.0 to 1.1.0, "Result types"; spec/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
 import { CniError, CniErrorCode, type CniRequest } from '../../lib/api/cni-endpoint.js';

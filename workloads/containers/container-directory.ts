@@ -197,7 +197,7 @@ const isReady = ({ health }: Pick<ContainerSummary, 'health'>): boolean =>
  *   ID 32 ‖ health u8 ‖ replica number u32 ‖ name ‖ project ‖ service ‖
  *   count u8 ‖ count × (IPv4 address 4 ‖ prefix length u8)
  *
- * Each string has an 8-bit length prefix. Source: docs/protocol.md 8.2.
+ * Each string has an 8-bit length prefix. Source: spec/protocol.md 8.2.
  */
 export function encodeContainerSummaries(summaries: readonly ContainerSummary[]): Uint8Array {
   const writer = new ByteWriter();

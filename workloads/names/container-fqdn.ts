@@ -2,7 +2,7 @@
  * Derives a container's DNS name from its name, hostname and labels. In a Compose project, every
  * name by which Docker would resolve the container becomes NAME.PROJECT.DOMAIN, so that two
  * projects can each have a service `db`.
- * Source: docs/weave-net-2/weavedns.md 10.2, docs/weave-net-2/docker.md 3.
+ * Source: spec/weave-net-2/weavedns.md 10.2, spec/weave-net-2/docker.md 3.
  */
 
 import type { ComposeReplica } from '../../lib/core/compose-labels.js';

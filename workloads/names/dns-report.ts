@@ -85,7 +85,7 @@ export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
 /**
  * The Prometheus metrics of the name service. They are omitted while DNS is disabled, except for
  * the query counter, which the Grafana dashboard uses.
- * Source: docs/weave-net-2/metrics.md 2, 4.
+ * Source: spec/weave-net-2/metrics.md 2, 4.
  */
 export function registerDnsMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   metrics.addGauge({

@@ -1,6 +1,6 @@
 /**
  * The name service's HTTP routes. Error messages match Weave Net 2.
- * Source: docs/weave-net-2/weavedns.md 11, test/vectors/data/http-api-calls.json.
+ * Source: spec/weave-net-2/weavedns.md 11, test/vectors/data/http-api-calls.json.
  */
 
 import {

@@ -1,6 +1,6 @@
 /**
  * Parses the DNS options and builds the name service's configuration.
- * Source: docs/weave-net-2/cli.md 6, docs/weave-net-2/docker.md 3.
+ * Source: spec/weave-net-2/cli.md 6, spec/weave-net-2/docker.md 3.
  */
 import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
 import { parseDuration } from '../../lib/core/duration.js';

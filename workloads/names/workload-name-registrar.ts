@@ -2,7 +2,7 @@
  * Registers the DNS names of workloads: the names passed to `weave attach`, and the names derived
  * from the container. The workload registry removes all of a workload's names when the workload
  * exits.
- * Source: docs/weave-net-2/weavedns.md 10.2, 10.3.
+ * Source: spec/weave-net-2/weavedns.md 10.2, 10.3.
  */
 
 import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';

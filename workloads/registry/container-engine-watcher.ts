@@ -1,7 +1,7 @@
 /**
  * Watches all container engines for container starts and exits. Each time an event stream is
  * opened, the container list is read to compensate for missed events.
- * Source: docs/weave-net-2/docker.md, docs/weave-net-2/ipam.md 13.
+ * Source: spec/weave-net-2/docker.md, spec/weave-net-2/ipam.md 13.
  */
 import { existsSync } from 'node:fs';
 import { nextBackoffMs } from '../../lib/core/backoff.js';

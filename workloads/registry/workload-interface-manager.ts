@@ -1,7 +1,7 @@
 /**
  * Implements the network interface operations of `weave attach`: resolves a target to a network
  * namespace, and configures the `ethwe` interface in that namespace. Source:
- * docs/weave-net-2/host-network.md 4.
+ * spec/weave-net-2/host-network.md 4.
  */
 
 import type { HostDeps } from '../../host/linux/host-deps.js';

@@ -8,7 +8,7 @@
  *
  * A container that restarts is reattached and becomes `running` again. This is a sans-IO state
  * machine (docs/development/state-machines.md), driven by `WorkloadRegistryRunner`.
- * Source: docs/weave-net-2/ipam.md 13.
+ * Source: spec/weave-net-2/ipam.md 13.
  */
 
 import * as z from 'zod';

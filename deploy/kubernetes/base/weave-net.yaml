@@ -1,5 +1,5 @@
 # Weave Net for Kubernetes. Use this file with kubectl apply -f or as a kustomize base. The router
-# is configured with environment variables; see docs/guides/kubernetes.md.
+# is configured with environment variables; see docs/kubernetes.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

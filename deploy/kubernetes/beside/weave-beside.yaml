@@ -1,5 +1,5 @@
 # Weave Net as a second pod network, in a cluster that already has a primary one. Use this file with
-# kubectl apply -f or as a kustomize base. See docs/guides/second-network.md.
+# kubectl apply -f or as a kustomize base. See docs/kubernetes-policies.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

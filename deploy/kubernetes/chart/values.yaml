@@ -27,14 +27,14 @@ passwordSecret:
   name: weave-password
   key: password
   create: true
-# Environment variables for the router, such as {WEAVE_MTU: 1300}. See docs/guides/kubernetes.md.
+# Environment variables for the router, such as {WEAVE_MTU: 1300}. See docs/kubernetes.md.
 env: {}
 # Other environment variables, in the format of a container's `env` list.
 extraEnv: []
 # Additional options for the router, such as [--log-level=debug].
 extraArgs: []
 # Run as a second network, which gives an additional interface to the pods that request it. See
-# docs/guides/second-network.md.
+# docs/kubernetes-policies.md.
 secondNetwork: false
 # Enforce network policies.
 policies: true
@@ -96,7 +96,7 @@ serviceAccount:
   annotations: {}
 
 # The DaemonSet's update strategy. By default, the new pod starts alongside the old one, on one node
-# at a time. See "Upgrade" in docs/guides/kubernetes.md.
+# at a time. See "Upgrade" in docs/kubernetes.md.
 # With maxSurge 0, another pending pod can take the old pod's resources on a full node. The new
 # Weave Net pod then preempts a pod.
 updateStrategy: {}

@@ -1,6 +1,6 @@
 /**
  * Monitors whether a Weave Net 2 peer is reachable over UDP.
- * Source: docs/weave-net-2/wire-protocol.md 10.1, 10.6.
+ * Source: spec/weave-net-2/wire-protocol.md 10.1, 10.6.
  *
  * A legacy peer acknowledges the first heartbeat over the control connection, and then considers
  * the path up as long as heartbeats arrive. If the peer goes silent while frames are being sent,

@@ -1,7 +1,7 @@
 /**
  * Waits until a signed change is in force on every reachable host, for `weave allow`, `weave grant`
  * and `weave route`. Each host answers once it has the change's records and its kernel has their
- * plans. Source: docs/protocol.md 6.6.
+ * plans. Source: spec/protocol.md 6.6.
  */
 
 import { setTimeout as delay } from 'node:timers/promises';

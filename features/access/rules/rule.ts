@@ -164,7 +164,7 @@ const parsedRules = new LRUCache<string, { readonly rule: AllowRule | null }>({
 /**
  * Returns the rule that this version enforces for a signed entry. An entry that it does not
  * understand allows nothing, but still protects its target. If even the target is unreadable, the
- * entry could restrict anything. Source: docs/protocol.md 5.2.
+ * entry could restrict anything. Source: spec/protocol.md 5.2.
  */
 export function toEnforcedRule({
   text,

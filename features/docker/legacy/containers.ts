@@ -7,7 +7,7 @@
  * registry. The registry then attaches it on every start, as it does after `weave attach`.
  *
  * This file also reports the Weave Net 2 router container, which still exists after `weave stop`.
- * Source: docs/weave-net-2/docker.md 3.
+ * Source: spec/weave-net-2/docker.md 3.
  */
 
 import { errorText } from '../../../lib/core/errors.js';

@@ -1,6 +1,6 @@
 /**
  * Lists each host's copies of the placed Compose projects. Unlike the directory of containers, it
- * includes the services that are only on Docker's own networks. Source: docs/protocol.md 8.2.
+ * includes the services that are only on Docker's own networks. Source: spec/protocol.md 8.2.
  */
 import * as z from 'zod';
 import { decodeUtf8, encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';

@@ -4,7 +4,7 @@
  *   PROJECT REVISION PEER-NAME KEY-ID [SERVICE]
  *
  * Only the highest revision of a project counts. Otherwise, two admins that moved a database
- * concurrently would leave it on both hosts. Source: docs/protocol.md 5.2.
+ * concurrently would leave it on both hosts. Source: spec/protocol.md 5.2.
  */
 import { getOrInsert } from '../../../lib/core/caches.js';
 import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';

@@ -2,7 +2,7 @@
  * Counts and logs the connections that network policies block. Every connection is counted. Logging
  * is limited to one line per flow every ten seconds, and a few lines per second overall. The
  * message matches that of Weave Net 2, because users search their logs for it.
- * Source: docs/weave-net-2/metrics.md 3.
+ * Source: spec/weave-net-2/metrics.md 3.
  */
 
 import { LRUCache } from 'lru-cache';

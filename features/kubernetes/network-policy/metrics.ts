@@ -1,7 +1,7 @@
 /**
  * Builds the Prometheus metrics for network policies from the status report at scrape time. The
  * first two metrics have the same names as in Weave Net 2.
- * Source: docs/weave-net-2/metrics.md 3.
+ * Source: spec/weave-net-2/metrics.md 3.
  */
 
 import { Histogram } from 'prom-client';

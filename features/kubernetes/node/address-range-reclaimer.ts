@@ -20,7 +20,7 @@
  * retried later. An unreachable node keeps its ranges as long as its Node object exists. A deleted
  * node keeps them as long as it is still connected to the mesh. A few minutes after a peer has been
  * removed, it is checked again in case it has acquired more ranges.
- * Source: docs/weave-net-2/kubernetes.md 7.
+ * Source: spec/weave-net-2/kubernetes.md 7.
  */
 
 import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.js';

@@ -1,7 +1,7 @@
 /**
  * Wraps the requests that a node sends to the Kubernetes API server. They access the `weave-net`
  * ConfigMap, the password Secret, other Node objects and this node's own status.
- * Source: docs/weave-net-2/kubernetes.md 4, 7.
+ * Source: spec/weave-net-2/kubernetes.md 4, 7.
  */
 
 import * as z from 'zod';

@@ -4,7 +4,7 @@
  * each deleted node, it also names the peer that is reclaiming that node's address ranges. The
  * format extends that of Weave Net 2, so nodes of both versions can share the ConfigMap.
  * Kubernetes limits annotations to 256 KiB, so a long peer list continues in the ConfigMap's data.
- * Source: docs/weave-net-2/kubernetes.md 7.
+ * Source: spec/weave-net-2/kubernetes.md 7.
  */
 import * as z from 'zod';
 import { sh } from '../../../lib/core/shell.js';

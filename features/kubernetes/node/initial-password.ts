@@ -68,7 +68,7 @@ export async function waitForNetworkPassword(
       if (configured === '' && !decodeClusterRecord(await api.peekRecord()).isEncrypted) return '';
       const { password, source } = await loadOrGeneratePassword(context, secret, hasRunUnencrypted);
       if (source === 'none') {
-        log.warn('this cluster has no network password; see docs/guides/migration.md to set one');
+        log.warn('this cluster has no network password; see docs/migration.md to set one');
       } else log.info('using the network password from the Secret', { source });
       await passwordCache.write(password);
       return password;

@@ -1,5 +1,5 @@
 /**
- * Deals with InternalIPs that work only at their node's own site. See docs/guides/home-and-cloud.md.
+ * Deals with InternalIPs that work only at their node's own site. See docs/home-and-cloud.md.
  * Pods reach them through the overlay (node-routes.ts), but a node's own processes do not.
  */
 

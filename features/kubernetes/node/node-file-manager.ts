@@ -184,7 +184,7 @@ export class NodeFileManager {
     if (!existsSync(this.#conflistPath)) return;
     throw new WeaveError(
       'is-only-network',
-      `cannot run as a second network because Weave Net is already this cluster's primary network (found ${CONFLIST_FILE}); uninstall it first as described in docs/guides/kubernetes.md, or reapply the previous manifests`,
+      `cannot run as a second network because Weave Net is already this cluster's primary network (found ${CONFLIST_FILE}); uninstall it first as described in docs/kubernetes.md, or reapply the previous manifests`,
     );
   }
 

@@ -2,7 +2,7 @@
  * Tracks the cluster's nodes and the addresses at which their routers can be reached. InternalIP is
  * preferred to ExternalIP, and IPv4 to IPv6. A node that may be at another site is also dialled at
  * its public addresses. One connection is enough, because the mesh then finds the other nodes.
- * Source: docs/weave-net-2/kubernetes.md 6.
+ * Source: spec/weave-net-2/kubernetes.md 6.
  */
 import * as z from 'zod';
 import {

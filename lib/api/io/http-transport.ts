@@ -1,6 +1,6 @@
 /**
  * Sends HTTP requests to a daemon over a Unix socket or loopback TCP.
- * Source: docs/weave-net-2/http-api.md 1.
+ * Source: spec/weave-net-2/http-api.md 1.
  */
 
 import { request as httpRequest } from 'node:http';

@@ -65,7 +65,7 @@ type Role = JoinTokenReply['role'] | 'ephemeral' | 'hand-over';
 
 /**
  * Derives a token's ID from its secret, so that a member can tell from a token alone which network
- * and role it is for. Source: docs/protocol.md 12.
+ * and role it is for. Source: spec/protocol.md 12.
  * @param caKey The network's public CA key in hex, or null if the network is not encrypted.
  */
 export function deriveTokenId(secret: Uint8Array, caKey: string | null, role: Role): Uint8Array {

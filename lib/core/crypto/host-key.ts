@@ -126,7 +126,7 @@ export function setEd25519Backend(chosen: Ed25519Backend): void {
 
 /**
  * Verifies an Ed25519 signature, without ever throwing. This takes 0.06 to 0.15 ms, so callers must
- * rate-limit checks that untrusted peers can trigger. Source: docs/protocol.md 4.3.
+ * rate-limit checks that untrusted peers can trigger. Source: spec/protocol.md 4.3.
  * @param publicKey A 64-byte host key or a 32-byte Ed25519 key.
  */
 export function isSignedBy(

@@ -1,7 +1,7 @@
 /**
  * NaCl operations for the control plane, implemented with libsodium-wrappers (WebAssembly). The
  * data plane uses faster, compatible native libraries, which lib/sys/crypto/secretbox.ts loads.
- * Source: docs/weave-net-2/wire-protocol.md 3.7; libsodium documentation, "Secret-key
+ * Source: spec/weave-net-2/wire-protocol.md 3.7; libsodium documentation, "Secret-key
  * cryptography".
  */
 import { createHash } from 'node:crypto';

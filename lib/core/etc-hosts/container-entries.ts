@@ -3,7 +3,7 @@
  * go between two marker comments. The container engine has already written entries for the
  * container's own name, which would conflict with the added entries. The engine's entries are
  * therefore commented out, and are restored when the container's last overlay address is detached.
- * Source: docs/weave-net-2/cli.md 4 "attach options", docs/weave-net-2/docker.md 3; hosts(5).
+ * Source: spec/weave-net-2/cli.md 4 "attach options", spec/weave-net-2/docker.md 3; hosts(5).
  */
 import { WeaveError } from '../errors.js';
 

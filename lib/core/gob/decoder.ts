@@ -2,7 +2,7 @@
  * Decodes gob streams using schemas. Like Go's decoder, it tolerates unknown fields, missing fields
  * and extra bytes after a value. Unlike Go's decoder, it always reports truncated input as an
  * error.
- * Source: docs/weave-net-2/wire-protocol.md 2.2 to 2.4.
+ * Source: spec/weave-net-2/wire-protocol.md 2.2 to 2.4.
  */
 
 import { decodeUtf8 } from '../bytes.js';

@@ -1,7 +1,7 @@
 /**
  * Encodes values as gob streams. Each type is defined once, before the first value that uses it.
  * The output, including type IDs, is identical to that of a newly started Go process.
- * Source: docs/weave-net-2/wire-protocol.md 2.1 to 2.3.
+ * Source: spec/weave-net-2/wire-protocol.md 2.1 to 2.3.
  */
 import { ByteWriter, encodeUtf8 } from '../bytes.js';
 import { unreachable } from '../errors.js';

@@ -1,6 +1,6 @@
 /**
  * Reads and writes gob's primitive types, which are all based on variable-length unsigned integers.
- * Source: docs/weave-net-2/wire-protocol.md 2.1.
+ * Source: spec/weave-net-2/wire-protocol.md 2.1.
  */
 import type { ByteWriter } from '../bytes.js';
 import { DecodeError } from '../errors.js';

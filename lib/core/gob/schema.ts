@@ -3,7 +3,7 @@
  * decoder matches the type definitions that it receives against the caller's schema. Create each
  * schema once, at module level, because the encoder and decoder recognise a schema by its object
  * identity. No message has floats or arrays, so they have no schemas, and are only skipped.
- * Source: docs/weave-net-2/wire-protocol.md 2.
+ * Source: spec/weave-net-2/wire-protocol.md 2.
  */
 
 export interface IntegerNode {

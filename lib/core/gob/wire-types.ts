@@ -1,7 +1,7 @@
 /**
  * Tracks the type definitions received on a gob stream. A definition may refer to types that are
  * defined later, so IDs are resolved only when a value arrives.
- * Source: docs/weave-net-2/wire-protocol.md 2.3.
+ * Source: spec/weave-net-2/wire-protocol.md 2.3.
  */
 import { decodeUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';

@@ -1,7 +1,7 @@
 /**
  * Creates the listeners for the daemon's HTTP APIs, on TCP or on Unix sockets that only their owner
  * can access.
- * Source: docs/weave-net-2/http-api.md 1; unix(7).
+ * Source: spec/weave-net-2/http-api.md 1; unix(7).
  */
 
 import { once } from 'node:events';

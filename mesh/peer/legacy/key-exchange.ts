@@ -9,7 +9,7 @@
  * that the peer knows the password. This does not deadlock, because Weave Net 2 sends its first
  * encrypted message without waiting. See ../README.md for the threat model.
  *
- * Source: docs/weave-net-2/wire-protocol.md 3.3 to 3.7.
+ * Source: spec/weave-net-2/wire-protocol.md 3.3 to 3.7.
  */
 import { concatBytes, wipeBytes } from '../../../lib/core/bytes.js';
 import {

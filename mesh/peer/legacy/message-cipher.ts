@@ -6,7 +6,7 @@
  *   bytes 1 … 15      0
  *   bytes 16 … 23     u64be sequence of the message in its direction
  *
- * Source: docs/weave-net-2/wire-protocol.md 3.7.
+ * Source: spec/weave-net-2/wire-protocol.md 3.7.
  */
 import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
 import { NONCE_BYTES } from '../../../lib/core/crypto/sizes.js';

@@ -2,7 +2,7 @@
  * Decodes the state of a Weave Net 2 router from its BoltDB file. All values are in the bucket
  * `top`. The keys that are read are `version`, `peername`, `ring`, `ownedAddresses` and
  * `directPeers`.
- * Source: docs/weave-net-2/ipam.md 11.
+ * Source: spec/weave-net-2/ipam.md 11.
  */
 
 import type { RingState } from '../../../ipam/allocator-types.js';

@@ -1,6 +1,6 @@
 /**
  * Derives from the reference policy model which connections must work, and which must not.
- * Source of the addresses that policies see: docs/guides/kubernetes.md, "Network policies".
+ * Source of the addresses that policies see: spec/behaviour/kubernetes-policies.md.
  */
 import {
   allowed,

@@ -1,5 +1,5 @@
 /**
- * Runs examples/compose/ with the commands from docs/guides/docker.md, and disrupts it while
+ * Runs examples/compose/ with the commands from its README, and disrupts it while
  * clients keep sending requests. The number of failed requests in each step is reported, but not
  * asserted.
  *

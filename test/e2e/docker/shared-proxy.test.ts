@@ -1,5 +1,5 @@
 /**
- * Runs examples/shared-proxy/ with the commands from docs/guides/docker.md, and then attacks the
+ * Runs examples/shared-proxy/ with the commands from its README, and then attacks the
  * databases from the proxy.
  *
  *   network          host1     host2        host3

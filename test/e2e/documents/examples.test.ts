@@ -1,6 +1,6 @@
 /**
- * Runs the examples in README.md and docs/ on test hosts. There is one test for each section that
- * contains a block like this:
+ * Runs the examples in README.md, docs/, spec/ and examples/ on test hosts. There is one test for
+ * each section that contains a block like this:
  *
  *   ```console
  *   host1# weave attach web          a command, run as root on that host
@@ -41,16 +41,21 @@ const TESTED_ELSEWHERE = {
   'README.md, top': 'boot/first-day',
   'README.md, Run it on Kubernetes': 'cluster/install',
   'docs/getting-started.md, Packages': 'e2e/router/debian-package',
-  'docs/guides/docker.md, Podman': 'e2e/cni/podman',
-  'docs/guides/docker.md, Move a Compose project': 'e2e/docker/split-project',
-  'docs/guides/grants.md': 'e2e/docker/grants',
-  'docs/guides/home-and-cloud.md': 'cluster/home-and-cloud',
-  'docs/guides/kubernetes.md': 'cluster/install',
-  'docs/guides/operate.md': 'boot/service',
-  'docs/guides/migration.md': 'interop/migration-guide',
-  'docs/guides/multicast.md': 'e2e/documents/multicast',
+  'docs/getting-started.md, Install with npm': 'boot/npm-package',
+  'docs/docker.md, Podman': 'e2e/cni/podman',
+  'docs/docker.md, Split a Compose project': 'e2e/docker/split-project',
+  'docs/access.md, Grants': 'e2e/docker/grants',
+  'docs/home-and-cloud.md': 'cluster/home-and-cloud',
+  'docs/kubernetes.md': 'cluster/install',
+  'docs/operate.md': 'boot/service',
+  'docs/migration.md': 'interop/migration-guide',
+  'examples/multicast/README.md': 'e2e/documents/multicast',
   'docs/development/releasing.md': 'unit/deploy/release-files',
-  'docs/guides/second-network.md': 'cluster/beside',
+  'docs/kubernetes-policies.md, Network policies': 'cluster/install',
+  'docs/kubernetes-policies.md, A second network': 'cluster/beside',
+  'spec/behaviour/kubernetes.md, Settings': 'cluster/install',
+  'spec/behaviour/kubernetes.md, Nodes behind NAT': 'cluster/home-and-cloud',
+  'spec/behaviour/kubernetes-policies.md, The second network': 'cluster/beside',
 };
 
 const TOKEN = /weave-[\w-]{54,62}/g;
@@ -106,10 +111,12 @@ function parseSteps(section: string): Step[] {
   return steps;
 }
 
-const files = readdirSync(join(projectRoot, 'docs'), { encoding: 'utf8', recursive: true }).filter(
-  (name) => name.endsWith('.md') && !name.startsWith('weave-net-2/'),
+const files = ['docs', 'spec', 'examples'].flatMap((folder) =>
+  readdirSync(join(projectRoot, folder), { encoding: 'utf8', recursive: true })
+    .filter((name) => name.endsWith('.md') && !name.startsWith('weave-net-2/'))
+    .map((name) => `${folder}/${name}`),
 );
-const sections = ['README.md', ...files.sort().map((name) => `docs/${name}`)].flatMap((file) => {
+const sections = ['README.md', ...files.sort()].flatMap((file) => {
   const page = readFileSync(join(projectRoot, file), 'utf8');
   const parts = page.includes('<!-- examples: in order -->') ? [page] : page.split(/^(?=## )/m);
   return parts.map((text) => ({ title: `${file}, ${/^## (.*)/.exec(text)?.[1] ?? 'top'}`, text }));

@@ -1,5 +1,5 @@
 /**
- * Runs the sender and listener commands from docs/guides/multicast.md as they are written there.
+ * Runs the sender and listener commands from examples/multicast/README.md as they are written.
  *
  * @tools gstreamer iperf
  */
@@ -14,7 +14,7 @@ import { waitFor } from '../../support/wait.js';
 const LIMIT_MS = 20_000;
 /** The group 239.1.2.3 as it appears in /proc/net/igmp. */
 const MEMBERSHIP = '030201EF';
-const document = readFileSync(join(projectRoot, 'docs/guides/multicast.md'), 'utf8');
+const document = readFileSync(join(projectRoot, 'examples/multicast/README.md'), 'utf8');
 
 /** The output that each program's listener prints once it has received data. */
 const PROGRAMS = {

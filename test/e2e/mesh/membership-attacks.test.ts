@@ -1,7 +1,7 @@
 /**
  * Attacks the membership of real routers with a stolen host's disk and forged protocol messages.
  * Each test first shows that the attacker's code is accepted where the design allows it, so that a
- * broken attacker cannot pass. docs/concepts/security-details.md cites these tests.
+ * broken attacker cannot pass. spec/security-details.md cites these tests.
  *
  *   db ── [host1] ── switch ── [host2] ── web, guest
  *                      └────── [host3], which is stolen

@@ -1,4 +1,4 @@
-/** Checks docs/protocol.md against a real router, with a client that shares no code with it. */
+/** Checks spec/protocol.md against a real router, with a client that shares no code with it. */
 import assert from 'node:assert/strict';
 import { fileURLToPath } from 'node:url';
 import { e2e } from '../../support/e2e.js';

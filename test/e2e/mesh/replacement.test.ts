@@ -1,5 +1,5 @@
 /**
- * Follows "If your server died" in docs/guides/membership.md, with a new server at another address.
+ * Follows "If your server died" in docs/recovery.md, with a new server at another address.
  *
  *   client ──┬── cloud ── host1, the server that dies
  *   host3 ───┴── carrier-grade NAT ── host2, the home and admin

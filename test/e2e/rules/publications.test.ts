@@ -1,5 +1,5 @@
 /**
- * Publishes a home's ports on a server, and walks the table of docs/concepts/security.md.
+ * Publishes a home's ports on a server, and walks the table of docs/security.md.
  *
  *   client 198.51.100.4 ──┬── cloud 198.51.100.1 ── host1, the server
  *   host3, a worker ──────┴── carrier-grade NAT ─── host2, the home: the admin, with Docker
@@ -150,7 +150,7 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
   });
 
   await t.test('admits the senders that the table names, and no others', async () => {
-    const [, ...rows] = readTableRows('docs/concepts/security.md', 'Who may reach a port');
+    const [, ...rows] = readTableRows('docs/security.md', 'Who may reach a port');
     assert.deepEqual(await walkTable(labHosts, rows), rows, SAFETY_VIOLATION);
     await home.ok('weave allow any-worker any-admin');
     const open = rows.map((row) => {

@@ -507,7 +507,7 @@ export class DataPlaneNetwork {
 
 /**
  * Computes a peer's forwarding tables from a list of links, using the algorithm in section 7 of
- * docs/weave-net-2/wire-protocol.md.
+ * spec/weave-net-2/wire-protocol.md.
  */
 export function computeForwardingTables(
   self: PeerName,

@@ -1,4 +1,4 @@
-/** Hosts with Docker, on which tests type the commands of docs/guides/docker.md. */
+/** Hosts with Docker, on which tests type the commands of docs/docker.md and examples/. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -16,11 +16,10 @@ import { WholeHost } from './whole-host.js';
 
 const SOON_MS = 20_000;
 
-const readGuide = (): string => readFileSync(join(projectRoot, 'docs/guides/docker.md'), 'utf8');
-
-/** Returns the commands of each block that the guide marks as tested by a file in `e2e/docker/`. */
+/** Returns the commands of each block that an example's README marks as tested by its test file. */
 export function readGuideCommands(testName: string): { index: number; command: string }[][] {
-  return [...readGuide().matchAll(/^<!-- tested: (\S+) -->\n```text\n(.*?)^```/gms)]
+  const guide = readFileSync(join(projectRoot, 'examples', testName, 'README.md'), 'utf8');
+  return [...guide.matchAll(/^<!-- tested: (\S+) -->\n```text\n(.*?)^```/gms)]
     .filter(([, file]) => file === `test/e2e/docker/${testName}.test.ts`)
     .map(([, , block = '']) =>
       [...block.matchAll(/^host(\d)# (.*)/gm)].map(([, host, command = '']) => ({

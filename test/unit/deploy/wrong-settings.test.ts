@@ -20,7 +20,7 @@ test('every setting in the manifest, Helm chart and documentation is tested with
   );
   const spec: PodSpec = objects.find(({ kind }) => kind === 'DaemonSet').spec.template.spec;
   const [container = { env: [] }] = spec.containers;
-  const manual = readFileSync(join(projectRoot, 'docs/guides/kubernetes.md'), 'utf8');
+  const manual = readFileSync(join(projectRoot, 'docs/kubernetes.md'), 'utf8');
   const table = /## Settings\n[^|]*((?:\|.*\n)+)/.exec(manual)?.[1] ?? '';
   const variables = table.split('\n').flatMap((row) => row.split('|')[1]?.match(/`\w+`/g) ?? []);
   assert.ok(variables.length > 15);

@@ -1,5 +1,5 @@
 /**
- * Tests the allocator, including fixes for the Weave Net 2 bugs listed in docs/weave-net-2/ipam.md
+ * Tests the allocator, including fixes for the Weave Net 2 bugs listed in spec/weave-net-2/ipam.md
  * section 20.
  */
 import assert from 'node:assert/strict';

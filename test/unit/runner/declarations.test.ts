@@ -50,7 +50,7 @@ test('every test file is either run once by npm run verify, or in the rotation o
 });
 
 test('CI runs the end-to-end files that the security guide cites, and npm run verify the others', () => {
-  const guide = readFileSync(join(projectRoot, 'docs/concepts/security-details.md'), 'utf8');
+  const guide = readFileSync(join(projectRoot, 'spec/security-details.md'), 'utf8');
   const cited = filesOf('--explore').filter((name) => guide.includes(`test/${name}.test.ts`));
   assert.ok(cited.length > 0);
   const [inCi, inVerify] = [filesOf('--ci'), filesOf('--verify')];

@@ -6,10 +6,10 @@
 {{- range (lookup "apps/v1" "DaemonSet" (include "weave-net.namespace" .) "").items }}
 {{- if eq (dig "spec" "selector" "matchLabels" "name" "" .) "weave-net" }}
 {{- if ne .metadata.name (include "weave-net.name" $) }}
-{{- fail (printf "Weave Net already runs as the DaemonSet %s, and renaming it would stop all routers at the same time: keep that name, or remove Weave Net first (docs/guides/kubernetes.md)" .metadata.name) }}
+{{- fail (printf "Weave Net already runs as the DaemonSet %s, and renaming it would stop all routers at the same time: keep that name, or remove Weave Net first (docs/kubernetes.md)" .metadata.name) }}
 {{- end }}
 {{- if ne $.Values.secondNetwork (contains "SECOND_NETWORK" (toJson .spec.template.spec.containers)) }}
-{{- fail "secondNetwork cannot change, because the running routers would lose their RBAC permissions: keep its value, or remove Weave Net first (docs/guides/kubernetes.md)" }}
+{{- fail "secondNetwork cannot change, because the running routers would lose their RBAC permissions: keep its value, or remove Weave Net first (docs/kubernetes.md)" }}
 {{- end }}
 {{- end }}
 {{- end }}

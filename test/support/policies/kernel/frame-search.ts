@@ -336,7 +336,7 @@ class RandomFrames {
 
 /**
  * Returns whether the frame is ARP or neighbour discovery within the size limits in
- * docs/concepts/security.md.
+ * spec/behaviour/threat-model.md.
  */
 function isArpOrNdp(frame: Buffer): boolean {
   const type = frame.readUInt16BE(12);

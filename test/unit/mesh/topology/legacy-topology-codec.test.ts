@@ -43,7 +43,7 @@ for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.j
 }
 
 test('the encoding of a peer with one connection matches the example in the wire protocol reference', () => {
-  // Source: docs/weave-net-2/wire-protocol.md, section 2.3.
+  // Source: spec/weave-net-2/wire-protocol.md, section 2.3.
   const expected =
     '62ff81030101' +
     '0b7065657253756d6d617279' +
