@@ -24,19 +24,21 @@ export function packetSocket(lab: Lab, netns: string, device: string, etherType 
   return fd;
 }
 
-/** Returns the marks of the frames or datagrams that are waiting on a socket. */
-export function readMarks(fd: number): (number | null)[] {
+function readWaiting(fd: number): Buffer[] {
   const buffer = Buffer.alloc(2048);
-  const marks: (number | null)[] = [];
+  const frames: Buffer[] = [];
   for (;;) {
     try {
-      marks.push(markOf(buffer.subarray(0, readSync(fd, buffer))));
+      frames.push(Buffer.from(buffer.subarray(0, readSync(fd, buffer))));
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === 'EAGAIN') return marks;
+      if ((error as NodeJS.ErrnoException).code === 'EAGAIN') return frames;
       throw error;
     }
   }
 }
+
+/** Returns the marks of the frames or datagrams that are waiting on a socket. */
+export const readMarks = (fd: number): (number | null)[] => readWaiting(fd).map(markOf);
 
 /** Sends frames that start with a virtio header. Newer kernels refuse some of these headers. */
 export function sendOffloaded(
@@ -72,4 +74,32 @@ export async function collectMarks(
   });
   await holdFor(SETTLE_MS);
   return [...marks, ...readMarks(fd)];
+}
+
+/**
+ * Returns the marks of the requests that the kernel rewrites on a bare veth between two namespaces.
+ * Some builds of Linux 7.3 move the checksum to its proper place there, before a host sees the frame.
+ */
+export async function listRewrittenMarks(lab: Lab, frames: readonly Buffer[]): Promise<number[]> {
+  const [from, to] = ['bare-from', 'bare-to'].map((name) => ({
+    netns: lab.addNetns(name),
+    device: 'eth0',
+  })) as [{ netns: string; device: string }, { netns: string; device: string }];
+  lab.addVethPair(from, to, 1500);
+  const fd = packetSocket(lab, to.netns, to.device, ETH_P_ALL);
+  setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
+  setSocketBufferSizes(fd, 1 << 22, 0);
+  const received = await waitFor('frames on a bare veth', DELIVERY_LIMIT_MS, async () => {
+    sendOffloaded(lab, from, frames);
+    await holdFor(SETTLE_MS);
+    const waiting = readWaiting(fd).filter((frame) => markOf(frame) !== null);
+    return waiting.length > 0 && waiting;
+  });
+  // The receiver strips a VLAN tag, so count the checksum's start from the end of the frame.
+  const requestOf = (frame: Buffer): string =>
+    `${frame.readUInt8(0) & 1} ${frame.length - frame.readUInt16LE(6)} ${frame.readUInt16LE(8)}`;
+  const sent = new Map(frames.map((frame) => [markOf(frame), requestOf(frame)]));
+  return received
+    .filter((frame) => requestOf(frame) !== sent.get(markOf(frame)))
+    .map((frame) => markOf(frame) as number);
 }
