@@ -12,7 +12,7 @@ import {
   readFileSync,
   symlinkSync,
 } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
+import { basename, dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.js';
 
@@ -92,8 +92,12 @@ export function addProgram(root: string, path: string): void {
   // A position-independent Go binary has no libraries, but needs the loader, which ldd omits.
   const loader = /statically linked/.test(listing) ? spawnSync('ldd', ['/bin/sh']).stdout : '';
   for (const [library] of (listing + loader).matchAll(/\/\S+\.so\S*/g)) {
-    if (existsSync(join(root, library))) continue;
-    mkdirSync(join(root, dirname(library)), { recursive: true });
-    copyFileSync(library, join(root, library));
+    // An image has no ld.so.conf, so a library from a directory such as /opt must be in /lib too.
+    const isStandard = /^(\/usr)?\/lib/.test(library);
+    for (const place of isStandard ? [library] : [library, join('/lib', basename(library))]) {
+      if (existsSync(join(root, place))) continue;
+      mkdirSync(join(root, dirname(place)), { recursive: true });
+      copyFileSync(library, join(root, place));
+    }
   }
 }
