@@ -127,7 +127,8 @@ function renderNewRules(host: HostRulesetInput, family: Family): string[] {
       ),
     ),
     ...matchNetworks('daddr', isOnTrustedSubnet ? trusted : []).map((to) => `${to} accept`),
-    `${ip} saddr ${overlay} ${ip} daddr != ${overlay} ether saddr != @members ${addMark(detour)}`,
+    // This covers any source, because a gateway pod also sends from ranges outside the overlay.
+    `${ip} daddr != ${overlay} ether saddr != @members ${addMark(detour)}`,
   ];
 }
 

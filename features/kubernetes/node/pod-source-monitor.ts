@@ -164,7 +164,7 @@ export class PodSourceMonitor {
     return FIREWALL_RESTRICTS.create(
       subject,
       `${packets}, because their source is not its own address: ${joinLabels(foreign.sort(), MAX_NAMED_SOURCES)}`,
-      `if the pod is a gateway, masquerade its clients, or have a Kubernetes admin add ${name ?? 'NAMESPACE/POD'}=CIDR to WEAVE_POD_SOURCES in Weave Net's DaemonSet, with a range outside the pod network`,
+      `if the pod is a gateway, masquerade its clients, or have a Kubernetes admin add ${name ?? 'NAMESPACE/POD'}=CIDR to WEAVE_POD_SOURCES in Weave Net's DaemonSet, with a range outside the pod network that the nodes route to the pod`,
     );
   }
 }

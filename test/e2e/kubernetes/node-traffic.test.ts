@@ -248,6 +248,23 @@ e2e(
     await t.test('every kind of destination, in both families', () =>
       expectAllPaths((family) => addressOf(1, family)),
     );
+    await t.test("a gateway pod's clients reach another node through the overlay too", async () => {
+      for (const family of FAMILIES) {
+        const client = formatCidr(toHostCidr(parseIp(family === 4 ? '10.8.0.5' : 'fd00:8::5')));
+        const [to, gateway] = [addressOf(2, family), overlayIp(1, 1, family)];
+        const route = `${to} via ${gateway} src ${client.split('/')[0]}`;
+        lab.ip(first.netns, [`route add ${client} via ${overlayIp(1, 2, family)}`]);
+        lab.ip(first.pod, [
+          `addr add ${client} dev eth0${family === 6 ? ' nodad' : ''}`,
+          `route add ${route}`,
+        ]);
+        const seen = await readable(async () =>
+          assert.equal(await ask(first.pod, to), `node2 ${addressOf(1, family)}`),
+        );
+        assert.deepEqual(seen, []);
+        lab.ip(first.pod, [`route del ${route}`, `addr del ${client} dev eth0`]);
+      }
+    });
     await t.test("a node's own connections stay on the underlay", () =>
       expectUnderlay(first.netns),
     );
