@@ -124,7 +124,7 @@ async function measure(dist?: string): Promise<Map<string, number>[]> {
     for (const machine of machines) machine.installPrograms(dist);
     await admin.importBusyboxImages();
     await admin.ok(`set -e; weave launch; ip netns add w1; weave attach --name w1 w1
-      awk '/^nameserver/ { print $2; exit }' /etc/netns/w1/resolv.conf >/run/dns
+      weave expose --closed | cut -d' ' -f1 >/run/dns
       docker network create plain
       docker network create -d weavemesh --ipam-driver weavemesh mesh`);
     const results: Map<string, number>[] = [];
