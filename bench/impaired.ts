@@ -155,6 +155,6 @@ export function evaluateImpairedTargets(samples: readonly ImpairedSample[]): Per
       return (megabits[name] ?? Number.NaN) / (rival?.megabits[name] ?? Number.NaN);
     });
   return [
-    atLeast(`AES, ${name} / wireguard-go`, { goal: 1, floor: 0.25 }, median(finiteValues(ratios))),
+    atLeast(`AES, ${name} / wireguard-go`, { goal: 2, floor: 0.25 }, median(finiteValues(ratios))),
   ];
 }

@@ -82,8 +82,7 @@ export async function measureTimeToReady(
 ): Promise<ReadonlyMap<string, readonly number[]>> {
   const programs = requirePrograms({ skip: (reason) => console.error(`the cluster ${reason}`) });
   if (programs === null) throw new Error('cannot start a cluster; --no-cluster skips this part');
-  // The plugin would inherit this through containerd, and Node 20 would parse the file at each
-  // start.
+  // The plugin would inherit this through containerd, and Node would read the file at each start.
   delete process.env['NODE_EXTRA_CA_CERTS'];
   const cluster = await Cluster.start(lab, programs, { nodes: 1, spares: 1 });
   const [ours, theirs] = [...cluster.nodes, ...cluster.spares] as [ClusterNode, ClusterNode];

@@ -24,7 +24,7 @@ const FLOORS: Readonly<Record<string, { throughput: number; cpu: number }>> = {
   line: { throughput: 0.9, cpu: 0.7 },
   modem: { throughput: 0.9, cpu: 0.9 },
 };
-const THROUGHPUT_GOALS: Readonly<Record<string, number>> = { direct: 2, relayed: 1.6 };
+const THROUGHPUT_GOALS: Readonly<Record<string, number>> = { direct: 2.5, relayed: 1.6 };
 
 export interface PathSample extends Readonly<Record<Metric, number | null>> {
   readonly path: string;

@@ -120,12 +120,12 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     atLeast(
       'AES, TCP 1 stream / wireguard-go',
-      { goal: 2.5, floor: 1.8 },
+      { goal: 4, floor: 1.8 },
       tcpTo('ours-aes', 'wireguard-go'),
     ),
     atLeast(
       'AEGIS, TCP 1 stream / wireguard-go',
-      { goal: 3, floor: 2.2 },
+      { goal: 4, floor: 2.2 },
       tcpTo('ours-aegis', 'wireguard-go'),
     ),
     atLeast(
@@ -145,7 +145,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     atLeast(
       'NaCl, TCP 1 stream / wireguard-go',
-      { goal: 1, floor: 0.7 },
+      { goal: 2, floor: 0.7 },
       tcpTo('ours-nacl', 'wireguard-go'),
     ),
     atLeast('NaCl, TCP 1 stream / tinc', { goal: 2.5, floor: 2.5 }, tcpTo('ours-nacl', 'tinc')),
@@ -158,7 +158,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     atLeast(
       'AES, 64-byte frame rate / best competitor',
-      { goal: 2, floor: 2 },
+      { goal: 3, floor: 2 },
       toBest('ours-aes', 'smallFps'),
     ),
     atMost(
@@ -173,7 +173,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     below(
       'resident memory, 1 peer, MB',
-      { goal: 110, floor: 130 },
+      { goal: 80, floor: 130 },
       worstWeaveResult(samples, 'residentIdleMb'),
     ),
   ];

@@ -37,15 +37,9 @@ const MALLOC_ARENAS = 2;
  */
 const RELEASE_INTERVAL_MS = 15_000;
 
-function setV8Flags(): void {
-  for (const flag of V8_FLAGS) setFlagsFromString(flag);
-}
-
 /** Applies the memory settings to this process. Call it once, before starting any worker thread. */
 export function applyMemorySettings(): void {
-  setV8Flags();
-  // On Node 20, V8 resets the semi-space growth factor whenever it creates a worker's heap.
-  process.on('worker', (worker) => worker.once('online', setV8Flags));
+  for (const flag of V8_FLAGS) setFlagsFromString(flag);
   limitMallocArenas(MALLOC_ARENAS);
   new PeriodicTask(RELEASE_INTERVAL_MS, releaseFreeMallocPages);
 }

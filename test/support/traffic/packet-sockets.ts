@@ -77,8 +77,8 @@ export async function collectMarks(
 }
 
 /**
- * Returns the marks of the requests that the kernel rewrites on a bare veth between two namespaces.
- * Some builds of Linux 7.3 move the checksum to its proper place there, before a host sees the frame.
+ * Returns the marks of the requests that the kernel rewrites on a bare veth between namespaces.
+ * Some builds of Linux 7.3 move the checksum to its proper place there, before a host sees it.
  */
 export async function listRewrittenMarks(lab: Lab, frames: readonly Buffer[]): Promise<number[]> {
   const [from, to] = ['bare-from', 'bare-to'].map((name) => ({
