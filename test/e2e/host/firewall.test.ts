@@ -162,21 +162,19 @@ test('ICMP errors cannot lower the path MTU to a peer below 1280', async (t) => 
     const frame = ethernet({ from: '02:00:00:00:00:01', to: toMac }, EtherType.ipv4, error);
     await rig.ip('route', 'flush', 'cache');
     withNetns(`/run/netns/${external}`, () => sendFrame('eth0', frame));
-    return /mtu (\d+)/.exec(await rig.ip('route', 'get', '192.0.2.3'))?.[1];
+    return /mtu ((?:lock )?\d+)/.exec(await rig.ip('route', 'get', '192.0.2.3'))?.[1];
   };
-  // The kernel may drop a frame on a link that has just come up, or handle it after `route get`.
-  const waitAccepted = (mtu: number) =>
-    waitFor(
-      `the kernel to accept an MTU of ${mtu}`,
-      5000,
-      async () => (await cachedMtuAfterError(mtu, Protocol.icmp)) === `${mtu}`,
-    );
-  await waitAccepted(600);
+  // Some builds of Linux 7.3 accept the error, but lock the MTU at 1280.
+  assert.match(
+    (await cachedMtuAfterError(600, Protocol.icmp)) ?? 'none',
+    /^(600|lock 1280)$/,
+    'the kernel accepts the ICMP error',
+  );
   network.setNeighbours([parseIp('192.0.2.3')]);
   assert.equal(await network.reconcile(), false);
   assert.equal(await cachedMtuAfterError(600, Protocol.icmp), undefined);
   assert.equal(await cachedMtuAfterError(1279, Protocol.icmp), undefined);
-  await waitAccepted(1280);
+  assert.equal(await cachedMtuAfterError(1280, Protocol.icmp), '1280');
 });
 
 test("a workload cannot reach services on the host's loopback address", async (t) => {
