@@ -109,7 +109,7 @@ export class EndpointMonitor {
       const changes = histories.get(port)?.carrierChanges ?? null;
       if (!hasFlapped(changes) || this.#carrierChangesAtRestore.get(port) === changes) continue;
       // Scan after reading the count, so that a link that comes up in between is seen next time.
-      const attachment = (await host.attachments()).find(({ portName }) => portName === port);
+      const [attachment] = await host.attachments(({ name }) => name === port);
       // Try once for each flap, so that one failing container cannot hold up the others.
       this.#carrierChangesAtRestore.set(port, changes);
       if (attachment?.isUp) veths.addMulticastRoute(attachment);

@@ -4,12 +4,13 @@
  * Source: Docker Engine API.
  */
 
-import { existsSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { DOCKER_GATEWAY_BRIDGE, planGateway } from '../../lib/core/docker-gateway.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
 import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
 import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.js';
@@ -174,6 +175,8 @@ export class DockerEngineClient {
   readonly #sockets: readonly string[];
   /** The sockets whose engine has identified itself as Podman. */
   readonly #podmanSockets = new Set<string>();
+  /** The change time of each socket file at which its engine has identified itself as Docker. */
+  readonly #dockerSocketTimes = new Map<string, number>();
   /** The unanswered ping of each engine. It resolves after SILENCE_MS at the latest. */
   readonly #pings = new Map<string, Promise<void>>();
 
@@ -227,17 +230,22 @@ export class DockerEngineClient {
     const silent: string[] = [];
     for (const socket of this.#sockets) {
       if (this.#podmanSockets.has(socket) || !isContainerEngineAvailable(socket)) continue;
-      const reply = await sendContainerEngineRequest(socket, { path: '/version' }).catch(
-        (error: unknown) => {
-          // A stopped engine may leave its socket file behind.
-          if (!CONNECT_FAILURE.test(errorText(error))) silent.push(socket);
-          return null;
-        },
-      );
+      // Docker runs two programs to report its version, so each engine is asked for it only once.
+      const changedMs = readOrNull(() => statSync(socket).ctimeMs) ?? Number.NaN;
+      const path = this.#dockerSocketTimes.get(socket) === changedMs ? '/_ping' : '/version';
+      const reply = await sendContainerEngineRequest(socket, { path }).catch((error: unknown) => {
+        // A stopped engine may leave its socket file behind.
+        if (!CONNECT_FAILURE.test(errorText(error))) silent.push(socket);
+        return null;
+      });
       if (reply?.status !== 200) continue;
       const { Components } = version.safeParse(parseJsonOrNull(reply.body)).data ?? {};
-      if (Components?.some(({ Name }) => Name.includes('Podman'))) this.#podmanSockets.add(socket);
-      else responsive.push(socket);
+      if (Components?.some(({ Name }) => Name.includes('Podman'))) {
+        this.#podmanSockets.add(socket);
+      } else {
+        this.#dockerSocketTimes.set(socket, changedMs);
+        responsive.push(socket);
+      }
     }
     return { responsive, silent };
   }

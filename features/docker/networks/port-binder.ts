@@ -161,6 +161,7 @@ export class PortBinder {
       this.#isReady = true;
       return;
     }
+    if (address !== null && this.#isAwaitingMove(links)) return;
     this.#identifiedPorts = null;
     const { name, endpoints } = await this.#inspectGateway();
     if (name !== this.#gateway.name) {
@@ -182,6 +183,16 @@ export class PortBinder {
     if (bindings.size + foreign.length !== ports.length) return;
     this.#identifiedPorts = `${ports}`;
     this.#incompleteSinceMs = null;
+  }
+
+  /**
+   * Reports whether every new gateway port still has its other end on the host. Such a port cannot
+   * be matched yet, and asking the engine would only slow down the container's start.
+   */
+  #isAwaitingMove(links: readonly LinkState[]): boolean {
+    if (this.#context.env.clock.nowMs() >= this.#fastPollEndMs) return false;
+    const moved = new Set(links.filter(isMoved).map(({ name }) => name));
+    return `${this.#gateway.ports.filter((port) => moved.has(port))}` === this.#identifiedPorts;
   }
 
   /** Updates what the kernel knows of the gateway bridge, and returns the host's interfaces. */
@@ -332,13 +343,15 @@ export class PortBinder {
   }
 }
 
+const isMoved = ({ peerNetnsId }: LinkState): boolean => peerNetnsId !== null;
+
 /** Pairs each endpoint with the port of `bridge` that leads into the namespace of its siblings. */
 function matchPorts(
   endpoints: readonly GatewayEndpoint[],
   links: readonly LinkState[],
   bridge: string,
 ): [string, GatewayBinding][] {
-  const moved = links.filter(({ peerNetnsId }) => peerNetnsId !== null);
+  const moved = links.filter(isMoved);
   return endpoints.flatMap(({ addresses, siblings }): [string, GatewayBinding][] => {
     const names = siblings.flatMap(listPossiblePortNames);
     const netnsId = moved.find(({ name }) => names.includes(name))?.peerNetnsId;

@@ -210,12 +210,12 @@ test('the warning about the Weave Net 2 router ends when its restart policy is r
 /**
  * Renumbers a container that stops in the meantime, so that it gets no new endpoint. Another
  * container is on the same network.
- * @param pings The number of `/version` requests that the engine answers.
+ * @param pings The number of tests for its presence that the engine answers.
  */
 async function renumberStopping(t: TestContext, pings: number) {
   let pingsLeft = pings;
   const { socket, posted } = await startEngine(t, (path) => {
-    if (path === '/version') return pingsLeft-- > 0 ? {} : null;
+    if (['/version', '/_ping'].includes(path)) return pingsLeft-- > 0 ? {} : null;
     if (path === '/networks/net')
       return { Id: 'net', Name: 'weave', Driver: 'weavemesh', IPAM: {} };
     const Networks = posted.size > 0 ? {} : { weave: { NetworkID: 'net', Aliases: ['www'] } };

@@ -1,7 +1,7 @@
 /** Tests the plugin's queries to container engines, using fake engine sockets. */
 
 import assert from 'node:assert/strict';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -40,6 +40,26 @@ test('an engine is silent only while it accepts connections without answering', 
   (answer as (() => void) | null)?.();
   await waitFor('the answer', 5000, async () => !(await engines.isSilent(docker)));
   assert.equal(await engines.isSilent(join(folder, 'missing')), false);
+});
+
+test('an engine is asked for its version once, and again when another takes its socket', async (t) => {
+  const socket = join(createDirectory(t), 'engine');
+  const paths: unknown[] = [];
+  const serve = (Name: string) =>
+    listen(t, socket, ({ url }, response) => {
+      paths.push(url);
+      response.end(url === '/version' ? JSON.stringify({ Components: [{ Name }] }) : 'OK');
+    });
+  const engines = new DockerEngineClient([await serve('Engine')]);
+  assert.deepEqual(await engines.responsiveSockets(), [socket]);
+  assert.deepEqual(await engines.responsiveSockets(), [socket]);
+  const { ctimeMs } = statSync(socket);
+  await waitFor('a later change time', 5000, async () => {
+    rmSync(socket);
+    return statSync(await serve('Podman Engine')).ctimeMs > ctimeMs;
+  });
+  assert.deepEqual(await engines.responsiveSockets(), []);
+  assert.deepEqual(paths, ['/version', '/_ping', '/version']);
 });
 
 test('an engine that does not answer is an error, but the socket of a stopped engine is not', async (t) => {
