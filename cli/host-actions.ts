@@ -74,7 +74,7 @@ export interface HostActions {
   installCniPlugin(
     pluginDir: string | null,
     options: { readonly hairpin: boolean },
-  ): CniInstallResult;
+  ): Promise<CniInstallResult>;
   /**
    * Lists the resources, such as interfaces, that a stopped router left on this host. Each entry
    * has the form `KIND: NAME`.

@@ -20,13 +20,29 @@ const root = dirname(dist);
  */
 const EXTERNAL_PACKAGES = ['koffi', 'sodium-native'];
 
+/** Node's modules that are slow to load, and that most commands do not need. */
+const RARELY_USED_BY_CLI = [
+  'node:child_process',
+  'node:crypto',
+  'node:fs/promises',
+  'node:readline',
+];
+
+/** Reports whether a wrapper can stand in for an export: it is no class, and has no properties. */
+function isPlainFunction(builtin: object, name: string): boolean {
+  const value: unknown = Object.getOwnPropertyDescriptor(builtin, name)?.value;
+  if (typeof value !== 'function' || !/^[a-z]/.test(name)) return false;
+  return Reflect.ownKeys(value).every((key) => key in (() => {}));
+}
+
 /**
  * Loads Node's modules, the external packages and the protobuf library when the
  * code that uses them first runs. esbuild would move their `import` statements to the top of the
  * bundle, which loads them at startup. It would also evaluate all lazy exports of the HTTP modules,
  * which include the whole fetch and WebSocket client.
+ * @param deferred The modules that are loaded only when one of their functions is called.
  */
-const requireOnFirstUse: Plugin = {
+const requireOnFirstUse = (deferred: readonly string[] = []): Plugin => ({
   name: 'require-on-first-use',
   setup(bundler) {
     bundler.onResolve({ filter: /./, namespace: 'required' }, () => ({ external: true }));
@@ -41,21 +57,26 @@ const requireOnFirstUse: Plugin = {
     });
     // esbuild drops the pure exports that the bundle does not use, so they are never evaluated.
     bundler.onLoad({ filter: /./, namespace: 'builtin' }, ({ path }) => {
-      const exports = Object.keys(process.getBuiltinModule(path) as object).map(
-        (name) =>
-          `const _${name} = /* @__PURE__ */ read('${name}'); export { _${name} as ${name} };`,
-      );
+      const builtin = process.getBuiltinModule(path) as Record<string, unknown>;
+      const exports = Object.keys(builtin).map((name) => {
+        const value =
+          deferred.includes(path) && isPlainFunction(builtin, name)
+            ? `(...args) => load().${name}(...args)`
+            : `/* @__PURE__ */ read('${name}')`;
+        return `const _${name} = ${value}; export { _${name} as ${name} };`;
+      });
       return {
-        contents: `const builtin = /* @__PURE__ */ process.getBuiltinModule('${path}');
-          const read = (name) => builtin[name];
-          export default builtin; ${exports.join('\n')}`,
+        contents: `let builtin;
+          const load = () => (builtin ??= process.getBuiltinModule('${path}'));
+          const read = (name) => load()[name];
+          export default /* @__PURE__ */ load(); ${exports.join('\n')}`,
       };
     });
     bundler.onLoad({ filter: /./, namespace: 'required' }, ({ path }) => ({
       contents: `module.exports = require('${path}');`,
     }));
   },
-};
+});
 
 const bundleYargs: Plugin = {
   name: 'bundle-yargs',
@@ -69,6 +90,19 @@ const bundleYargs: Plugin = {
       const url = "new URL('../../node_modules/yargs/lib/platform-shims/esm.mjs', import.meta.url)";
       return { contents: readFileSync(path, 'utf8').replaceAll('import.meta.url', url) };
     });
+  },
+};
+
+const bundleRouterLibraries: Plugin = {
+  name: 'bundle-router-libraries',
+  setup(bundler) {
+    // The router pushes no metrics, and this module would load Node's TLS and HTTPS modules.
+    bundler.onLoad({ filter: /\/prom-client\/lib\/pushgateway\.js$/ }, () => ({ contents: '' }));
+    // Put the YAML library, which is otherwise required at run time, into the code cache.
+    bundler.onLoad({ filter: /\/lib\/api\/io\/config-file\.ts$/ }, ({ path }) => ({
+      contents: readFileSync(path, 'utf8').replace('createRequire(import.meta.url)', 'require'),
+      loader: 'ts',
+    }));
   },
 };
 
@@ -96,7 +130,9 @@ for (const { path, source, lazySources } of CACHED_BUNDLES) {
     banner: { js: '(async function (require, bundleUrl, isWarmUp) { "use strict";' },
     footer: { js: '})' },
     define: { 'import.meta.url': 'bundleUrl', 'import.meta.resolve': 'require.resolve' },
-    plugins: [requireOnFirstUse, bundleYargs],
+    plugins: source.startsWith('cli/')
+      ? [requireOnFirstUse(RARELY_USED_BY_CLI), bundleYargs]
+      : [requireOnFirstUse(), bundleRouterLibraries],
   });
 }
 
@@ -129,7 +165,7 @@ await build({
   banner: {
     js: "import { createRequire as requireOfBundle } from 'node:module'; const require = requireOfBundle(import.meta.url);",
   },
-  plugins: [requireOnFirstUse, bundleYargs],
+  plugins: [requireOnFirstUse(), bundleYargs],
 });
 
 // Every Kubernetes node loads the protobuf library. As a bundle of its own, it needs less memory

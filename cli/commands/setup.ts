@@ -23,6 +23,6 @@ export const setup = defineChangeCommand({
       );
     }
     const pluginDir = env['WEAVE_CNI_PLUGIN_DIR'] || null;
-    return { ...host.installCniPlugin(pluginDir, { hairpin }), text: '', fields: {} };
+    return { ...(await host.installCniPlugin(pluginDir, { hairpin })), text: '', fields: {} };
   },
 });

@@ -22,7 +22,6 @@ import { cleanUpHost, findLeftoverResources } from './clean-up-host.js';
 import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
 import { buildDaemonEnvironment } from './daemon-environment.js';
 import { hostInspector, probePeer } from './doctor-probes.js';
-import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './install-cni-plugin.js';
 import { comesFromClone } from './installation-origin.js';
 import {
   isLoggingTo,
@@ -64,13 +63,16 @@ export function createHostActions(): HostActions {
   return {
     isRoot: process.getuid?.() === 0,
     isTerminal: process.stderr.isTTY === true,
-    isPackaged: !comesFromClone() || (process.env['PATH'] ?? '').split(':').some(hasInstalledCli),
+    get isPackaged() {
+      return !comesFromClone() || (process.env['PATH'] ?? '').split(':').some(hasInstalledCli);
+    },
     version: readPackageVersion(import.meta.url),
-    installCniPlugin: (dir, options) =>
-      installCniPlugin(
-        { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { binDir: dir }) },
-        options,
-      ),
+    installCniPlugin: async (dir, options) => {
+      // Load this on demand, because it needs zod, which would slow down every command.
+      const { CNI_INSTALL_DIRECTORIES, installCniPlugin } = await import('./install-cni-plugin.js');
+      const given = dir === null ? {} : { binDir: dir };
+      return installCniPlugin({ ...CNI_INSTALL_DIRECTORIES, ...given }, options);
+    },
     findLeftovers: findLeftoverResources,
     hasStateOfOnlyAdmin: () => hasStateOfOnlyAdmin((options) => printIdentity(options, {})),
     unmetRequirement: findUnmetRouterRequirement,

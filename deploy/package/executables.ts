@@ -34,7 +34,7 @@ export const CACHED_BUNDLES = [
   {
     path: 'router/weaver.bundle.js',
     source: 'router/main.ts',
-    warmUp: ['--check-config'],
+    warmUp: ['--check-config', '--print-identity'],
     lazySources: [
       'router/router.ts',
       'router/http/server.ts',

@@ -32,7 +32,6 @@ export interface ParsedPeerAddress {
 }
 
 const TARGET = /^(?:\[([^[\]]+)\]|([^:[\]]+))(?::([A-Za-z0-9]+))?$/;
-const HOST_NAME = /^[\p{L}\p{N}\p{M}_][\p{L}\p{N}\p{M}._-]*$/u;
 const MAX_TARGET_TEXT = 512;
 const UNSPECIFIED = ['0.0.0.0', '::'];
 /**
@@ -100,7 +99,9 @@ export function normalizeTargetAddress(text: string): string {
  * Returns whether a string is a host name. Strings such as `192.0.2.300`, `a,b` and `192.0.2.1/24`
  * are rejected.
  */
-const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.test(text);
+const isName = (text: string): boolean =>
+  // As a constant, the Unicode pattern would cost every command a millisecond at startup.
+  !/^[\d.]+$/.test(text) && /^[\p{L}\p{N}\p{M}_][\p{L}\p{N}\p{M}._-]*$/u.test(text);
 
 /**
  * Returns the host name or IP address from a peer address of the form `host[:port]`, without

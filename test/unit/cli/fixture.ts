@@ -53,7 +53,7 @@ export class FakeHost implements HostActions {
 
   installed: string[] = [];
 
-  installCniPlugin(folder: string | null, { hairpin }: { readonly hairpin: boolean }) {
+  async installCniPlugin(folder: string | null, { hairpin }: { readonly hairpin: boolean }) {
     this.installed.push(`${folder ?? 'usual folder'} hairpin=${hairpin}`);
     return { changed: true, notes: ['Installed.'] };
   }
