@@ -7,7 +7,7 @@ import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js
 import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
 import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
 
-const POLL_MS = 200;
+const POLL_MS = 50;
 
 /**
  * Waits until the router has connected to a peer, prints that peer's name, and returns null. If the

@@ -5,7 +5,7 @@
 import { sh } from '../lib/core/shell.js';
 import type { CommandContext } from './command-interface.js';
 
-const POLL_MS = 200;
+const POLL_MS = 50;
 const TIMEOUT_MS = 10_000;
 /**
  * How long to wait for the DNS records of other hosts. They normally arrive as soon as the first

@@ -76,12 +76,11 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
   const enforcement = new Enforcement(hostContext);
-  const dataPlane = await loadDataPlane(hostContext);
-  const preload = async (): Promise<void> => {
-    await preloadWorkloadModules(config);
-    await preloadDockerModules(config);
-  };
-  if (takeOver.isPending) await preload();
+  const [dataPlane] = await Promise.all([
+    loadDataPlane(hostContext),
+    preloadWorkloadModules(config),
+    preloadDockerModules(config),
+  ]);
   lifecycle.throwIfAborted();
   // With kernel forwarding, the data plane must be opened before the mesh is created, so the old
   // router cannot linger. The kernel keeps forwarding without a router.
@@ -95,7 +94,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const hadFirewall = await host.setUpBridge({ isTapHandedOver });
   await enforcement.start();
   // If no previous router has set up this host, a slow startup does not interrupt any traffic.
-  if (!hadFirewall) await Promise.all([host.setUpFirewall(), preload()]);
+  if (!hadFirewall) await host.setUpFirewall();
   if (!isTapHandedOver) await dataPlane.open();
 
   // 3. Start everything that exchanges state with peers, so that it misses no message.

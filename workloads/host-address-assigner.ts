@@ -111,8 +111,11 @@ export class HostAddressAssigner {
   }
 
   start(): void {
-    this.#context.env.scheduler.every(500, 'host address assignment', () => this.check());
-    this.#context.scope.add('host address assignment', () => this.stop());
+    const { env, runner, scope } = this.#context;
+    // A host that is alone waits for one tick, in case other hosts are about to dial it.
+    const isConnected = runner.status().peers.length > 1;
+    env.scheduler.every(500, 'host address assignment', () => this.check(), isConnected);
+    scope.add('host address assignment', () => this.stop());
   }
 
   stop(): void {

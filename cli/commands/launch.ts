@@ -52,7 +52,7 @@ const START_TIMEOUT_MS = 30_000;
 const TAKE_OVER_TIMEOUT_MS = 120_000;
 /** How long a reload may take to apply new settings or to start a new process for them. */
 const RELOAD_TIMEOUT_MS = 10_000;
-const POLL_MS = 100;
+const POLL_MS = 50;
 /** How long `weave launch` waits for the first peer connection when it is run on a terminal. */
 const CONNECT_TIMEOUT_MS = 5_000;
 
