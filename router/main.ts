@@ -41,7 +41,7 @@ import { ConfigReloader } from './process/config-reloader.js';
 import { createLogger } from './process/create-logger.js';
 import { describeStartFailure } from './process/describe-start-failure.js';
 import { ExitReasonRecorder } from './process/exit-reason-recorder.js';
-import { applyMemorySettings } from './process/memory-settings.js';
+import { applyMemorySettings, releaseStartupMemory } from './process/memory-settings.js';
 import { handleSignals } from './process/signals.js';
 import { isStandardErrorStalled, writeToStandardError } from './process/standard-error.js';
 import { raiseControlThreadPriority } from './process/thread-priority.js';
@@ -146,6 +146,7 @@ class Daemon {
     const { router, reloader } = await this.#startRouter().catch((error) =>
       this.#failToStart(error),
     );
+    releaseStartupMemory();
     for await (const _ of hangUps) {
       if (this.#isHandingOver) this.#successor.requestReload();
       else if (!this.#successor.startIfUpgraded()) void reloader.reload(router);

@@ -2,7 +2,8 @@
  * Tunes V8 and malloc for a small memory footprint. The router applies these settings to its own
  * process, so they do not depend on how it was started. `npm run bench -- memory` measures them.
  */
-import { setFlagsFromString } from 'node:v8';
+import { getHeapStatistics, setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
 import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process-memory.js';
 
@@ -24,7 +25,7 @@ const V8_FLAGS = [
   // Collect the old generation when it has grown by 20%. By default, V8 may let it grow to four
   // times its size between collections.
   '--heap-growing-percent=20',
-  // Give the threads that start from now on the function `gc`; see data-plane.worker.ts.
+  // Give the threads and contexts that start from now on the function `gc`.
   '--expose-gc',
 ];
 
@@ -37,9 +38,26 @@ const MALLOC_ARENAS = 2;
  */
 const RELEASE_INTERVAL_MS = 15_000;
 
+/** How long after the router is ready its first handshakes and gossip have usually finished. */
+const SETTLE_MS = 3000;
+/** A larger heap is left to V8, because collecting it would block the main thread for too long. */
+const MAX_COLLECTED_BYTES = 40 * 2 ** 20;
+
 /** Applies the memory settings to this process. Call it once, before starting any worker thread. */
 export function applyMemorySettings(): void {
   for (const flag of V8_FLAGS) setFlagsFromString(flag);
   limitMallocArenas(MALLOC_ARENAS);
   new PeriodicTask(RELEASE_INTERVAL_MS, releaseFreeMallocPages);
+}
+
+/**
+ * Frees the 20 MB that startup leaves behind, for which V8 would wait up to half a minute. Call
+ * this once, when the router is ready.
+ */
+export function releaseStartupMemory(): void {
+  setTimeout(() => {
+    if (getHeapStatistics().used_heap_size < MAX_COLLECTED_BYTES)
+      (runInNewContext('gc') as NodeJS.GCFunction)({ type: 'major', flavor: 'last-resort' });
+    releaseFreeMallocPages();
+  }, SETTLE_MS).unref();
 }
