@@ -312,7 +312,8 @@ export class GrantService {
       const missing = this.#groups
         .filter((group) => isRefused(group, host, address))
         .map(({ subject }) => subject);
-      if (count < MIN_REFUSALS || missing.length === 0) return [];
+      // An admin lacks no grant. Its frames are refused only on their way to a published port.
+      if (count < MIN_REFUSALS || missing.length === 0 || admins.has(host)) return [];
       const name = this.#nameOf(host);
       const owners = missing.map((each) =>
         each === EVERY_SUBJECT ? 'this host or an admin' : (each ?? 'a routed network'),
