@@ -23,6 +23,8 @@ const BEACON_PREFIX = 'beacon ';
 export interface Probe {
   readonly protocol: 'tcp' | 'udp';
   readonly address: string;
+  /** The destination port, if it is not the one on which the agents listen. */
+  readonly port?: number;
   readonly localAddress?: string | undefined;
   readonly timeoutMs: number;
 }
@@ -38,6 +40,8 @@ export interface Beacon {
   readonly label: string;
   readonly to: string;
   readonly address: string;
+  /** The destination port, if it is not the one on which the agents listen. */
+  readonly port?: number;
   readonly localAddress?: string | undefined;
 }
 
@@ -74,7 +78,13 @@ function openUdpSocket(localAddress?: string): Socket {
   return localAddress === undefined ? socket.bind() : socket.bind(0, localAddress);
 }
 
-function sendProbe({ protocol, address, localAddress, timeoutMs }: Probe): Promise<Echo | null> {
+function sendProbe({
+  protocol,
+  address,
+  port,
+  localAddress,
+  timeoutMs,
+}: Probe): Promise<Echo | null> {
   const payload = Buffer.alloc(PAYLOAD_BYTES);
   return new Promise((resolve) => {
     let close = ignore;
@@ -88,7 +98,7 @@ function sendProbe({ protocol, address, localAddress, timeoutMs }: Probe): Promi
     if (protocol === 'tcp') {
       const socket = connect({
         host: address,
-        port: TCP_PORT,
+        port: port ?? TCP_PORT,
         ...(localAddress && { localAddress }),
       });
       let text = '';
@@ -99,7 +109,7 @@ function sendProbe({ protocol, address, localAddress, timeoutMs }: Probe): Promi
     }
     // The first datagram in each direction may only discover the path MTU.
     const socket = openUdpSocket(localAddress).on('message', (data) => finish(data.toString()));
-    const send = (): void => socket.send(payload, UDP_PORT, address, ignore);
+    const send = (): void => socket.send(payload, port ?? UDP_PORT, address, ignore);
     const retries = setInterval(send, Math.min(UDP_RETRY_MS, timeoutMs / 4));
     close = () => {
       clearInterval(retries);
@@ -167,7 +177,12 @@ export type AgentMethods = typeof HANDLERS;
 serve();
 setInterval(() => {
   for (const { beacon, socket } of beacons) {
-    socket.send(BEACON_PREFIX + JSON.stringify(beacon), UDP_PORT, beacon.address, ignore);
+    socket.send(
+      BEACON_PREFIX + JSON.stringify(beacon),
+      beacon.port ?? UDP_PORT,
+      beacon.address,
+      ignore,
+    );
   }
 }, BEACON_INTERVAL_MS);
 createInterface(process.stdin)

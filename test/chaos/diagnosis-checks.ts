@@ -1,6 +1,7 @@
 /** Compares what `weave status`, `doctor`, `trace`, `ping` and `ps` say with the model. */
 
 import { isDeepStrictEqual } from 'node:util';
+import { formatRule } from './access-operations.js';
 import { OPEN_PORTS } from './environment.js';
 import { expectHealth, targetExists } from './expected-health.js';
 import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
@@ -15,10 +16,10 @@ import {
   type Model,
   mayHaveExpired,
   members,
+  reachableFrom,
   runningMembers,
   workloadsOn,
 } from './model.js';
-import { formatRule } from './operations.js';
 import {
   compareCodes,
   formatProblems,
@@ -72,9 +73,23 @@ async function checkStatus(sandbox: Sandbox, model: Model, host: Host): Promise<
   const violations = judge('status', model, host, status);
   if (violations.length > 0) return violations;
   const { output } = await sandbox.query(host.id, 'status', { isTerminal: true });
-  return output.startsWith('OK:') === (status.problems?.length === 0)
+  const isOk = output.startsWith('OK:');
+  const isCorrect =
+    status.problems?.length === 0 ? await agreesWithOthers(sandbox, model, host, isOk) : !isOk;
+  return isCorrect
     ? checkHostList(model, host, output)
     : [violation('status-contradicts-json', host.id, output)];
+}
+
+/** Checks the verdict of a host without problems, which covers those of the hosts that it asks. */
+async function agreesWithOthers(sandbox: Sandbox, model: Model, host: Host, isOk: boolean) {
+  const others = reachableFrom(model, host, true).filter((other) => other !== host);
+  if (isOk) {
+    const isHealthy = (other: Host) => expectHealth(model, other, 'status').problems.length === 0;
+    return hasUncertainReach(model, host) || others.every(isHealthy);
+  }
+  const reports = await Promise.all(others.map((other) => queryProblems(sandbox, other, 'status')));
+  return reports.some(({ problems }) => problems?.length);
 }
 
 /** Checks that `weave status` lists only members, once all of them are connected. */

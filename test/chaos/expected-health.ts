@@ -1,10 +1,12 @@
 /** Derives from the model which codes `weave status` and `weave doctor` must and may report. */
 import { LANS, subnetOf } from './environment.js';
-import { expectInternet } from './expected-traffic.js';
+import { listMissingGrants } from './expected-grants.js';
+import { expectInternet, expectPublication } from './expected-traffic.js';
 import type { Limit } from './limits.js';
 import {
   type Host,
   hostById,
+  isAdmin,
   type Model,
   mayHaveExpired,
   members,
@@ -41,6 +43,23 @@ const problem = (description: string, ...codes: string[]): ExpectedProblem => ({
   codes,
 });
 
+/** Lists the publications that don't work. Both of their hosts and the admins report them. */
+function listPublicationProblems(model: Model, host: Host): ExpectedProblem[] {
+  const reachable = reachableFrom(model, host, true).map(({ id }) => id);
+  return host.ruleSet.publications.flatMap((publication) => {
+    const ends = [publication.server, publication.host];
+    if (!isAdmin(host) && !ends.includes(host.id)) return [];
+    const name = `the publication of port ${publication.port}`;
+    if (!ends.every((id) => reachable.includes(id))) {
+      return problem(`a host of ${name} is unreachable`, 'publication-failed');
+    }
+    const expected = expectPublication(model, publication);
+    if (!('why' in expected)) return [];
+    const codes = expected.result === 'blocked' ? ['publication-restricted'] : [];
+    return problem(`${name} fails, because ${expected.why}`, 'publication-failed', ...codes);
+  });
+}
+
 function listProblems(model: Model, host: Host, command: HealthCommand): ExpectedProblem[] {
   const downPorts = workloadsOn(model, host)
     .filter(({ isPortDown }) => isPortDown)
@@ -56,6 +75,10 @@ function listProblems(model: Model, host: Host, command: HealthCommand): Expecte
     reachable.includes(gateway) && !gateway.brokenLans.includes(lan);
   return [
     ...downPorts,
+    ...listPublicationProblems(model, host),
+    ...listMissingGrants(model, host).map((name) =>
+      problem(`${name} is not granted`, 'grant-missing'),
+    ),
     // A router that was shut down on purpose is not a problem for the other hosts, and neither is
     // an ephemeral host that is absent.
     ...members(model)
@@ -141,6 +164,11 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
     ],
     ['operatorFirewall', host.blocksInternet, ['firewall-restricts']],
     ['diskFull', host.isDiskFull, ['allocation-unsaved', 'operation-failed']],
+    [
+      'grantMissing',
+      all.some((other) => listMissingGrants(model, other).length > 0),
+      ['grant-missing'],
+    ],
     ['renumbered', host.hasRejoined, ['renumbered']],
     ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), ['rule-name-kept']],
     [

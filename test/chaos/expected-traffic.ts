@@ -1,5 +1,6 @@
 /** Derives from the model which machines can connect to each other, and what each name means. */
 import { LANS, type Lan, subnetOf } from './environment.js';
+import { countsAsAdmin, isNameRefused, isTrusted } from './expected-grants.js';
 import type { Limit } from './limits.js';
 import {
   type Host,
@@ -7,7 +8,10 @@ import {
   isMember,
   isRunning,
   type Model,
+  type Protocol,
+  type Publication,
   publicAddress,
+  type Rule,
   reachableFrom,
   type Workload,
 } from './model.js';
@@ -32,8 +36,6 @@ export type Endpoint =
   /** A machine on the underlay that uses `host` as its gateway. */
   | { readonly kind: 'outsider'; readonly id: string; readonly host: Host }
   | { readonly kind: 'internet'; readonly id: string };
-
-export type Protocol = 'tcp' | 'udp';
 
 export type Expectation =
   /** The traffic arrives, and if `source` is set, it comes from that address. */
@@ -99,20 +101,69 @@ function expectLink(model: Model, a: Host, b: Host): Expectation {
   return broken('the hosts cannot reach each other');
 }
 
-const isTrusted = ({ role, isDemoted }: Host): boolean => role === 'admin' || isDemoted;
+/** Returns the host at which traffic to the host `to` enters the overlay. */
+function findSender(model: Model, from: OverlayEndpoint | Printer, to: Host): Host {
+  const route =
+    from.kind === 'printer' && approvedRoutes(model, from.lan).find((each) => !each.masquerades);
+  return isOnOverlay(from) ? from.host : route ? hostById(model, route.gateway) : to;
+}
 
 /** Returns whether a connection to a target without rules is stopped for coming from a worker. */
 function expectGate(model: Model, from: OverlayEndpoint | Printer, to: Host): Expectation {
-  const route =
-    from.kind === 'printer' && approvedRoutes(model, from.lan).find((each) => !each.masquerades);
-  const sender = isOnOverlay(from) ? from.host : route ? hostById(model, route.gateway) : to;
-  if (isTrusted(sender) || !isTrusted(to) || to.role === 'removed') return OPEN;
+  const sender = findSender(model, from, to);
+  if (isTrusted(sender) || !countsAsAdmin(to) || to.role === 'removed') return OPEN;
   return model.environment.usesKernelPath
     ? unspecified('trustedSubnets')
     : blocked('the admin is closed to workers');
 }
 
-/** Applies the access rules that the host `enforcer` knows. */
+/** Returns the rules that protect a target, among those that the host `enforcer` knows. */
+export function listRulesFor(enforcer: Host, to: OverlayEndpoint | Printer): Rule[] {
+  const targets =
+    to.kind === 'printer'
+      ? [subnetOf(to.lan)]
+      : [...to.names, ...(to.kind === 'host' ? to.host.formerNames : [])];
+  return enforcer.ruleSet.rules.filter((rule) => targets.includes(rule.to));
+}
+
+const covers = (rule: Rule, protocol: Protocol): boolean =>
+  (rule.protocol ?? protocol) === protocol;
+
+/** Returns the names of a machine whose records another host accepts. */
+const listAcceptedNames = (model: Model, { kind, host, names }: OverlayEndpoint, judge: Host) =>
+  names.filter((name) => kind === 'host' || !isNameRefused(model, host, name, judge));
+
+/** Returns whether the host `judge` exchanges frames with a machine, which may have lost a grant. */
+function expectGrants(model: Model, { id, host }: OverlayEndpoint, judge: Host): Expectation {
+  const isWithdrawn = model.workloads
+    .find((workload) => workload.id === id)
+    ?.withdrawn?.some(
+      (each) => each.judge === judge.id && isNameRefused(model, host, each.name, judge),
+    );
+  if (!isWithdrawn) return OPEN;
+  return model.environment.usesKernelPath
+    ? unspecified('trustedSubnets')
+    : broken(`${host.id} has lost the grant for ${id}`);
+}
+
+/** Returns whether frames get from one machine on the overlay to another. */
+const expectFrames = (model: Model, from: OverlayEndpoint, to: OverlayEndpoint): Expectation =>
+  all(
+    expectLink(model, from.host, to.host),
+    expectGrants(model, from, to.host),
+    expectGrants(model, to, from.host),
+  );
+
+/** Returns whether a port is published on `server`, which may then send only for public clients. */
+const isPublishedOn = (model: Model, server: Host, to: OverlayEndpoint, protocol: Protocol) =>
+  to.host.ruleSet.publications.some(
+    (each) =>
+      each.server === server.id &&
+      each.protocol === protocol &&
+      listPublishedTargets(model, each).some(({ id }) => id === to.id),
+  );
+
+/** Applies the access rules and publications that the host `enforcer` knows. */
 function expectRules(
   model: Model,
   enforcer: Host,
@@ -120,16 +171,22 @@ function expectRules(
   to: OverlayEndpoint | Printer,
   protocol: Protocol,
 ): Expectation {
-  const targets =
-    to.kind === 'printer'
-      ? [subnetOf(to.lan)]
-      : [...to.names, ...(to.kind === 'host' ? to.host.formerNames : [])];
+  if (
+    to.kind !== 'printer' &&
+    isPublishedOn(model, findSender(model, from, to.host), to, protocol)
+  ) {
+    return blocked('the server cannot reach its published port from a private address');
+  }
   // The name that a VM chooses for itself cannot be used as a source.
   const sources =
-    from.kind === 'printer' ? [subnetOf(from.lan)] : from.kind === 'vm' ? [] : from.names;
-  const rules = enforcer.ruleSet.rules.filter((rule) => targets.includes(rule.to));
+    from.kind === 'printer'
+      ? [subnetOf(from.lan)]
+      : from.kind === 'vm'
+        ? []
+        : listAcceptedNames(model, from, enforcer);
+  const rules = listRulesFor(enforcer, to);
   if (rules.length === 0) return to.kind === 'printer' ? OPEN : expectGate(model, from, to.host);
-  const applicable = rules.filter((rule) => protocol === 'tcp' || !rule.isTcpOnly);
+  const applicable = rules.filter((rule) => covers(rule, protocol));
   if (applicable.some((rule) => rule.from === 'any')) return OPEN;
   if (!applicable.some((rule) => sources.includes(rule.from))) {
     return blocked('no rule allows it');
@@ -180,6 +237,7 @@ function expectToLan(
     all(
       expectGateway(model, origin, gateway, to.lan),
       expectRules(model, gateway, from, to, protocol),
+      from.kind === 'printer' ? OPEN : expectGrants(model, from, gateway),
     ),
   );
   return any(first, ...others);
@@ -220,6 +278,7 @@ function expectFromLan(
   return all(
     rules,
     expectGateway(model, to.host, gateway, from.lan),
+    expectGrants(model, to, gateway),
     isOnLan && to.host !== gateway ? unspecified('ownRouteWins') : OPEN,
     to.host.declinedLans.includes(from.lan) ? unspecified('returnRoute') : OPEN,
     expectForwarding(to, forwarders).result === 'open' ? OPEN : unspecified('needsForwarding'),
@@ -280,7 +339,7 @@ export function expectTraffic(
     return all(
       forwarders.has(from.host.id) ? OPEN : broken(`${from.host.id} does not forward`),
       from.host.exit === null ? OPEN : unspecified('publicOutsiderBehindExit'),
-      expectLink(model, from.host, to.host),
+      expectFrames(model, asHost, to),
       expectRules(model, to.host, asHost, to, protocol),
     );
   }
@@ -300,10 +359,49 @@ export function expectTraffic(
     const path = expectToLan(model, from, from.host, to, protocol);
     return all(path, expectForwarding(from, forwarders));
   }
-  return all(
-    expectRules(model, to.host, from, to, protocol),
-    expectLink(model, from.host, to.host),
+  return all(expectRules(model, to.host, from, to, protocol), expectFrames(model, from, to));
+}
+
+/** Returns the machines that a publication's clients may reach. */
+export const listPublishedTargets = (model: Model, { host, name }: Publication) =>
+  listOverlayEndpoints(model).filter(
+    (target) =>
+      target.host.id === host &&
+      (name === null ? target.kind === 'host' : target.names.includes(name)),
   );
+
+export const hasPublication = ({ ruleSet }: Host, { port }: Publication): boolean =>
+  ruleSet.publications.some((publication) => publication.port === port);
+
+/** Returns whether a client on the Internet reaches one of a publication's targets. */
+export function expectPublishedTarget(
+  model: Model,
+  publication: Publication,
+  target: OverlayEndpoint,
+): Expectation {
+  const server = hostById(model, publication.server);
+  const rules = listRulesFor(target.host, target);
+  const isAdmitted = rules.some(
+    (rule) => rule.from === 'any' && covers(rule, publication.protocol),
+  );
+  return all(
+    [server, target.host].every((host) => hasPublication(host, publication))
+      ? OPEN
+      : blocked('the port is not published'),
+    rules.length === 0 || isAdmitted ? OPEN : blocked('no rule admits its clients'),
+    isCutOff(model, target) ? broken('a bridge port is down') : OPEN,
+    expectLink(model, server, target.host),
+    expectGrants(model, target, server),
+  );
+}
+
+/** Returns whether a client on the Internet gets through a published port. */
+export function expectPublication(model: Model, publication: Publication): Expectation {
+  const [first = broken('it has no target'), ...others] = listPublishedTargets(
+    model,
+    publication,
+  ).map((target) => expectPublishedTarget(model, publication, target));
+  return any(first, ...others);
 }
 
 /** Returns the machines at which traffic from or to an endpoint enters or leaves the overlay. */
@@ -333,7 +431,7 @@ export function listWorkingHops(model: Model, from: Endpoint, to: Endpoint) {
     .flatMap((entry) => listOverlayEdges(model, to, from).map((exit) => [entry, exit] as const))
     .filter(([entry, exit]) => entry.id !== exit.id)
     .filter((hop) => hop.every((end) => isMember(end.host) && !isCutOff(model, end)))
-    .filter(([entry, exit]) => expectLink(model, entry.host, exit.host).result === 'open');
+    .filter(([entry, exit]) => expectFrames(model, entry, exit).result === 'open');
 }
 
 /** Returns the limit that leaves the answer for a name unspecified, if there is one. */
@@ -349,7 +447,9 @@ export function findNameLimit(model: Model, name: string): Limit | null {
 
 /** Returns the endpoints that a name must and may resolve to for clients of a host's DNS server. */
 export function expectName(model: Model, host: Host, name: string) {
-  const owners = listOverlayEndpoints(model).filter(({ names }) => names.includes(name));
+  const owners = listOverlayEndpoints(model).filter((owner) =>
+    listAcceptedNames(model, owner, host).includes(name),
+  );
   const ownersOn = (hosts: readonly Host[]) => owners.filter((owner) => hosts.includes(owner.host));
   return {
     required: ownersOn(reachableFrom(model, host)),

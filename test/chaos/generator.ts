@@ -2,16 +2,9 @@
 
 import { type Environment, generateEnvironment, generateSites } from './environment.js';
 import { createModel, gossip, hasOutage, type Model } from './model.js';
-import {
-  FAULTS,
-  FEATURES,
-  foundNetwork,
-  OPERATIONS,
-  REPAIRS,
-  repeatCommandOf,
-  type Step,
-} from './operations.js';
+import { FAULTS, FEATURES, foundNetwork, OPERATIONS, REPAIRS } from './operations.js';
 import { createRandom, type Random } from './random.js';
+import { repeatCommandOf, type Step } from './step.js';
 
 /** Refers to a step. The reference stays valid when earlier, unrelated steps are removed. */
 export interface StepReference {
@@ -31,9 +24,10 @@ export interface Scenario {
 /** Operations that others depend on, which therefore also build a scenario up. */
 const BUILDER_WEIGHTS: Readonly<Record<string, number>> = {
   ...{ attach: 1, join: 2, allow: 2, 'create-vm': 3 },
-  ...{ 'join-with-token': 3, 'join-with-revoked-token': 6, 'revoke-token': 1 },
-  ...{ expire: 3, 'join-again': 12 },
+  ...{ 'join-with-token': 3, 'join-with-revoked-token': 10, 'revoke-token': 1 },
+  ...{ expire: 4, 'join-again': 24 },
   ...{ 'offer-lan': 2, 'approve-route': 8, 'offer-exit': 2, 'use-exit': 4 },
+  ...{ 'hand-over': 2, 'join-without-grants': 3, publish: 3 },
 };
 
 /**
@@ -41,24 +35,25 @@ const BUILDER_WEIGHTS: Readonly<Record<string, number>> = {
  * seldom possible need a high weight; a unit test finds them.
  */
 const WEIGHTS: Readonly<Record<string, number>> = {
-  ...{ 'isolate-admin': 40, 'scale-down': 4, 'join-before-admin': 3 },
-  ...{ 'connect-and-forget': 4, promote: 4, remove: 3, reset: 3, reinstall: 3, rename: 2 },
-  ...{ misuse: 3, 'rotate-password': 2, 'lose-other-hosts': 3 },
+  ...{ 'isolate-admin': 100, 'scale-down': 4, 'join-before-admin': 3 },
+  ...{ 'connect-and-forget': 6, promote: 4, remove: 3, reset: 3, reinstall: 3, rename: 2 },
+  ...{ misuse: 3, 'rotate-password': 2, 'lose-other-hosts': 3, 'damage-state': 2 },
   ...Object.fromEntries(Object.keys(FEATURES.WORKLOADS).map((name) => [name, 2])),
   ...{ 'detach-vm': 10, 'stop-vm': 3, 'start-vm': 2, 'recreate-vm': 2 },
-  ...{ 'withdraw-exit': 5, 'use-no-exit': 5, 'withdraw-lan': 3, 'revoke-route': 3 },
+  ...{ 'withdraw-exit': 5, 'use-no-exit': 14, 'withdraw-lan': 3, 'revoke-route': 3 },
   ...{ 'accept-or-decline': 2, 'break-lan-port': 2, 'remove-rule': 2, 'rule-file': 2 },
   ...Object.fromEntries(Object.keys(REPAIRS).map((name) => [name, 3])),
+  ...{ grant: 4, 'withdraw-grant': 6, 'change-trust': 1, unpublish: 2 },
   'remove-dead-hosts': 6,
   ...BUILDER_WEIGHTS,
 };
 
-const TOKEN_JOINS = ['join-with-token', 'join-before-admin'];
+const OTHER_JOINS = ['join-with-token', 'join-before-admin', 'join-without-grants', 'hand-over'];
 
 /** The operations of an outage scenario and their weights, by what the scenario is doing. */
 const OUTAGE_WEIGHTS = {
   builders: {
-    ...{ attach: 2, allow: 4, 'create-vm': 2 },
+    ...{ attach: 2, allow: 4, 'create-vm': 2, publish: 4, 'hand-over': 1 },
     ...{ 'offer-lan': 1, 'approve-route': 8, 'offer-exit': 1, 'use-exit': 4 },
   },
   whileWhole: {
@@ -74,7 +69,7 @@ const OUTAGE_WEIGHTS = {
   },
   duringOutage: {
     ...{ 'end-outage': 6, 'use-new-subnet': 3, attach: 3, 'restart-in-outage': 3 },
-    ...{ detach: 1, allow: 1, 'remove-rule': 1 },
+    ...{ detach: 1, allow: 1, 'remove-rule': 1, unpublish: 1, grant: 1, 'withdraw-grant': 1 },
   },
 };
 
@@ -95,10 +90,12 @@ export function findStep(
  */
 function chooseOperations(random: Random, groups: readonly object[], share: number): string[] {
   const first = random.pick(groups);
-  return groups
+  const names = groups
     .filter((group) => group === first || random.chance(share))
-    .flatMap(Object.keys)
-    .filter((name) => name in BUILDER_WEIGHTS || random.chance(name in WEIGHTS ? 0.8 : 0.6));
+    .flatMap(Object.keys);
+  return [...new Set(names)].filter(
+    (name) => name in BUILDER_WEIGHTS || random.chance(name in WEIGHTS ? 0.8 : 0.6),
+  );
 }
 
 const weighted = (names: readonly string[], weights = WEIGHTS): string[] =>
@@ -141,7 +138,7 @@ export function generateScenario(seed: number, length: number): Scenario {
     return { seed, environment, steps };
   }
   const features = chooseOperations(random, Object.values(FEATURES), 0.3);
-  const joins = ['join', ...weighted(features.filter((name) => TOKEN_JOINS.includes(name)))];
+  const joins = ['join', ...weighted(features.filter((name) => OTHER_JOINS.includes(name)))];
   for (let count = 1; count < environment.initialMembers; count++) addStep(joins);
   for (let count = 0; count < 2; count++) addStep(['attach']);
   const faults = chooseOperations(random, Object.values(FAULTS), 0.3);

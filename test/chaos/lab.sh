@@ -51,8 +51,8 @@ create_lab() {
       ip frag-off & 0x1fff != 0 accept
       # The LANs of the printers span sites, so routers must not use them as an underlay.
       ip daddr 192.168.0.0/16 meta l4proto { tcp, udp } th dport 6783-6784 drop
-      udp dport { 53, 81 } accept
-      udp sport { 53, 81 } accept
+      udp dport { 53, 81, 8000-8999 } accept
+      udp sport { 53, 81, 8000-8999 } accept
       meta l4proto udp iifname @no_udp drop
       meta l4proto udp oifname @no_udp drop
     }
@@ -195,6 +195,9 @@ power_off() {
 }
 
 erase_disk() { rm -rf "$LAB/$1"/state/* "$LAB/$1"/etc/weave/*; install -m 600 /dev/null "$LAB/$1/etc/weave/password"; }
+
+# Founds a network, and keeps the hand-over token that this prints as `founder`: HOST [OPTION...]
+found_network() { on_terminal "$1" weave launch "${@:2}" </dev/null >"$LAB/founder.json" || ! cat "$LAB/founder.json"; }
 
 # Issues a join token, and keeps it under a name: HOST NAME [OPTION...]
 issue_token() { on "$1" weave --output json join-token "${@:3}" >"$LAB/$2.json"; }

@@ -41,6 +41,7 @@ export const LIMITS = {
   removalUnknown: ['docs/security.md', 'is refused by every host that knows of the removal'],
   removalUnproven: ['spec/behaviour/threat-model.md', 'gets no signed proof of its removal'],
   mayBeCutOff: ['spec/behaviour/hosts.md', 'has lost all of several ephemeral hosts says so'],
+  grantMissing: ['docs/reference/problems.md', 'or an address without a grant, and is refused.'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;
 

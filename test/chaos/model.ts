@@ -4,19 +4,47 @@
  */
 import { type Environment, type HostEnvironment, isHome, type Lan } from './environment.js';
 
+export const WORKLOAD_NAMES = ['web', 'db', 'api'];
+
+export type Protocol = 'tcp' | 'udp';
+
+/** The ports on which every machine listens, as the commands write them. */
+export const SERVICE_PORTS = { tcp: '80', udp: '81/udp' } as const;
+
 /** A rule of `weave allow`. Its source and target are names or LAN subnets. */
 export interface Rule {
   /** May also be `any` or `nobody`. */
   readonly from: string;
   readonly to: string;
-  /** Whether the rule allows only TCP port 80, instead of all traffic. */
-  readonly isTcpOnly: boolean;
+  /** The protocol of the one service port that the rule allows, or null for all traffic. */
+  readonly protocol: Protocol | null;
+  /** The public port of the publication that added the rule, which ends with it. */
+  readonly publicPort?: number;
 }
 
-/** The rules at one time. Hosts that can reach each other adopt the highest version. */
-interface RuleSet {
+/** A name that `weave grant` lets a worker run. */
+interface Grant {
+  readonly host: string;
+  readonly name: string;
+}
+
+/** A port of a server that `weave publish` leads to a service port on another host. */
+export interface Publication {
+  readonly server: string;
+  /** The public port, which no other publication of the scenario has. */
+  readonly port: number;
+  readonly protocol: Protocol;
+  readonly host: string;
+  /** The name of a workload on that host, or null if the host itself is the target. */
+  readonly name: string | null;
+}
+
+/** What the admins have decided. Hosts that can reach each other adopt the highest version. */
+export interface RuleSet {
   readonly version: number;
   readonly rules: readonly Rule[];
+  readonly grants: readonly Grant[];
+  readonly publications: readonly Publication[];
 }
 
 /** A join token that many hosts can use. */
@@ -41,6 +69,10 @@ export interface Host extends HostEnvironment {
   role: 'admin' | 'worker' | 'removed' | null;
   /** Whether a rotation has made this admin a worker, which leaves it the grant `*`. */
   isDemoted: boolean;
+  /** Whether the operator has given this worker the grant `*`. */
+  hasFullGrant: boolean;
+  /** Whether this worker's token has granted it the names of all workloads and VMs. */
+  hasTokenGrants: boolean;
   kind: TokenKind;
   /** The reusable token with which the host joined, and its command, which it can repeat. */
   joinedWith: { readonly token: string; readonly name: string; readonly command: string } | null;
@@ -82,6 +114,8 @@ export interface Workload {
   isRunning: boolean;
   /** Whether the operator has set the workload's bridge port down. */
   isPortDown?: boolean;
+  /** The names in rules whose grant was withdrawn, and the hosts that had known them here. */
+  withdrawn?: readonly { readonly name: string; readonly judge: string }[];
   /** The MAC address of a VM, and whether its guest applies the MTU from DHCP. */
   readonly guest?: { readonly mac: string; readonly usesDhcpMtu: boolean };
 }
@@ -99,6 +133,10 @@ export interface Model {
   workloads: Workload[];
   routes: Route[];
   tokens: Token[];
+  /** Whether the hand-over token that the first `weave launch` printed is still valid. */
+  hasFounderToken: boolean;
+  /** Every publication so far, including those that have ended. */
+  readonly seenPublications: Publication[];
   /** Pairs of hosts between which the underlay drops everything. */
   cuts: (readonly [string, string])[];
   /** Pairs of hosts in different homes that have had a hole-punched session, and can reopen it. */
@@ -118,6 +156,8 @@ export const unjoinedState = () => ({
   formerNames: [],
   role: null,
   isDemoted: false,
+  hasFullGrant: false,
+  hasTokenGrants: false,
   kind: 'permanent' as const,
   joinedWith: null,
   hasExpired: false,
@@ -129,7 +169,7 @@ export const unjoinedState = () => ({
   formerLans: [],
   offersExit: false,
   exit: null,
-  ruleSet: { version: 0, rules: [] },
+  ruleSet: { version: 0, rules: [], grants: [], publications: [] },
 });
 
 export function createModel(environment: Environment): Model {
@@ -154,6 +194,8 @@ export function createModel(environment: Environment): Model {
     hosts,
     mayHaveLostProbes,
     tokens: [],
+    hasFounderToken: true,
+    seenPublications: [],
     seenNames: new Set(),
     punchedPairs: [],
     ...empty,
@@ -164,6 +206,7 @@ export const hostById = (model: Model, id: string): Host =>
   model.hosts.find((host) => host.id === id) as Host;
 
 export const isMember = ({ role }: Host): boolean => role === 'admin' || role === 'worker';
+export const isAdmin = ({ role }: Host): boolean => role === 'admin';
 export const isRunning = ({ router }: Host): boolean => router === 'running';
 export const members = (model: Model): Host[] => model.hosts.filter(isMember);
 export const runningMembers = (model: Model): Host[] => members(model).filter(isRunning);
@@ -173,6 +216,29 @@ export const publicAddress = (host: Host): string =>
 
 export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
   model.workloads.filter(({ host }) => host === id);
+
+export const namesIn = (rules: readonly Rule[]): string[] =>
+  rules.flatMap(({ from, to }) => [from, to]);
+
+/** Adds `nobody TARGET` for each target that would lose its last rule. */
+export function keepClosed(before: readonly Rule[], after: readonly Rule[]): Rule[] {
+  const lost = before.map(({ to }) => to).filter((to) => after.every((rule) => rule.to !== to));
+  return [...[...new Set(lost)].map((to) => ({ from: 'nobody', to, protocol: null })), ...after];
+}
+
+export const listPublicationsOf = ({ publications }: RuleSet, { id }: Host): Publication[] =>
+  publications.filter(({ server, host }) => server === id || host === id);
+
+/** Removes publications, and the rules that they added. */
+export function withoutPublications(ruleSet: RuleSet, ended: readonly Publication[]): RuleSet {
+  const remains = (port?: number): boolean => ended.every((each) => each.port !== port);
+  const rules = ruleSet.rules.filter(({ publicPort }) => remains(publicPort));
+  return {
+    ...ruleSet,
+    rules: keepClosed(ruleSet.rules, rules),
+    publications: ruleSet.publications.filter(({ port }) => remains(port)),
+  };
+}
 
 const hasPair = (pairs: Model['cuts'], a: Host, b: Host): boolean =>
   pairs.some((pair) => pair.includes(a.id) && pair.includes(b.id));

@@ -36,15 +36,18 @@ const PLACEHOLDER = /[ =/][A-Z][A-Z\d_]{3,}\b(?<!INPUT|OUTPUT|FORWARD|ACCEPT|DOC
 /** Commands that are useless without their arguments, or without a second command. */
 const INCOMPLETE = /^weave (join-token(?! list)|(remove|rename|connect|attach)$)/;
 const READ_ONLY = [
-  /^weave (status|doctor|ps|report|ping|trace|ipam check|join-token list|(allow|route)$)/,
+  /^weave (status|doctor|ps|report|ping|trace|ipam check|join-token list|(allow|route|publish)$)/,
   /^(ss |nft list|ip (-\S+ )*(route get|\w+$))/,
 ];
 /** Commands that discard something, but let no more traffic through. */
-const DESTRUCTIVE =
-  /^(weave (remove|rmpeer|reset|forget|stop|detach|rename|password|route (remove|revoke))|rm )/;
+const DESTRUCTIVE = [
+  /^weave (remove|rmpeer|reset|forget|stop|detach|rename|password)/,
+  /^(weave (publish --remove|route (remove|revoke))|rm )/,
+];
 /** The modelled operator never loses a host permanently, mistypes an address or changes plans. */
 const CONDITION = /\b(if|unless|choose)\b|(^|[;.] )to \w/i;
-const NEEDS_ADMIN = /^weave (allow .|route (approve|revoke)|remove|rmpeer|rename|password)/;
+const NEEDS_ADMIN =
+  /^weave (allow .|grant|publish .|route (approve|revoke)|remove|rmpeer|rename|password)/;
 
 export const isReadOnly = ({ command }: OfferedFix): boolean =>
   READ_ONLY.some((pattern) => pattern.test(command));
@@ -89,7 +92,7 @@ export function readAdvice(
         !PLACEHOLDER.test(command) &&
         !INCOMPLETE.test(command) &&
         !clause.includes('and the printed command') &&
-        !(DESTRUCTIVE.test(command) && CONDITION.test(before));
+        !(DESTRUCTIVE.some((pattern) => pattern.test(command)) && CONDITION.test(before));
       return { host, command, isPasted, isForAllHosts: /on (all|every|each) host/.test(clause) };
     }),
   );
@@ -116,6 +119,12 @@ async function findEquivalent(
   if (command === 'weave route use none') return named('use-no-exit', id);
   const exit = model.hosts.find(({ name }) => command === `weave route use ${name}`);
   if (exit !== undefined) return named('use-exit', `${id} through ${exit.id}`);
+  const [, grantee, name] = /^weave grant (\S+) (\S+)$/.exec(command) ?? [];
+  const worker = model.hosts.find((other) => other.name === grantee);
+  if (worker !== undefined) return named('grant', `${name} to ${worker.id} by ${id}`);
+  // This rule admits the clients of a published port.
+  const opening = /^weave allow (any \S+)$/.exec(command)?.[1];
+  if (opening !== undefined) return named('allow', `${opening} by ${id}`);
   for (const lan of LANS) {
     if (command === `weave route remove ${subnetOf(lan)}`)
       return named('withdraw-lan', `${lan} on ${id}`);

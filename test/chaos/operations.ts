@@ -2,6 +2,7 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
+import { GRANTS, PUBLICATIONS, RULES, unpublishCommand } from './access-operations.js';
 import {
   gatewayOf,
   isHome,
@@ -11,82 +12,37 @@ import {
   subnetOf,
   uplinkOf,
 } from './environment.js';
+import { endWithdrawals, listRunningNames } from './expected-grants.js';
 import {
   canDial,
   type Host,
   hasOutage,
-  hasUncertainReach,
   hostById,
+  isAdmin,
   isMember,
   isRunning,
   isWhole,
+  listPublicationsOf,
   type Model,
   mayHaveExpired,
   members,
+  namesIn,
   publicAddress,
-  type Rule,
   runningMembers,
   type Token,
   type TokenKind,
   unjoinedState,
+  WORKLOAD_NAMES,
   type Workload,
+  withoutPublications,
   workloadsOn,
 } from './model.js';
-
-export interface Step {
-  /** Tells this step from the operation's other steps, so that it can be replayed. */
-  readonly title: string;
-  /** Lines of shell that use the functions of lab.sh. */
-  readonly commands: readonly string[];
-  /** The expected result of the last command. All others must succeed. */
-  readonly outcome?: 'succeeds' | 'is-refused' | 'may-fail';
-  /** The host that runs the last command, if that may fail promptly by naming an absent host. */
-  readonly mayNeedAbsentOwner?: string;
-  /** Updates the model if the last command succeeded. */
-  readonly apply?: () => void;
-}
-
-/**
- * Returns the command that repeats a step's last `weave` command with JSON output, or null if the
- * manual does not promise that this changes nothing.
- */
-export function repeatCommandOf({ commands, outcome = 'succeeds' }: Step): string | null {
-  const last = commands.findLast((command) => !/^(renew_leases|test )/.test(command)) ?? '';
-  const isExempt = /password rotate|--take-over|--replace|detach app/.test(last);
-  const match = /^(on \w+ "(?:[^"]*\| )?weave) ([^"]*")$/.exec(last);
-  return match && !isExempt && outcome === 'succeeds'
-    ? `${match[1]} --output json ${match[2]}`
-    : null;
-}
-
-type Operation = (model: Model) => Step[];
+import { hostsIfHealthy, type Operation, on, type Step, usableHosts, withAdmin } from './step.js';
 
 const WORKLOAD_IDS = ['w1', 'w2', 'w3', 'w4', 'w5'];
-const WORKLOAD_NAMES = ['web', 'db', 'api'];
-/** Any worker may run any of the workloads and VMs. An admin needs no grants. */
-const withGrants = (tokenOptions: string): string =>
-  tokenOptions.includes('--admin')
-    ? tokenOptions
-    : tokenOptions + [...WORKLOAD_NAMES, 'app1', 'app2'].map((name) => ` --grant ${name}`).join('');
+/** The options of a token whose workers may run any of the workloads and VMs. */
+const ALL_GRANTS = [...WORKLOAD_NAMES, 'app1', 'app2'].map((name) => ` --grant ${name}`).join('');
 const VM_IDS = ['vm1', 'vm2'];
-
-const on = ({ id }: Host, command: string): string => `on ${id} "${command}"`;
-
-/** The running members that can save a change. */
-const usableHosts = (model: Model): Host[] =>
-  runningMembers(model).filter(({ isDiskFull }) => !isDiskFull);
-
-/** The members, if all of them are up and can save a change. The manual promises less otherwise. */
-const hostsIfHealthy = (model: Model): Host[] =>
-  isWhole(model) && members(model).every(({ isDiskFull }) => !isDiskFull) ? members(model) : [];
-
-const isAdmin = ({ role }: Host): boolean => role === 'admin';
-
-/** Calls `steps` for each host and an admin that it can reach, if the network is healthy. */
-function withAdmin(model: Model, hosts: Host[], steps: (host: Host, admin: Host) => Step[]) {
-  const admins = hostsIfHealthy(model).filter(isAdmin);
-  return hosts.flatMap((host) => admins.flatMap((admin) => steps(host, admin)));
-}
 
 /** Calls `steps` for each connected workload of a kind whose host can save a change. */
 function withWorkloads(
@@ -97,6 +53,8 @@ function withWorkloads(
   return usableHosts(model).flatMap((host) =>
     workloadsOn(model, host)
       .filter((workload) => workload.kind === kind && !workload.isPortDown)
+      // The manual does not say for how long a withdrawn grant keeps an address cut off.
+      .filter(({ withdrawn = [] }) => withdrawn.length === 0)
       .flatMap((workload) => steps(workload, host)),
   );
 }
@@ -110,6 +68,8 @@ function forget(model: Model, workload: Workload): void {
 
 // Membership
 
+const FOUNDER = 'host1';
+
 const launchOptions = ({ environment }: Model): string =>
   environment.usesKernelPath ? ' --trusted-subnets 192.0.2.0/24' : '';
 
@@ -119,9 +79,16 @@ function peerOf({ environment }: Model, host: Host, admin: Host): string {
   return environment.joinsByName ? `${admin.id}.example.com` : publicAddress(admin);
 }
 
-function joinCommand(model: Model, host: Host, admin: Host, tokenOptions: string, options = '') {
-  const token = `$(on ${admin.id} weave join-token${withGrants(tokenOptions)} 2>&1 | grep -o 'weave-[^ ]*')`;
-  return on(host, `echo ${token} | weave join ${peerOf(model, host, admin)}${options}`);
+function joinCommand(
+  model: Model,
+  host: Host,
+  admin: Host,
+  tokenOptions: string,
+  options = '',
+  peer = admin,
+) {
+  const token = `$(on ${admin.id} weave join-token${tokenOptions} 2>&1 | grep -o 'weave-[^ ]*')`;
+  return on(host, `echo ${token} | weave join ${peerOf(model, host, peer)}${options}`);
 }
 
 /** Returns the commands that delete a host's workloads. */
@@ -130,8 +97,11 @@ const deleteWorkloads = (model: Model, host: Host): string[] =>
     kind === 'vm' ? `stop_vm ${id}` : `delete_workload ${host.id} ${id}`,
   );
 
-/** Updates the model for a host whose key is no longer valid. */
-function endMembership(model: Model, host: Host): void {
+/**
+ * Updates the model for a host whose key is no longer valid.
+ * @param isReplaced Whether a new host inherits its grants and publications.
+ */
+function endMembership(model: Model, host: Host, isReplaced = false): void {
   // The manual does not say what becomes of these settings if the host joins again.
   if (isGateway(model, host) || host.formerNames.length > 0) host.joinedWith = null;
   // Removing an admin replaces the CA key, and that may also happen while a host is absent.
@@ -142,16 +112,28 @@ function endMembership(model: Model, host: Host): void {
   model.routes = model.routes.filter(({ gateway }) => gateway !== host.id);
   model.tokens = model.tokens.filter(({ issuer }) => issuer !== host.id);
   for (const other of model.hosts) if (other.exit === host.id) other.exit = 'gone';
+  if (host.id === FOUNDER) model.hasFounderToken = false;
+  if (!isReplaced) dropRecordsOf(model, host);
 }
 
-function erase(model: Model, host: Host): void {
-  endMembership(model, host);
+/** Ends a host's grants and publications. */
+function dropRecordsOf(model: Model, host: Host): void {
+  for (const other of model.hosts) {
+    const ruleSet = withoutPublications(other.ruleSet, listPublicationsOf(other.ruleSet, host));
+    other.ruleSet = { ...ruleSet, grants: ruleSet.grants.filter((each) => each.host !== host.id) };
+  }
+}
+
+function erase(model: Model, host: Host, isReplaced = false): void {
+  endMembership(model, host, isReplaced);
+  endWithdrawals(model, ({ judge }) => judge === host.id);
   for (const workload of workloadsOn(model, host)) forget(model, workload);
   Object.assign(host, unjoinedState());
 }
 
 function rotatePassword(model: Model, admin: Host): void {
   for (const token of model.tokens) token.isValid = false;
+  model.hasFounderToken = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
     Object.assign(other, { role: 'worker', isDemoted: true });
   }
@@ -165,7 +147,14 @@ function remove(model: Model, host: Host, admin: Host, keepsToken = false): void
   host.role = 'removed';
 }
 
-const ADMIN = { role: 'admin', kind: 'permanent', mayOwnLargeRange: true } as const;
+const ADMIN = {
+  role: 'admin',
+  kind: 'permanent',
+  mayOwnLargeRange: true,
+  isDemoted: false,
+  hasFullGrant: false,
+  hasTokenGrants: false,
+} as const;
 
 /** Returns whether the other members can stay connected and in control without a host. */
 function isDispensable(model: Model, host: Host): boolean {
@@ -174,10 +163,10 @@ function isDispensable(model: Model, host: Host): boolean {
 }
 
 export function foundNetwork(model: Model): Step {
-  const host = hostById(model, 'host1');
+  const host = hostById(model, FOUNDER);
   return {
     title: host.id,
-    commands: [on(host, `weave launch${launchOptions(model)}`)],
+    commands: [`found_network ${host.id}${launchOptions(model)}`],
     apply: () => Object.assign(host, { ...ADMIN, router: 'running' }),
   };
 }
@@ -191,6 +180,15 @@ function revokeApprovals(model: Model, host: Host): string[] {
     .map(({ lan }) => on(admin, `weave route revoke ${subnetOf(lan)} ${host.name}`));
 }
 
+/** A permanent host's publications also outlast `weave reset`. */
+function removePublications(model: Model, host: Host): string[] {
+  const admin = members(model).find((other) => other !== host && isAdmin(other));
+  if (admin === undefined || host.kind !== 'permanent') return [];
+  return listPublicationsOf(admin.ruleSet, host).map((publication) =>
+    on(admin, unpublishCommand(model, publication)),
+  );
+}
+
 const listResets: Operation = (model) =>
   [
     ...hostsIfHealthy(model).filter((host) => isDispensable(model, host)),
@@ -200,6 +198,7 @@ const listResets: Operation = (model) =>
     commands: [
       on(host, 'weave reset'),
       ...revokeApprovals(model, host),
+      ...removePublications(model, host),
       ...deleteWorkloads(model, host),
     ],
     apply() {
@@ -217,10 +216,13 @@ const MEMBERSHIP: Record<string, Operation> = {
         const options = ` --nickname ${name}${launchOptions(model)}`;
         return {
           title: `${host.id} through ${admin.id} as ${role}`,
-          commands: [joinCommand(model, host, admin, role === 'admin' ? ' --admin' : '', options)],
+          commands: [
+            joinCommand(model, host, admin, role === 'admin' ? ' --admin' : ALL_GRANTS, options),
+          ],
           apply() {
             model.serial += 1;
-            Object.assign(host, { name, role, router: 'running' }, role === 'admin' && ADMIN);
+            const worker = { name, role, router: 'running', hasTokenGrants: true };
+            Object.assign(host, worker, role === 'admin' && ADMIN);
           },
         };
       }),
@@ -267,10 +269,16 @@ const MEMBERSHIP: Record<string, Operation> = {
             joinCommand(model, host, admin, tokenOptions, launchOptions(model)),
           ],
           apply() {
-            const { role, mayOwnLargeRange, isDemoted } = host;
-            erase(model, host);
+            const { role, mayOwnLargeRange, isDemoted, hasFullGrant, hasTokenGrants } = host;
+            erase(model, host, true);
             boot(host);
-            Object.assign(host, { role, mayOwnLargeRange, isDemoted });
+            Object.assign(host, {
+              role,
+              mayOwnLargeRange,
+              isDemoted,
+              hasFullGrant,
+              hasTokenGrants,
+            });
           },
         },
       ];
@@ -337,6 +345,81 @@ const MEMBERSHIP: Record<string, Operation> = {
     ),
 };
 
+// Handing over
+
+/** The seconds after which the operator interrupts a hand-over. They span its phases. */
+const INTERRUPTIONS = [0.5, 1, 1.5, 2];
+
+/** Makes a host the only admin. The former one keeps only the names in rules that it runs. */
+function handOver(model: Model, host: Host, former: Host): void {
+  rotatePassword(model, former);
+  Object.assign(host, { ...ADMIN, router: 'running' });
+  former.role = 'worker';
+  const { ruleSet } = former;
+  const names = listRunningNames(model, former).filter((name) =>
+    namesIn(ruleSet.rules).includes(name),
+  );
+  const grants = [
+    ...ruleSet.grants.filter((grant) => grant.host !== former.id),
+    ...names.map((name) => ({ host: former.id, name })),
+  ];
+  former.ruleSet = { ...ruleSet, version: ruleSet.version + 1, grants };
+}
+
+/** Lists the ways in which a new host or a worker takes the network over from its only admin. */
+function listHandOvers(model: Model, host: Host, admin: Host): Step[] {
+  if (members(model).filter(isAdmin).length > 1 || !canDial(model, host, admin)) return [];
+  const isNew = !isMember(host);
+  const name = isNew ? `${host.id}-${model.serial}` : host.name;
+  const options = isNew ? ` --nickname ${name}${launchOptions(model)}` : '';
+  const isFounders = model.hasFounderToken && admin.id === FOUNDER;
+  const token = isFounders ? 'founder' : `token${model.serial}`;
+  const join = (prefix = ''): string =>
+    on(
+      host,
+      `echo $(token_of ${token}) | ${prefix}weave join ${peerOf(model, host, admin)}${options}`,
+    );
+  return [null, null, ...INTERRUPTIONS].map((seconds) => ({
+    title: `${admin.id} to ${host.id}${seconds === null ? '' : `, interrupted after ${seconds} s`}`,
+    commands: [
+      ...(isFounders ? [] : [`issue_token ${admin.id} ${token} --hand-over`]),
+      ...(seconds === null ? [] : [`${join(`timeout --signal=INT ${seconds} `)} || true`]),
+      join(),
+    ],
+    apply() {
+      model.serial += 1;
+      host.name = name;
+      handOver(model, host, admin);
+    },
+  }));
+}
+
+/** The ways to get a worker that has no grants. */
+const UNTRUSTED_WORKERS: Record<string, Operation> = {
+  'hand-over': (model) =>
+    withAdmin(model, [...listNewHosts(model), ...members(model)], (host, admin) =>
+      listHandOvers(model, host, admin),
+    ),
+  /** Any member forwards a join, so the admin may be behind NAT. */
+  'join-without-grants': (model) =>
+    withAdmin(model, listNewHosts(model), (host, admin) =>
+      members(model)
+        .filter((peer) => canDial(model, host, peer))
+        .map((peer) => {
+          const name = `${host.id}-${model.serial}`;
+          const options = ` --nickname ${name}${launchOptions(model)}`;
+          return {
+            title: `${host.id} through ${peer.id} with a token of ${admin.id}`,
+            commands: [joinCommand(model, host, admin, '', options, peer)],
+            apply() {
+              model.serial += 1;
+              Object.assign(host, { name, role: 'worker', router: 'running' });
+            },
+          };
+        }),
+    ),
+};
+
 // Hosts that come and go
 
 const SHORT_TIMEOUT_SECONDS = 20;
@@ -382,12 +465,13 @@ const isGateway = ({ routes }: Model, { id, offersExit }: Host): boolean =>
 
 const REJOINED = { role: 'worker', hasExpired: false, hasRejoined: true } as const;
 
+const listNewHosts = ({ hosts }: Model): Host[] =>
+  hosts.filter(({ role, isPowered }) => role === null && isPowered);
+
 /** Calls `steps` for each host that has not joined, and each admin that it can dial. */
 const withNewHost = (model: Model, steps: (host: Host, admin: Host) => Step[]): Step[] =>
-  withAdmin(
-    model,
-    model.hosts.filter(({ role, isPowered }) => role === null && isPowered),
-    (host, admin) => (canDial(model, host, admin) ? steps(host, admin) : []),
+  withAdmin(model, listNewHosts(model), (host, admin) =>
+    canDial(model, host, admin) ? steps(host, admin) : [],
   );
 
 /** Returns the step in which a host presents a reusable token, after issuing it if it is new. */
@@ -401,7 +485,7 @@ function joinWithToken(model: Model, host: Host, token: Token, waits = false): S
     `echo $(token_of ${token.id}) | weave join ${peerOf(model, host, admin)} ${options}`,
   );
   const tokenOptions = `--ttl 1d --uses 100${tokenOptionsOf(model, token)}`;
-  const issue = `issue_token ${admin.id} ${token.id} ${withGrants(tokenOptions)}`;
+  const issue = `issue_token ${admin.id} ${token.id} ${tokenOptions}${ALL_GRANTS}`;
   const bootAdminLater = `${command} & sleep 4; ${on(admin, 'weave launch')}; wait $!`;
   return {
     title: `${host.id} with ${isNew ? `a new ${token.kind} token of ${admin.id}` : token.id}`,
@@ -419,6 +503,7 @@ function joinWithToken(model: Model, host: Host, token: Token, waits = false): S
         role: 'worker',
         router: 'running',
         kind: token.kind,
+        hasTokenGrants: true,
         joinedWith,
       });
     },
@@ -750,80 +835,6 @@ const VMS: Record<string, Operation> = {
     ),
 };
 
-// Rules
-
-/** Returns the admins that know the newest rules, unless it is unclear which hosts they reach. */
-function listRuleEditors(model: Model): Host[] {
-  const newest = Math.max(...model.hosts.map(({ ruleSet }) => ruleSet.version));
-  if (model.hosts.some((host) => hasUncertainReach(model, host))) return [];
-  return usableHosts(model).filter((host) => isAdmin(host) && host.ruleSet.version === newest);
-}
-
-export const formatRule = ({ from, to, isTcpOnly }: Rule): string =>
-  `${from} ${to}${isTcpOnly ? ':80' : ''}`;
-
-/** Writes a name in full, so that it is not refused for resembling another while it is absent. */
-const qualify = (end: string): string =>
-  /^(any|nobody)$|\//.test(end) ? end : `${end}.weave.local`;
-
-/** Adds `nobody TARGET` for each target that would lose its last rule. */
-function keepClosed(before: readonly Rule[], after: readonly Rule[]): Rule[] {
-  const lost = before.map(({ to }) => to).filter((to) => after.every((rule) => rule.to !== to));
-  return [...[...new Set(lost)].map((to) => ({ from: 'nobody', to, isTcpOnly: false })), ...after];
-}
-
-function changeRules(model: Model, admin: Host, title: string, command: string, rules: Rule[]) {
-  return {
-    title: `${title} by ${admin.id}`,
-    commands: [on(admin, command)],
-    apply() {
-      admin.ruleSet = { version: admin.ruleSet.version + 1, rules };
-      for (const host of members(model)) {
-        host.formerNames = host.formerNames.filter((name) => rules.some(({ to }) => to === name));
-      }
-    },
-  };
-}
-
-const RULES: Record<string, Operation> = {
-  allow: (model) =>
-    listRuleEditors(model).flatMap((admin) => {
-      const names = model.workloads.flatMap((workload) => workload.names);
-      const hosts = members(model).filter(({ formerNames }) => formerNames.length === 0);
-      const subnets = model.routes.map(({ lan }) => subnetOf(lan));
-      const targets = [...names, ...names, ...subnets, ...hosts.map(({ name }) => name), 'db'];
-      const sources = [...new Set(['any', 'nobody', ...targets])];
-      const isAdded = (rule: Rule) => (other: Rule) => formatRule(other) === formatRule(rule);
-      return sources.flatMap((from) =>
-        targets.flatMap((to) =>
-          (from === 'nobody' ? [false] : [true, false]).map((isTcpOnly) => {
-            const rule = { from, to, isTcpOnly };
-            const { rules } = admin.ruleSet;
-            const next = rules.some(isAdded(rule)) ? [...rules] : [...rules, rule];
-            const args = formatRule({ ...rule, from: qualify(from), to: qualify(to) });
-            return changeRules(model, admin, formatRule(rule), `weave allow --yes ${args}`, next);
-          }),
-        ),
-      );
-    }),
-  'remove-rule': (model) =>
-    listRuleEditors(model).flatMap((admin) =>
-      admin.ruleSet.rules.map((rule) => {
-        const others = admin.ruleSet.rules.filter((other) => other !== rule);
-        const text = formatRule(rule);
-        const next = rule.from === 'nobody' ? others : keepClosed([rule], others);
-        return changeRules(model, admin, text, `weave allow --yes --remove ${text}`, next);
-      }),
-    ),
-  'rule-file': (model) =>
-    listRuleEditors(model).flatMap((admin) => {
-      const kept = admin.ruleSet.rules.slice(-1);
-      const command = `echo ${kept.map(formatRule)} | weave allow --yes --file -`;
-      const next = keepClosed(admin.ruleSet.rules, kept);
-      return kept.length === 0 ? [] : [changeRules(model, admin, 'keep the newest', command, next)];
-    }),
-};
-
 // Routes and exit nodes
 
 /** Points the default route of a LAN's printer at a host. */
@@ -1069,6 +1080,7 @@ function listRestorableFiles(model: Model, host: Host): [string, string[]][] {
   const workloads = workloadsOn(model, host);
   // Nothing on the host could tell the router again about a stopped VM or a former name.
   const isVisible = workloads.every(({ isRunning, isPortDown }) => isRunning && !isPortDown);
+  if (model.workloads.some(({ withdrawn }) => withdrawn?.length)) return [];
   if (!isVisible || host.formerNames.length > 0 || host.exit === 'gone') return [];
   const exit = host.exit === null ? null : hostById(model, host.exit);
   if (members(model).length < 2 || exit?.offersExit === false) return [];
@@ -1481,7 +1493,12 @@ const OUTAGES: Record<string, Operation> = {
 };
 
 /** The operations, in groups that the generator enables or disables together. */
-export const FEATURES = { MEMBERSHIP, FLEET, WORKLOADS, VMS, RULES, ROUTES, EXIT_NODES };
+export const FEATURES = {
+  ...{ MEMBERSHIP, FLEET, WORKLOADS, VMS, RULES, ROUTES, EXIT_NODES },
+  // A grant matters only to a worker whose token had none, and mostly for the names in rules.
+  GRANTS: { ...UNTRUSTED_WORKERS, ...GRANTS, allow: RULES['allow'] },
+  PUBLICATIONS: { ...PUBLICATIONS, allow: RULES['allow'] },
+};
 export const FAULTS = { RESTARTS, HOST_FAULTS, NETWORK_FAULTS };
 
 export const OPERATIONS: Readonly<Record<string, Operation>> = Object.assign(

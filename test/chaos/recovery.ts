@@ -19,6 +19,7 @@ export const TIMERS = {
   // An expired host presents its token this often.
   rejoin: [15, 'spec/behaviour/hosts.md', 'It tries every 15 seconds'],
   lanSurvey: [30, 'features/gateway/lan/offer-prober.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
+  publicationTest: [60, 'spec/behaviour/publish.md', 'The home repeats the test every minute'],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;
 
@@ -57,7 +58,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
       ...['join', 'join-with-token', 'join-before-admin', 'join-again', 'reinstall', 'promote'],
       ...['launch', 'reboot', 'crash-and-restart', 'damage-state'],
       ...['upgrade', 'launch-with-option', 'rotate-password', 'change-address'],
-      ...['join-fleet', 'empty-state'],
+      ...['join-fleet', 'empty-state', 'hand-over', 'join-without-grants'],
       ...['flush-nat', 'reboot-gateway', 'change-prefix', 'restart-in-outage'],
     ],
   },
@@ -76,7 +77,7 @@ export const SLOW_OPERATIONS = RECOVERIES.flatMap(({ operations }) => operations
 
 /** Returns whether an operation can interrupt an existing link, which a first join cannot. */
 export const mayInterruptLinks = (operation: string): boolean =>
-  !['join', 'join-with-token', 'join-fleet'].includes(operation) &&
+  !['join', 'join-with-token', 'join-fleet', 'join-without-grants'].includes(operation) &&
   RECOVERIES.some(
     ({ operations, timers }) =>
       operations.includes(operation) &&

@@ -18,22 +18,18 @@ import {
   listReturns,
   type StepName,
 } from './offered-fixes.js';
-import {
-  foundNetwork,
-  LOSSES,
-  listReturnRoutes,
-  repeatCommandOf,
-  type Step,
-} from './operations.js';
+import { foundNetwork, LOSSES, listReturnRoutes } from './operations.js';
 import {
   checkFailedRequest,
   listDirectPathChecks,
   listPrivateProbeChecks,
 } from './outage-checks.js';
+import { checkPublicationTrace, listPublishedPortChecks } from './publication-checks.js';
 import { createRandom } from './random.js';
 import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.js';
 import { Sandbox } from './sandbox.js';
 import { type Setback, type Stage, settle } from './settle.js';
+import { repeatCommandOf, type Step } from './step.js';
 import {
   checkAddresses,
   listNameChecks,
@@ -203,7 +199,11 @@ class ScenarioRun {
     // a host that loses power" in spec/behaviour/workloads.md.
     const mayAwaitIdleLink =
       timers.includes('pathTimeout') && members(this.#model).some(({ isPowered }) => !isPowered);
-    const limitMs = ({ kind }: Violation): number => {
+    const limitMs = ({ kind, detail }: Violation): number => {
+      // Status shows the result of a publication's last test.
+      if (/^status-/.test(kind) && /^.*publication-/.test(detail)) {
+        return recoveryLimitMs(['publicationTest', ...timers]);
+      }
       const isLate = mayAwaitIdleLink && kind === 'wrong-name' && !timers.includes('idleLink');
       return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);
     };
@@ -302,6 +302,7 @@ class ScenarioRun {
       // The probes make routers notice a dead host, whose names would outlast it on an idle link.
       () => [
         ...listTrafficChecks(sandbox, model, this.#seen).closed,
+        ...listPublishedPortChecks(sandbox, model),
         ...listNameChecks(sandbox, model, this.#seen),
       ],
       () => {
@@ -310,6 +311,7 @@ class ScenarioRun {
         return [
           ...listDiagnosisChecks(sandbox, [before, model], this.#seen, random),
           ...listMembershipChecks(sandbox, model, random),
+          ...checkPublicationTrace(sandbox, model, random),
           ...listPrivateProbeChecks(sandbox, model),
           ...justReset.map((host) => checkLeftovers(sandbox, host)),
         ];

@@ -14,24 +14,22 @@ import {
   listOverlayEndpoints,
   listWorkingHops,
   type OverlayEndpoint,
-  type Protocol,
 } from './expected-traffic.js';
 import {
   type Host,
   isRunning,
   type Model,
   mayHaveExpired,
+  type Protocol,
   publicAddress,
   reachableFrom,
 } from './model.js';
+import { agentOf, INTERNET_ADDRESS, PROBE_TIMEOUT_MS, SILENCE_MS } from './probing.js';
+import { listPublicationBeacons } from './publication-checks.js';
 import type { Agent, Sandbox } from './sandbox.js';
 import { type Check, type Violation, violation } from './violation.js';
 
-const INTERNET_ADDRESS = '198.51.100.80';
 const INTERNET_NAME = 'www.example.com';
-const PROBE_TIMEOUT_MS = 1000;
-/** How long to wait for a reply that must not come, on a path that is known to be up. */
-const SILENCE_MS = 250;
 const OVERLAY_DEVICES = { host: 'weave', namespace: 'ethwe', vm: 'eth0' };
 const ALL_NAMES = ['web', 'db', 'api', 'app1', 'app2'];
 
@@ -40,20 +38,6 @@ export interface Observation {
   readonly ipv4: ReadonlyMap<string, readonly string[]>;
   readonly ipv6: ReadonlyMap<string, readonly string[]>;
   readonly forwarders: ReadonlySet<string>;
-}
-
-function agentOf(sandbox: Sandbox, endpoint: Endpoint): Agent {
-  const { id } = endpoint;
-  switch (endpoint.kind) {
-    case 'host':
-      return sandbox.agent(id, `on ${id}`);
-    case 'namespace':
-      return sandbox.agent(id, `on ${endpoint.host.id} nsenter --net=/run/netns/${id}`);
-    case 'outsider':
-      return sandbox.agent('outsider', 'ip netns exec outsider');
-    default:
-      return sandbox.agent(id, `ip netns exec ${id}`, id === 'internet' ? INTERNET_ADDRESS : '');
-  }
 }
 
 export function addressOf(endpoint: Endpoint, { ipv4 }: Observation): string | undefined {
@@ -283,6 +267,8 @@ export async function startBeacons(
     const beacon = { label, to: to.id, address, localAddress: localAddressOf(from) };
     beacons.get(agentOf(sandbox, from))?.push(beacon);
   }
+  const internet = agentOf(sandbox, { kind: 'internet', id: 'internet' });
+  beacons.get(internet)?.push(...listPublicationBeacons([before, after]));
   await Promise.all([...beacons].map(([agent, list]) => agent.call('sendBeacons', list)));
 }
 

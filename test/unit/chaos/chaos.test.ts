@@ -9,11 +9,12 @@ import { findStep, generateScenario, isOutageSeed } from '../../chaos/generator.
 import { LIMITS } from '../../chaos/limits.js';
 import { createModel, gossip, hostById } from '../../chaos/model.js';
 import { readAdvice } from '../../chaos/offered-fixes.js';
-import { foundNetwork, OPERATIONS, repeatCommandOf } from '../../chaos/operations.js';
+import { foundNetwork, OPERATIONS } from '../../chaos/operations.js';
 import { SLOW_OPERATIONS, TIMERS } from '../../chaos/recovery.js';
 import { reduceSteps } from '../../chaos/reduce.js';
 import { formatScenario, listSavedScenarios, parseScenario } from '../../chaos/scenario-file.js';
 import { settle } from '../../chaos/settle.js';
+import { repeatCommandOf } from '../../chaos/step.js';
 import { type Check, violation } from '../../chaos/violation.js';
 import { projectRoot } from '../../support/vectors.js';
 

@@ -4,9 +4,10 @@ import { test } from 'node:test';
 import { expectHealth as expectNodeHealth } from '../../chaos/cluster/expected-health.js';
 import { createModel as createCluster } from '../../chaos/cluster/model.js';
 import { createSites } from '../../chaos/environment.js';
+import { listMissingGrants } from '../../chaos/expected-grants.js';
 import { expectHealth } from '../../chaos/expected-health.js';
 import { findStep } from '../../chaos/generator.js';
-import { createModel, gossip, hostById } from '../../chaos/model.js';
+import { createModel, gossip, hostById, type Model } from '../../chaos/model.js';
 import { foundNetwork } from '../../chaos/operations.js';
 import { compareCodes, type ExpectedHealth, parseProblems } from '../../chaos/problem-codes.js';
 import { mayInterruptLinks } from '../../chaos/recovery.js';
@@ -14,11 +15,11 @@ import { formatFailure } from '../../chaos/report.js';
 import { violation } from '../../chaos/violation.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 
-/** Returns what the first of two hosts should report after the given steps. */
-function expectAfter(...lines: string[]): ExpectedHealth {
+/** Returns the model of two hosts after the given steps. */
+function modelAfter(...lines: string[]): Model {
   const model = createModel(createSites([{ size: 2, siteKind: 'public' }]));
   foundNetwork(model).apply?.();
-  for (const line of ['join host2 through host1 as worker', ...lines]) {
+  for (const line of lines) {
     const [operation = '', ...words] = line.split(' ');
     const step = findStep(model, { operation, title: words.join(' ') });
     assert.ok(step, line);
@@ -26,6 +27,12 @@ function expectAfter(...lines: string[]): ExpectedHealth {
     model.mayHaveLostProbes ||= mayInterruptLinks(operation);
     gossip(model);
   }
+  return model;
+}
+
+/** Returns what the admin should report after a worker has joined, and after the given steps. */
+function expectAfter(...lines: string[]): ExpectedHealth {
+  const model = modelAfter('join host2 through host1 as worker', ...lines);
   return expectHealth(model, hostById(model, 'host1'), 'status');
 }
 
@@ -55,6 +62,26 @@ test('an absent router does not excuse an unrelated code', () => {
     const kinds = judge(expectAfter(step), 'router-stopped', 'protection-failed');
     assert.deepEqual(kinds, ['status-false-alarm']);
   }
+});
+
+test('a published port that a rule closes, or whose host is down, must be reported', () => {
+  const publish = 'publish tcp of host2 on host1 by host1';
+  assert.deepEqual(judge(expectAfter(publish), 'publication-failed'), ['status-false-alarm']);
+  assert.deepEqual(judge(expectAfter(publish, 'stop host2')), ['status-false-ok']);
+  const close = 'allow nobody host2-0 by host1';
+  assert.deepEqual(judge(expectAfter(publish, close)), ['status-false-ok']);
+  assert.deepEqual(judge(expectAfter(close, publish)), []);
+});
+
+test('a former admin lacks the grant for a name in a rule, unless it ran that name at the hand-over', () => {
+  const model = modelAfter(
+    'attach w1 as web on host1',
+    'allow web db by host1',
+    'hand-over host1 to host2',
+    'attach w2 as db on host1',
+    'attach w3 as api on host1',
+  );
+  assert.deepEqual(listMissingGrants(model, hostById(model, 'host1')), ['db']);
 });
 
 test('only the node that cannot reach the API server reports a failed watch', () => {
