@@ -72,8 +72,6 @@ export async function dispatchCommand(
     .options(GLOBAL_OPTIONS)
     .strict()
     .recommendCommands()
-    // yargs renders the help on every run, in case the handler asks for it. Wrapping is slow.
-    .wrap(null)
     .middleware((args) => {
       // run.ts answers `--help`, so this is another spelling, such as `-help`.
       if (args.help) throw new CommandUsageError('Unknown argument: help');

@@ -24,15 +24,18 @@ const EXTERNAL_PACKAGES = ['koffi', 'sodium-native'];
 const RARELY_USED_BY_CLI = [
   'node:child_process',
   'node:crypto',
+  'node:dns/promises',
   'node:fs/promises',
   'node:readline',
 ];
+
+const FUNCTION_KEYS: readonly PropertyKey[] = ['length', 'name', 'prototype'];
 
 /** Reports whether a wrapper can stand in for an export: it is no class, and has no properties. */
 function isPlainFunction(builtin: object, name: string): boolean {
   const value: unknown = Object.getOwnPropertyDescriptor(builtin, name)?.value;
   if (typeof value !== 'function' || !/^[a-z]/.test(name)) return false;
-  return Reflect.ownKeys(value).every((key) => key in (() => {}));
+  return Reflect.ownKeys(value).every((key) => FUNCTION_KEYS.includes(key));
 }
 
 /**
@@ -85,6 +88,10 @@ const bundleYargs: Plugin = {
     // Unicode tables when it loads, which takes longer than most commands.
     const contents = 'export default (text) => text.length;';
     bundler.onLoad({ filter: /\/string-width\/index\.js$/ }, () => ({ contents }));
+    // yargs renders the help on every run, in case the handler asks for it. None of ours does.
+    bundler.onLoad({ filter: /\/yargs\/build\/lib\/command\.js$/ }, ({ path }) => ({
+      contents: readFileSync(path, 'utf8').replace('.cacheHelpMessage()', ''),
+    }));
     // yargs looks for files relative to its own directory, or else in the working directory.
     bundler.onLoad({ filter: /\/yargs\/lib\/platform-shims\/esm\.mjs$/ }, ({ path }) => {
       const url = "new URL('../../node_modules/yargs/lib/platform-shims/esm.mjs', import.meta.url)";

@@ -1,5 +1,6 @@
 /** Checks the properties of the bundles that keep memory use and startup time low. */
 import assert from 'node:assert/strict';
+import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -41,4 +42,17 @@ test("the router's code cache includes the modules that are loaded on demand", (
   const path = getCodeCachePath(join(projectRoot, 'dist/router/weaver.bundle.js'));
   // V8 stores the name of this method of the DNS server once it has compiled the class.
   assert.ok(readFileSync(path).includes('#probeForLoops'), 'the warm-up run ended early');
+});
+
+test("weave --version loads none of Node's slow modules", () => {
+  const listModules = 'process.on("exit", () => console.error(process.moduleLoadList.join("\\n")))';
+  const args = [join(projectRoot, 'dist/cli/weave.js'), '--socket=/dev/null', '--version'];
+  const { status, stderr } = spawnSync(
+    process.execPath,
+    ['--import', `data:text/javascript,${encodeURIComponent(listModules)}`, ...args],
+    { encoding: 'utf8', env: {} },
+  );
+  assert.equal(status, 0, stderr);
+  assert.match(stderr, /^NativeModule http$/m);
+  assert.doesNotMatch(stderr, /^NativeModule (child_process|crypto|dns\/promises|readline)$/m);
 });
