@@ -211,7 +211,7 @@ export interface HostInspector {
    * Returns the errors with which a router would refuse the host's configuration file at boot, or
    * null if the file is valid or does not exist.
    */
-  configErrors(): string | null;
+  configErrors(): Promise<string | null>;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };
   /** Returns the port for peer connections from the host's configuration file, or the default. */

@@ -59,7 +59,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
   const inspector = {
     ...context.host.inspector,
     lastExitReason: () => redact(context.host.inspector.lastExitReason()),
-    configErrors: () => redact(context.host.inspector.configErrors()),
+    configErrors: async () => redact(await context.host.inspector.configErrors()),
   };
   const host = Object.create(context.host, { inspector: { value: inspector } });
   const part = async (title: string, work: () => Promise<string>): Promise<Section> => {

@@ -66,8 +66,8 @@ type Check = (
 ) => Promise<readonly Problem[]>;
 
 /** Checks the configuration file, which a running router may not have read since it was edited. */
-function checkConfigFile(sources: DoctorDataSources): Problem[] {
-  const errors = sources.configErrors();
+async function checkConfigFile(sources: DoctorDataSources): Promise<Problem[]> {
+  const errors = await sources.configErrors();
   if (errors === null) return [];
   return [
     CONFIG_INVALID.create('configuration', `the next start of the router will fail: ${errors}`),
@@ -390,9 +390,13 @@ export async function runDoctorChecks(
 ): Promise<Problem[]> {
   const results: Problem[] = [];
   const skipped = new Map<string, string[]>();
-  const run = async (subject: string, check: () => Promise<readonly Problem[]>): Promise<void> => {
+  const run = async (
+    subject: string,
+    check: () => Promise<readonly Problem[]>,
+    at = Infinity,
+  ): Promise<void> => {
     try {
-      results.push(...(await check()));
+      results.splice(at, 0, ...(await check()));
     } catch (error) {
       const reason = errorText(error);
       skipped.set(reason, [...(skipped.get(reason) ?? []), subject]);
@@ -410,7 +414,12 @@ export async function runDoctorChecks(
           ),
         ],
   );
-  await run('configuration', async () => checkConfigFile(sources));
+  // This check starts a router process, so the others run in the meantime.
+  const configCheck = checkConfigFile(sources);
+  const isConfigInvalid = configCheck.then(
+    (problems) => problems.length > 0,
+    () => false,
+  );
   await run('router', async () => {
     try {
       report = await sources.report();
@@ -420,8 +429,7 @@ export async function runDoctorChecks(
     }
     if (report !== null) return [];
     if (isRoot) await run('leftovers', async () => checkLeftovers(sources));
-    const isConfigInvalid = results.some(({ code }) => code === 'config-invalid');
-    return [explainMissingRouter(sources, isConfigInvalid)];
+    return [explainMissingRouter(sources, await isConfigInvalid)];
   });
   if (report !== null) {
     for (const [subject, check] of Object.entries(CHECKS)) {
@@ -434,6 +442,7 @@ export async function runDoctorChecks(
     results.push(...problemsOf(report).filter((problem) => !isOutdated(problem)));
   }
   if (peer !== null) await run(`host ${peer}`, () => checkPeer(sources, peer, report));
+  await run('configuration', () => configCheck, 0);
   for (const [reason, subjects] of skipped) {
     const fix = isRoot ? undefined : 'sudo weave doctor';
     results.push(createSkippedCheck(subjects.join(', '), `not checked: ${reason}`, fix));

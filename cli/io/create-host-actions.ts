@@ -1,9 +1,11 @@
 /** Implements `HostActions` for the real host. */
 
-import { spawnSync } from 'node:child_process';
-import { lookup, Resolver } from 'node:dns/promises';
+import { spawn, spawnSync } from 'node:child_process';
+import { lookup } from 'node:dns/promises';
+import { once } from 'node:events';
 import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../lib/api/io/http-transport.js';
@@ -154,12 +156,17 @@ const withAbsolutePaths = (request: LaunchRequest): LaunchRequest => ({
 const runWeaver = (args: readonly string[], env: NodeJS.ProcessEnv) =>
   spawnSync(process.execPath, [WEAVER, ...args], { encoding: 'utf8', env, cwd: '/' });
 
-function configErrors(): string | null {
+async function configErrors(): Promise<string | null> {
   if (!existsSync(DEFAULT_CONFIG_PATH)) return null;
   // The check also reads the password file.
   if (process.getuid?.() !== 0) throw new Error('reading the configuration requires root');
   // The variables of this shell do not apply at boot, and could hide or cause errors.
-  const { status, stderr } = runWeaver(['--check-config'], {});
+  const child = spawn(process.execPath, [WEAVER, '--check-config'], {
+    env: {},
+    cwd: '/',
+    stdio: ['ignore', 'ignore', 'pipe'],
+  });
+  const [stderr, [status]] = await Promise.all([text(child.stderr), once(child, 'close')]);
   if (status === 0) return null;
   if (status !== EXIT_CODES.badInput) throw new Error("'weaver --check-config' failed to run");
   return stderr
@@ -219,6 +226,8 @@ function isRouterProcess(pid: number): boolean {
 
 /** Resolves a name at the given DNS server, for `weave dns-lookup`. */
 async function queryDnsServer(name: string, server: string): Promise<readonly string[]> {
+  // A static import of the class would load Node's DNS module for every command.
+  const { Resolver } = process.getBuiltinModule('node:dns/promises');
   const resolver = new Resolver({ timeout: DNS_TIMEOUT_MS, tries: DNS_TRIES });
   resolver.setServers([server]);
   const ask = async (kind: 'resolve4' | 'resolve6'): Promise<readonly string[]> => {

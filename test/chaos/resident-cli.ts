@@ -13,10 +13,10 @@ const CONFIG_DIRECTORY = '/etc/weave';
 const TERMINAL_ROWS = 24;
 
 const host = createHostActions();
-const errorsByConfig = new Map<string, string | null>();
+const errorsByConfig = new Map<string, Promise<string | null>>();
 
 /** Validates each version of the configuration only once, because that starts a router process. */
-function configErrors(): string | null {
+async function configErrors(): Promise<string | null> {
   const config = JSON.stringify(
     readdirSync(CONFIG_DIRECTORY, { withFileTypes: true })
       .filter((entry) => entry.isFile())

@@ -106,7 +106,7 @@ test('weave bugreport produces a report whether or not a router is running', asy
 test("weave bugreport redacts secrets from the router's last exit reason and configuration errors", async (t) => {
   const { host, weave } = await fixture(t, false);
   const error = (): string => 'bad value s3cret/K7MDENG9 in line';
-  host.inspector = { ...host.inspector, lastExitReason: error, configErrors: error };
+  host.inspector = { ...host.inspector, lastExitReason: error, configErrors: async () => error() };
   const { stdout } = await weave(['bugreport', '--file', '-']);
   assert.ok(stdout.includes(`bad value ${REDACTED} in line`), stdout);
   assert.doesNotMatch(stdout, /s3cret/);

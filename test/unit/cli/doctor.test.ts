@@ -41,7 +41,7 @@ const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53'
 const HEALTHY: DoctorDataSources = {
   hasTun: () => true,
   lastExitReason: () => null,
-  configErrors: () => null,
+  configErrors: async () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
   configuredPort: () => 6783,
   isPortInUse: () => false,
@@ -495,7 +495,7 @@ test('a host is advised to replace a member only if it has lost the key of that 
 });
 
 test('weave doctor reports an invalid configuration file, with or without a router', async () => {
-  const invalid = { configErrors: () => 'mtu: expected a number' };
+  const invalid = { configErrors: async () => 'mtu: expected a number' };
   const { code, message } = await problemIn(invalid);
   assert.equal(code, 'config-invalid');
   assert.match(message, /mtu: expected a number/);

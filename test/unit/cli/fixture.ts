@@ -233,7 +233,7 @@ export class FakeHost implements HostActions {
   inspector: HostInspector = {
     hasTun: () => true,
     lastExitReason: () => null,
-    configErrors: () => null,
+    configErrors: async () => null,
     bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
     configuredPort: () => 6783,
     isPortInUse: () => false,
