@@ -1,9 +1,10 @@
 /**
- * Times what users call, on a small and on a large network, each beside a baseline. CNI calls and
- * upgrades have their own benchmarks, `cni` and `take-over`.
+ * Times what users call, on a small and on a large network, each beside a baseline. The
+ * benchmarks `cni` and `take-over` examine CNI calls and an upgrade's pause in more detail.
  *
- *   npm run bench -- interfaces [--against COMMIT]
+ *   npm run bench -- interfaces [--against COMMIT] [--rounds N] [--check]
  */
+import { dirname } from 'node:path';
 import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
 import { bootDockerHosts } from '../test/support/lab/compose-hosts.js';
 import { Lab } from '../test/support/lab/lab.js';
@@ -11,9 +12,17 @@ import type { WholeHost } from '../test/support/lab/whole-host.js';
 import { buildCommit } from './against.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { median } from './report/statistics.js';
-import { alignColumns, formatValue } from './report/table.js';
+import { alignColumns, formatTargets, formatValue } from './report/table.js';
+import { atMost, hasRegression, type PerformanceTarget } from './report/verdict.js';
 
-const ROUNDS = 5;
+const { values: options } = parseProgramOptions({
+  options: {
+    against: { type: 'string' },
+    rounds: { type: 'string', default: '5' },
+    check: { type: 'boolean', default: false },
+  },
+});
+
 const LARGE = { workloads: 200, rules: 500 };
 
 interface Operation {
@@ -31,7 +40,10 @@ const NODE = 'node -e 0';
 const CURL = 'curl to a closed port';
 const DIG = 'dig -v';
 const BRIDGE = "docker run, on Docker's bridge";
-const LAUNCH = 'weave launch';
+const REFERENCE_CNI = 'CNI ADD, reference bridge';
+const START = "the router's start";
+const VERSION = 'weave --version';
+const JOIN = 'weave join';
 
 const weave = (args: string, before?: string): Operation => ({
   command: `weave ${args}`,
@@ -40,15 +52,23 @@ const weave = (args: string, before?: string): Operation => ({
 });
 const get = (url: string): Operation => ({ command: `curl -qsf ${url}`, baseline: CURL });
 
+const cniAdd = (plugin: string, name: string, config: object): Operation => ({
+  before: `ip netns add ${name}$i
+    echo ${JSON.stringify(JSON.stringify({ cniVersion: '1.0.0', name, ...config }))} >/run/cni.json`,
+  command: `CNI_COMMAND=ADD CNI_CONTAINERID=${name}$i CNI_NETNS=/run/netns/${name}$i \\
+    CNI_IFNAME=eth0 CNI_PATH=/usr/lib/cni ${plugin} </run/cni.json`,
+});
+
 const OPERATIONS: Readonly<Record<string, Operation>> = {
   [NODE]: { command: `${process.execPath} -e 0` },
-  'weave --version': weave('--version'),
+  [VERSION]: weave('--version'),
   'weave --help': weave('--help'),
   'weave status': weave('status'),
   'weave status connections': weave('status connections'),
   'weave ps': weave('ps'),
   'weave report': weave('report'),
   'weave doctor': weave('doctor'),
+  'weave ping': weave('ping --count 1 "$(cat /run/worker)"'),
   'weave dns-lookup': weave('dns-lookup w1'),
   'weave join-token': weave('join-token'),
   'weave attach': weave('attach --name x$i x$i', 'ip netns add x$i'),
@@ -67,7 +87,23 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
   },
   [BRIDGE]: { command: 'docker run --rm --net plain busybox true' },
   'docker run': { command: 'docker run --rm --net mesh busybox true', baseline: BRIDGE },
-  [LAUNCH]: { ...weave('launch', 'weave stop'), isOnWorker: true },
+  [REFERENCE_CNI]: cniAdd('/usr/lib/cni/bridge', 'reference', {
+    type: 'bridge',
+    ipam: { type: 'host-local', subnet: '192.168.88.0/24', dataDir: '/run/host-local' },
+  }),
+  'CNI ADD': {
+    ...cniAdd(`${process.execPath} "$(cat /run/cni-plugin)" weave-net`, 'weave', {
+      type: 'weave-net',
+    }),
+    baseline: REFERENCE_CNI,
+  },
+  [START]: {
+    before: 'weave stop',
+    command: 'grep -q " ready$" <(setsid weaver 2>&1 </dev/null)',
+    isOnWorker: true,
+  },
+  'weave launch': { ...weave('launch', 'weave stop'), baseline: START, isOnWorker: true },
+  'an upgrade': { command: 'weave launch --take-over', baseline: START, isOnWorker: true },
 };
 
 /** Runs an operation once, and returns its wall time and the CPU time of its processes, in ms. */
@@ -78,77 +114,81 @@ async function time(host: WholeHost, { command, before = ':' }: Operation, round
   return { wallMs: 1000 * (wall as number), cpuMs: 1000 * ((user as number) + (system as number)) };
 }
 
-/** Returns each operation's median time. The operations take turns, so they see the same load. */
-async function timeAll(admin: WholeHost, worker: WholeHost, size: string) {
+/** Returns how long the worker takes to join. It first leaves the network, if it is a member. */
+async function timeJoin(admin: WholeHost, worker: WholeHost): Promise<number> {
+  await worker.ok('weave reset --force');
+  const { token } = JSON.parse(await admin.ok('weave join-token --output=json'));
+  const { wallMs } = await time(worker, { command: `echo ${token} | weave join 192.0.2.1` }, '0');
+  const name = (await worker.ok("weave report -f '{{.Router.Name}}'")).trim();
+  await admin.ok(`echo ${name} >/run/worker`);
+  return wallMs;
+}
+
+/** The median time of each operation in milliseconds, by name. */
+type Times = ReadonlyMap<string, number>;
+
+/** Times all operations. They take turns, so that they see the same load. */
+async function timeAll(admin: WholeHost, worker: WholeHost, size: string): Promise<Times> {
   const samples = new Map<string, number[]>();
   const add = (name: string, ms: number): void => {
     samples.set(name, [...(samples.get(name) ?? []), ms]);
   };
-  for (let round = 1; round <= ROUNDS; round++) {
+  for (let round = 1; round <= Number(options.rounds); round++) {
+    const joinMs = await timeJoin(admin, worker);
     for (const [name, operation] of Object.entries(OPERATIONS)) {
-      const { wallMs, cpuMs } = await time(
-        operation.isOnWorker ? worker : admin,
-        operation,
-        size + round,
-      );
+      const host = operation.isOnWorker ? worker : admin;
+      const { wallMs, cpuMs } = await time(host, operation, size + round);
       add(name, wallMs);
-      if (name === NODE || name === 'weave --version') add(`${name}, CPU time`, cpuMs);
+      if (name === NODE || name === VERSION) add(cpuTimeOf(name), cpuMs);
     }
+    add(JOIN, joinMs);
   }
-  return samples;
+  return new Map([...samples].map(([name, each]) => [name, median(each) as number]));
 }
 
-/** Returns how long a new host takes to join. A host can do that only once. */
-async function timeJoin(admin: WholeHost, worker: WholeHost): Promise<number> {
-  const name = (await worker.ok('hostname')).trim();
-  const { token } = JSON.parse(await admin.ok('weave join-token --output=json'));
-  await admin.ok(`echo ${name} >/run/worker`);
-  return (await time(worker, { command: `echo ${token} | weave join 192.0.2.1` }, '0')).wallMs;
-}
+const cpuTimeOf = (name: string): string => `${name}, CPU time`;
 
 async function grow(admin: WholeHost): Promise<void> {
-  await admin.ok(`seq 2 ${LARGE.workloads} |
-    xargs -P2 -I@ sh -c 'ip netns add w@ && weave attach --name w@ w@'
+  const request = JSON.stringify({ target: 'w@', addresses: [], options: { names: ['w@'] } });
+  await admin.ok(`set -e; seq -f 'netns add w%g' 2 ${LARGE.workloads} | ip -batch -
+    seq 2 ${LARGE.workloads} | xargs -P4 -I@ curl -qsf -o /dev/null --json '${request}' \\
+      --unix-socket /run/weave/weave.sock localhost/attach
     for n in $(seq ${LARGE.rules}); do
       echo w$((n % ${LARGE.workloads} + 1)) w$((n % 150 + 2)):$n
     done >/run/rules
     weave allow --yes --file /run/rules`);
 }
 
-/** Returns the median times on the small and on the large network. */
-async function measure(dist?: string): Promise<Map<string, number>[]> {
+/** Returns the times on the small and on the large network. */
+async function measure(dist: string): Promise<[Times, Times]> {
   const lab = new Lab();
   try {
-    const { machines } = await bootDockerHosts(lab, 3);
-    const [admin, ...workers] = machines as [WholeHost, WholeHost, WholeHost];
+    const { machines } = await bootDockerHosts(lab, 2);
+    const [admin, worker] = machines as [WholeHost, WholeHost];
     for (const machine of machines) machine.installPrograms(dist);
     await admin.importBusyboxImages();
     await admin.ok(`set -e; weave launch; ip netns add w1; weave attach --name w1 w1
       weave expose --closed | cut -d' ' -f1 >/run/dns
+      echo ${dist}/workloads/cni/plugin/weave-net.cjs >/run/cni-plugin
       docker network create plain
       docker network create -d weavemesh --ipam-driver weavemesh mesh`);
-    const results: Map<string, number>[] = [];
-    for (const [index, worker] of workers.entries()) {
-      if (index > 0) await grow(admin);
-      const joinMs = await timeJoin(admin, worker);
-      const samples = await timeAll(admin, worker, `n${index}`);
-      samples.set('weave join', [joinMs]);
-      results.push(new Map([...samples].map(([name, each]) => [name, median(each) as number])));
-    }
-    return results;
+    const small = await timeAll(admin, worker, 's');
+    await grow(admin);
+    return [small, await timeAll(admin, worker, 'l')];
   } finally {
     lab.close();
   }
 }
 
 const BASELINES: Readonly<Record<string, string>> = {
-  'weave --version, CPU time': `${NODE}, CPU time`,
-  'weave join': LAUNCH,
+  [cpuTimeOf(VERSION)]: cpuTimeOf(NODE),
+  [JOIN]: START,
 };
+const baselineOf = (name: string): string => OPERATIONS[name]?.baseline ?? BASELINES[name] ?? '';
 
-function formatResults(sizes: readonly Map<string, number>[]): string {
+function formatResults(sizes: readonly Times[]): string {
   const rows = [...(sizes[0]?.keys() ?? [])].map((name) => {
-    const baseline = OPERATIONS[name]?.baseline ?? BASELINES[name] ?? '';
+    const baseline = baselineOf(name);
     const cells = sizes.flatMap((times) => {
       const [ms, base] = [times.get(name) as number, times.get(baseline)];
       return [formatValue(ms, 0), base === undefined ? '' : formatValue(ms / base, 1)];
@@ -158,9 +198,26 @@ function formatResults(sizes: readonly Map<string, number>[]): string {
   return alignColumns([['', 'small, ms', 'ratio', 'large, ms', 'ratio', 'baseline'], ...rows]);
 }
 
-const { against } = parseProgramOptions({ options: { against: { type: 'string' } } }).values;
+function evaluateTargets(small: Times): PerformanceTarget[] {
+  const ms = (name: string): number => small.get(name) as number;
+  const ratio = (name: string): number => ms(name) / ms(baselineOf(name));
+  return [
+    atMost("docker run / Docker's bridge", { goal: 1.2, floor: 1.8 }, ratio('docker run')),
+    atMost("join - the router's start, ms", { goal: 1000, floor: 1600 }, ms(JOIN) - ms(START)),
+    atMost(
+      'CPU time of --version / empty Node',
+      { goal: 2, floor: 2.5 },
+      ratio(cpuTimeOf(VERSION)),
+    ),
+  ];
+}
+
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 console.log(`The large network has ${LARGE.workloads} workloads and ${LARGE.rules} rules.\n`);
-console.log(formatResults(await measure()));
+const results = await measure(dirname(import.meta.dirname));
+const targets = evaluateTargets(results[0]);
+console.log(`${formatResults(results)}\n\n${formatTargets(targets)}`);
+const { against } = options;
 if (against !== undefined)
   console.log(`\nAt ${against}:\n${formatResults(await measure(buildCommit(against)))}`);
+process.exitCode = options.check && hasRegression(targets) ? 1 : 0;

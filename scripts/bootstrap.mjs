@@ -178,7 +178,12 @@ const BENCHMARKS = {
   growth: ['bench/growth/run.js', { nebula: 'nebula' }],
   interfaces: [
     'bench/interfaces.js',
-    { dockerd: 'docker.io', busybox: 'busybox', dig: 'bind9-dnsutils' },
+    {
+      dockerd: 'docker.io',
+      busybox: 'busybox',
+      dig: 'bind9-dnsutils',
+      '/usr/lib/cni/bridge': 'containernetworking-plugins',
+    },
   ],
   limits: ['bench/limits/run.js', {}],
   outages: ['bench/outages.js', { conntrack: 'conntrack', nebula: 'nebula' }],
