@@ -8,7 +8,7 @@ import { type MemberContext, nameOf, publicAddressOf } from './context.js';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
 import { formatPortRange, formatPorts, type Publication } from './publication.js';
 import { MAX_UDP_FLOWS } from './target-rules.js';
-import { type Finding, isFailure, isWorking, mainFindingOf, type Verdict } from './verdict.js';
+import { type Finding, isFailure, isWorking, mainFamilyOf, type Verdict } from './verdict.js';
 
 /** The findings under which some clients may still get through. */
 const RESTRICTIONS: readonly Finding[] = [
@@ -58,13 +58,12 @@ export function describeVerdict(
     const place = address && family === 6 ? `[${address}]` : (address ?? nameOf(context, host));
     return `${place}:${formatPorts(ports)}`;
   };
-  const family = verdict[4] === 'absent' ? 6 : 4;
-  const finding = mainFindingOf(verdict);
+  const family = mainFamilyOf(verdict);
+  const finding = verdict[family];
   const { cause, fix } = explain(publication, finding, family, context);
   const other = family === 4 ? verdict[6] : 'absent';
-  const ipv6 = explain(publication, other, 6, context);
   const note = isFailure(other)
-    ? `; it does not work over IPv6, because ${ipv6.cause}`
+    ? `; it does not work over IPv6, because ${explain(publication, other, 6, context).cause}`
     : isWorking(other) || other === 'no-outside-path'
       ? `; it is forwarded from ${outside(6)} too`
       : '';
@@ -74,10 +73,12 @@ export function describeVerdict(
       finding === 'connected'
         ? `${outside(family)} ${now}reaches ${to}, which sees each client's own address`
         : `${outside(family)} is ${now}forwarded to ${to} with each client's own address; the test cannot show whether a service answers`;
-    return createPassedCheck(subject, text + note, isFailure(other) ? ipv6.fix : undefined);
+    return createPassedCheck(subject, text + note);
   }
   const text = `${outside(family)} is published to ${to}, but ${cause}`;
   if (!isFailure(finding)) return createSkippedCheck(subject, text + note, fix);
+  if (family === 6 && verdict[4] !== 'absent')
+    return PUBLICATION_RESTRICTED.create(subject, `${text}; this affects only IPv6 clients`, fix);
   const kind = RESTRICTIONS.includes(finding) ? PUBLICATION_RESTRICTED : PUBLICATION_FAILED;
   return kind.create(subject, text, fix);
 }

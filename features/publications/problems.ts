@@ -9,7 +9,7 @@ export const PUBLICATION_FAILED = defineFault('publication-failed', {
 
 export const PUBLICATION_RESTRICTED = defineWarning('publication-restricted', {
   meaning:
-    "An access rule, the provider's firewall or a full table keeps at least some clients from a published port.",
+    "An access rule, the provider's firewall or a full table keeps at least some clients from a published port, or the port fails over IPv6 only.",
   advice:
-    'if all clients should reach the port, add the rule, open the firewall or raise the limit',
+    'if all clients should reach the port, add the rule, open the firewall, raise the limit or listen on [::]',
 });

@@ -111,7 +111,7 @@ export class TestScheduler {
       hasFailed(verdict) &&
       isDeepStrictEqual(last.inputs, inputs);
     const isSteady = isDeepStrictEqual(last?.verdict, verdict);
-    const isSettled = !isInDoubt && [verdict[4], verdict[6]].every((each) => !isFailure(each));
+    const isSettled = !isInDoubt && !hasFailed(verdict);
     const backoffMs = isSettled
       ? RETEST_BACKOFF.maxMs
       : nextBackoffMs(RETEST_BACKOFF, isSteady ? (last?.backoffMs ?? 0) : 0);

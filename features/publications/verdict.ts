@@ -44,9 +44,16 @@ export type Verdict = Readonly<Record<Family, Finding>>;
 /** Returns the verdict for a cause that does not depend on the address family. */
 export const verdictOf = (finding: Finding): Verdict => ({ 4: finding, 6: 'absent' });
 
-/** IPv4 decides whether a publication works, unless its server has only IPv6. */
-export const mainFindingOf = (verdict: Verdict): Finding =>
-  verdict[4] === 'absent' ? verdict[6] : verdict[4];
+/**
+ * Returns the family whose finding stands for the publication, which fails if either family does.
+ * Rules that admit only some clients may exclude IPv6 on purpose, and never count as working.
+ */
+export function mainFamilyOf(verdict: Verdict): Family {
+  if (isFailure(verdict[4]) || verdict[4] === 'narrowed') return 4;
+  return verdict[4] === 'absent' || isFailure(verdict[6]) ? 6 : 4;
+}
+
+export const mainFindingOf = (verdict: Verdict): Finding => verdict[mainFamilyOf(verdict)];
 
 export const isWorking = (finding: Finding): boolean =>
   finding === 'connected' || finding === 'forwarded';

@@ -92,6 +92,16 @@ e2e('published ports serve every kind of client', [], async (lab, t) => {
     await assertServed(service, 25, 56);
   });
 
+  await t.test('a port that fails only over IPv6 does not count as working', async () => {
+    await serveUdp(home.netns, [['0.0.0.0', 57]]);
+    const { code, stdout } = await home.weave('publish', 'host2:57/udp', 'host1:57');
+    assert.equal(await ask(4, 57), `${CLIENT_ADDRESSES[4]} 1`);
+    assert.equal(code, 6, stdout);
+    assert.match(stdout, /nothing listens .* only IPv6 clients.*including \[::\]/s);
+    assert.match((await home.weave('status')).stdout, /^WARNING.*only IPv6 clients/ms);
+    await home.weaveOk('publish', '--remove', 'host2:57/udp');
+  });
+
   await t.test("private sources and the home's own prefix are refused", async () => {
     lab.ip(home.netns, ['addr add 2001:db8:9::2/64 dev line nodad']);
     await waitFor('the new prefix', SOON_MS, async () =>
@@ -135,7 +145,8 @@ e2e('published ports serve every kind of client', [], async (lab, t) => {
     "one port's UDP flows close no other port, and a full port is reported",
     async () => {
       await publish('54/udp', 'host1:54');
-      await publish('55/udp', 'host1:55');
+      // This socket is bound to an IPv4 address, so it fails over IPv6.
+      assert.equal((await home.weave('publish', 'host2:55/udp', 'host1:55')).code, 6);
       assert.equal(await ask(4, 55), `${CLIENT_ADDRESSES[4]} 1`);
       const listSet = (name: string) =>
         run(home.netns, 'nft', 'list', 'set', 'ip', 'weave-publish', name);
