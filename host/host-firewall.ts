@@ -317,7 +317,7 @@ export class HostFirewall {
       unmasqueradedRanges: this.#unmasqueradedRanges,
       hasNetworkPolicies: config.expectNpc,
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
-      nodeSources: this.#context.nodeRoutes?.sources ?? null,
+      nodes: this.#context.nodeRoutes?.addresses ?? null,
       neighbours: routes.neighbours,
       dnsRedirect,
       usesNat,

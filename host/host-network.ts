@@ -284,9 +284,9 @@ export class HostNetwork {
 
   async #syncNodeRoutes(plan?: NodeRoutingPlan): Promise<void> {
     if (!this.#isUp || this.#nodeRoutes === null) return;
-    const before = this.#nodeRoutes.sources;
+    const before = this.#nodeRoutes.addresses;
     this.#nodeRoutes.sync(this.routes.exposedCidrs(), plan);
-    if (plan !== undefined || !isDeepStrictEqual(before, this.#nodeRoutes.sources))
+    if (plan !== undefined || !isDeepStrictEqual(before, this.#nodeRoutes.addresses))
       await this.#firewall.apply();
   }
 

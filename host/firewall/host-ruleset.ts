@@ -38,7 +38,11 @@ import {
   renderKeepPodSourceRules,
 } from './nat-rules.js';
 import type { NftChains, NftTableSpec } from './nft-table-spec.js';
-import { buildNodeTrafficChains, renderNodeVethRules } from './node-traffic-rules.js';
+import {
+  buildNodeSets,
+  buildNodeTrafficChains,
+  renderNodeVethRules,
+} from './node-traffic-rules.js';
 import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
 import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.js';
 import type { HostRulesetInput } from './ruleset-input.js';
@@ -66,6 +70,7 @@ export function buildHostTable(host: HostRulesetInput): NftTableSpec {
   };
   const sets = {
     ...MEMBER_SETS,
+    ...buildNodeSets(host),
     ...(host.usesNat && BRIDGED_PAIRS_SETS),
     ...('lan-to-overlay' in chains && LAN_SENDERS_SETS),
     ...(dnsPort !== null && DNS_RATE_LIMIT_SETS),

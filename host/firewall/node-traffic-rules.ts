@@ -8,6 +8,9 @@
  * The first packet of a connection chooses its path, and a conntrack flag keeps it there. A node's
  * own connections never get the flag, so the mesh and the kubelet cannot depend on the overlay.
  *
+ * If another program deletes the routes or the veth, the packets for nodes are dropped until the
+ * repair. A dropped first packet leaves no conntrack entry, so its retransmission starts afresh.
+ *
  * The node veth leads from the host back to the host. It exists because br_netfilter switches a
  * packet instead of routing it if DNAT leaves it on the same bridge, and a bridge never sends a
  * frame back through the port on which it came. A node port could then not lead to a third node.
@@ -27,7 +30,7 @@ import {
 import { NODE_VETH } from '../linux/interface-names.js';
 import { renderConnectionFlag } from './connection-flags.js';
 import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.js';
-import type { NftChains } from './nft-table-spec.js';
+import type { NftChains, NftSets } from './nft-table-spec.js';
 import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
 import type { HostRulesetInput } from './ruleset-input.js';
 
@@ -39,8 +42,8 @@ const addMark = ({ value }: { readonly value: number }): string =>
  * Returns the rules for packets that come out of the node veth. Those have been tracked, filtered
  * and translated on their way in, so they only have to be routed to the bridge.
  */
-export function renderNodeVethRules({ bridge, nodeSources }: HostRulesetInput) {
-  if (nodeSources === null) return { beforeDefrag: [], forward: [] };
+export function renderNodeVethRules({ bridge, nodes }: HostRulesetInput) {
+  if (nodes === null) return { beforeDefrag: [], forward: [] };
   const from = `iifname "${NODE_VETH.exit}"`;
   return {
     beforeDefrag: [`${from} meta mark set ${direct.value} notrack accept`],
@@ -48,9 +51,18 @@ export function renderNodeVethRules({ bridge, nodeSources }: HostRulesetInput) {
   };
 }
 
+/** Returns the sets of the node addresses that the routes lead into the overlay. */
+export function buildNodeSets({ nodes }: HostRulesetInput): NftSets {
+  if (nodes === null) return {};
+  return {
+    'nodes-ip': { declaration: 'type ipv4_addr;', elements: ofFamily(nodes.destinations, 4) },
+    'nodes-ip6': { declaration: 'type ipv6_addr;', elements: ofFamily(nodes.destinations, 6) },
+  };
+}
+
 export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
-  const { bridge, bridgeMac, nodeSources, exposures } = host;
-  if (nodeSources === null || exposures.length === 0) return {};
+  const { bridge, bridgeMac, nodes, exposures } = host;
+  if (nodes === null || exposures.length === 0) return {};
   const node = renderConnectionFlag(host, CONNECTION_FLAGS.nodeTraffic);
   const inbound = renderConnectionFlag(host, CONNECTION_FLAGS.fromOtherNode);
   return {
@@ -84,7 +96,7 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
       hook: stage('ip.postrouting.node-source'),
       rules: [
         `oifname != "${NODE_VETH.entry}" accept`,
-        ...FAMILIES.flatMap((family) => renderSourceRules(host, family, nodeSources)),
+        ...FAMILIES.flatMap((family) => renderSourceRules(host, family, nodes.sources)),
       ],
     },
     'after-node-routing': {
@@ -92,6 +104,11 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
       rules: [
         `meta mark & ${direct.mask} != ${direct.value} accept`,
         `oifname "${NODE_VETH.entry}" ${node.set} accept`,
+        // The packet has missed the node veth, and so its flag and its source NAT.
+        ...['ip', 'ip6'].map(
+          (ip) =>
+            `iifname "${bridge}" meta mark & ${detour.mask} == ${detour.value} ${ip} daddr @nodes-${ip} ${drop('node-leak')}`,
+        ),
         // The client's node is not known yet, or no longer. Another machine here may have its address.
         `oifname != "${bridge}" ct direction reply ${drop('node-leak')}`,
         // A VXLAN packet inherits the mark, and would be routed back into the overlay.

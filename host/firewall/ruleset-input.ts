@@ -146,9 +146,14 @@ export interface HostRulesetInput {
   readonly canUntrackVxlan: boolean;
   readonly hasConntrackLabels: boolean;
   readonly isKubernetesNode: boolean;
-  /**
-   * The addresses from which pods' connections to other nodes come, instead of the bridge's. Null
-   * unless Weave Net is a cluster's primary network.
-   */
-  readonly nodeSources: readonly Ip[] | null;
+  /** Null unless Weave Net is a cluster's primary network. */
+  readonly nodes: NodeAddresses | null;
+}
+
+/** The ends of pods' connections to other Kubernetes nodes. */
+export interface NodeAddresses {
+  /** The addresses from which the connections come, instead of the bridge's. */
+  readonly sources: readonly Ip[];
+  /** The other nodes' addresses, which pods must not reach on the underlay. */
+  readonly destinations: readonly Ip[];
 }

@@ -27,6 +27,7 @@ import {
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { NODE_MARKS } from '../firewall/layout.js';
+import type { NodeAddresses } from '../firewall/ruleset-input.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { NODE_VETH } from '../linux/interface-names.js';
 import { withNetlink } from '../linux/netns-manager.js';
@@ -55,26 +56,29 @@ const VETH_ADDRESS = parseCidr('127.87.78.1/32');
 export class NodeRouteManager {
   readonly #context: HostNetworkContext;
   #plan: NodeRoutingPlan | null = null;
-  #sources: readonly Ip[] = [];
+  #addresses: NodeAddresses = { sources: [], destinations: [] };
 
   constructor(context: HostNetworkContext) {
     this.#context = context;
   }
 
-  /** The sources that are in force. The firewall must be applied after they have changed. */
-  get sources(): readonly Ip[] {
-    return this.#sources;
+  /** The addresses that are in force. The firewall must be applied after they have changed. */
+  get addresses(): NodeAddresses {
+    return this.#addresses;
   }
 
-  /** Reads the sources from the previous run's routes, which stay until there is a plan. */
+  /** Reads the addresses from the previous run's routes, which stay until there is a plan. */
   adopt(): void {
-    this.#sources = withNetlink(this.#context.netns.host, (netlink) =>
-      FAMILIES.flatMap(
-        (family) =>
-          netlink.routes(family, NODE_DETOUR_ROUTING_TABLE).find(({ source }) => source)?.source ??
-          [],
-      ),
-    );
+    const read = (table: number): KernelRouteEntry[] =>
+      withNetlink(this.#context.netns.host, (netlink) =>
+        FAMILIES.flatMap((family) => netlink.routes(family, table)),
+      );
+    this.#addresses = {
+      sources: [...new Set(read(NODE_DETOUR_ROUTING_TABLE).flatMap(({ source }) => source ?? []))],
+      destinations: read(NODE_ROUTING_TABLE)
+        .filter(({ gateway, interfaceIndex }) => gateway !== null || interfaceIndex === 0)
+        .map(({ destination }) => destination.address),
+    };
   }
 
   /**
@@ -115,7 +119,7 @@ export class NodeRouteManager {
         }),
       ]);
       syncPolicyRouting(netlink, { purpose: 'nodes', families: FAMILIES, routes, rules });
-      this.#sources = sources;
+      this.#addresses = { sources, destinations: usable.map(({ address }) => address) };
     });
   }
 }

@@ -213,18 +213,7 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
 
     await t.test('a deleted veth and rule are restored, and no node has a problem', async () => {
       await first.exec(['sh', '-c', 'ip link del vethwe-node-tx; ip rule del priority 32747']);
-      // A connection that starts before the repair can hang, because its packets take two paths.
-      const isRepaired = 'ip link show vethwe-node-tx && ip rule | grep ^32747:';
-      await waitFor(
-        'the repair',
-        LIMIT_MS,
-        async () => (await first.exec(['sh', '-c', isRepaired])).code === 0,
-      );
-      await waitFor(
-        'encryption',
-        LIMIT_MS,
-        async () => (await readable(() => expectRows(sample))).length === 0,
-      );
+      assert.deepEqual(await readable(() => expectRows(sample)), []);
       for (const node of nodes) {
         await waitFor(`a healthy ${node.name}`, LIMIT_MS, async () => {
           const { stdout } = await node.exec([join(projectRoot, 'weave'), 'report']);

@@ -149,11 +149,15 @@ class TestNode {
     return `02:00:00:00:00:0${this.#n}`;
   }
 
+  syncRoutes(plan = planFor(this.#n)): void {
+    new NodeRouteManager(this.#context).sync(overlayCidrs(this.#n, 1), plan);
+  }
+
   /** Installs the routes, and then the rules that a restarted router would derive from them. */
   configure(plan = planFor(this.#n), more: Partial<HostRulesetInput> = {}): void {
     const n = this.#n;
     const bridgeAddresses = overlayCidrs(n, 1);
-    new NodeRouteManager(this.#context).sync(bridgeAddresses, plan);
+    this.syncRoutes(plan);
     const restarted = new NodeRouteManager(this.#context);
     restarted.adopt();
     const input: HostRulesetInput = {
@@ -175,7 +179,7 @@ class TestNode {
         (family) => `${overlayIp(n, 1, family)}-${overlayIp(n, 9, family)}`,
       ),
       lans: NO_ROUTED_LAN_SUBNETS,
-      nodeSources: restarted.sources,
+      nodes: restarted.addresses,
       ...more,
     };
     this.#lab.nft(
@@ -197,7 +201,8 @@ e2e(
     for (const node of nodes) node.configure();
     /** Returns the server's name and the client's address, or an empty string without an answer. */
     const ask = async (netns: string, address: string, port = WEB_PORT): Promise<string> => {
-      const { by, client } = await queryWebServer((argv) => lab.exec(netns, argv), address, port);
+      const from = (argv: readonly string[]) => lab.exec(netns, argv);
+      const { by, client } = await queryWebServer(from, address, port, LIMIT_MS / 1000);
       return by === '' ? '' : `${by.slice(MARKER.length)} ${client}`;
     };
     const readable = (work: () => Promise<void>) =>
@@ -263,6 +268,32 @@ e2e(
         );
         assert.deepEqual(seen, []);
         lab.ip(first.pod, [`route del ${route}`, `addr del ${client} dev eth0`]);
+      }
+    });
+    await t.test('a connection that starts before a repair waits for it', async () => {
+      const damages = [
+        'ip link del vethwe-node-tx',
+        'for f in 4 6; do ip -$f rule del priority 32747; ip -$f rule del priority 32748; done',
+      ];
+      const countSyns = async (): Promise<number> => {
+        const { stdout } = await lab.exec(first.pod, ['ss', '-Htn', 'state', 'syn-sent']);
+        return stdout.split('\n').filter(Boolean).length;
+      };
+      for (const damage of damages) {
+        assert.equal((await lab.exec(first.netns, ['sh', '-ec', damage])).code, 0);
+        const seen = await readable(async () => {
+          let hasEnded = false;
+          const answers = Promise.all(
+            FAMILIES.map((family) => ask(first.pod, addressOf(2, family))),
+          ).finally(() => {
+            hasEnded = true;
+          });
+          await waitFor('the SYNs', LIMIT_MS, async () => hasEnded || (await countSyns()) === 2);
+          first.syncRoutes();
+          const expected = FAMILIES.map((family) => `node2 ${addressOf(1, family)}`);
+          assert.deepEqual(await answers, expected, damage);
+        });
+        assert.deepEqual(seen, [], damage);
       }
     });
     await t.test("a node's own connections stay on the underlay", () =>

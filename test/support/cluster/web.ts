@@ -89,9 +89,10 @@ export async function queryWebServer(
   from: CommandRunner,
   address: string,
   port = 80,
+  timeoutSeconds = 2,
 ): Promise<WebResponse> {
   // Use nc, because wget in Debian's static busybox crashes when it resolves an address.
-  const request = `printf 'GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 ${address} ${port}`;
+  const request = `printf 'GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n' | busybox nc -w ${timeoutSeconds} ${address} ${port}`;
   const { stdout } = await from(['sh', '-c', request]);
   const match = /\n(\S+) \[?([^\s\]]+)\]?\s*$/.exec(stdout);
   return { by: match?.[1] ?? '', client: parseIpOrNull(match?.[2] ?? '') };

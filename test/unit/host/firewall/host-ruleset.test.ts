@@ -42,7 +42,7 @@ function buildTable(input: Partial<HostRulesetInput>) {
     lans: NO_ROUTED_LAN_SUBNETS,
     hasNetworkPolicies: false,
     isKubernetesNode: false,
-    nodeSources: null,
+    nodes: null,
     trustedSubnets: [],
     routerUid: 0,
     usesNat,
