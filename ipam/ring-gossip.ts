@@ -155,6 +155,7 @@ export class RingGossip {
         return;
       }
       case 'handshake':
+        if (this.#deps.tuning.isLegacyOnly) return;
         if (!signatures.verifyHandshake(source, payload, nowMs)) {
           countEvent('ipam-messages-forged');
           return;
@@ -176,11 +177,12 @@ export class RingGossip {
   }
 
   #handleState(
-    state: IpamGossipState,
+    received: IpamGossipState,
     sender: PeerName,
     delivery: GossipDeliveryKind,
     nowMs: number,
   ): void {
+    const state = this.#deps.tuning.isLegacyOnly ? { ...received, v3: null } : received;
     const { peers, allocationState, ringConsensus, handshakes, signatures, countEvent } =
       this.#deps;
     // Reject a message in the Weave Net 2 format if its sender has a host key. Only version 3 peers

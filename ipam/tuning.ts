@@ -29,6 +29,11 @@ export interface IpamTuning {
    */
   readonly handshakeEnabled: boolean;
   /**
+   * Whether this peer sends and reads only the messages of Weave Net 2, so that it treats all peers
+   * as legacy peers, and they treat it as one.
+   */
+  readonly isLegacyOnly: boolean;
+  /**
    * Maximum number of handshakes to start together. A network with more remote peers than this
    * counts as large. See "Large networks" in README.md.
    */
@@ -69,6 +74,7 @@ export const DEFAULT_IPAM_TUNING: IpamTuning = {
   startHoldMs: 5_000,
   stallHoldMs: 10 * 60_000,
   handshakeEnabled: true,
+  isLegacyOnly: false,
   handshakeBatchSize: 16,
   handshakeBatchMs: 25,
   askInsteadAfterMs: 1_500,

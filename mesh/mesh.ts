@@ -507,6 +507,10 @@ export class Mesh {
     return this.#options.minVersion < 3;
   }
 
+  get speaksProtocol3(): boolean {
+    return this.#options.maxVersion >= 3;
+  }
+
   /**
    * Returns true if this host is behind NAT, based on the source addresses that neighbours observe.
    */

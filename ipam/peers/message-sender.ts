@@ -7,6 +7,7 @@ import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
 import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
 import type { IpamActionQueue } from '../action-queue.js';
 import type { PaxosNodeEntry } from '../ring/paxos.js';
+import type { IpamTuning } from '../tuning.js';
 import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';
 import type { InitialRingConsensus } from './initial-ring-consensus.js';
 import type { LocalRanges } from './local-ranges.js';
@@ -28,7 +29,7 @@ export interface IpamMessageSenderDeps {
   readonly ringConsensus: Pick<InitialRingConsensus, 'paxosEntries'>;
   readonly signatures: IpamSignatures;
   readonly outbox: IpamActionQueue;
-  readonly tuning: HandshakePace;
+  readonly tuning: HandshakePace & Pick<IpamTuning, 'isLegacyOnly'>;
 }
 
 export class IpamMessageSender {
@@ -163,7 +164,7 @@ export class IpamMessageSender {
       nicknames: new Map([[localRanges.localPeer, peers.nicknameOf(localRanges.localPeer)]]),
       paxos: [],
       ring: null,
-      v3: { v3Peers: new Set([localRanges.localPeer]), ballot, claim: null },
+      v3: this.#unlessLegacy({ v3Peers: new Set([localRanges.localPeer]), ballot, claim: null }),
     };
   }
 
@@ -177,8 +178,12 @@ export class IpamMessageSender {
       nicknames: peers.nicknames,
       paxos: ring.isEmpty ? ringConsensus.paxosEntries : null,
       ring: ring.isEmpty ? null : { ...ring.state, peer: localRanges.localPeer },
-      v3: { v3Peers, ballot, claim },
+      v3: this.#unlessLegacy({ v3Peers, ballot, claim }),
     };
+  }
+
+  #unlessLegacy(fields: IpamGossipState['v3']): IpamGossipState['v3'] {
+    return this.#deps.tuning.isLegacyOnly ? null : fields;
   }
 
   get #isLargeNetwork(): boolean {

@@ -223,7 +223,7 @@ const REMEDIES: Remedies = {
     // A router that is limited to the protocol of Weave Net 2 does not fall back to TCP.
     inject: relaunch(
       `${PASSWORD} --max-protocol-version=2`,
-      `${PASSWORD} --max-protocol-version=2`,
+      PASSWORD,
       '',
       `${STATELESS}; ${ufw('6783/tcp')}`,
     ),

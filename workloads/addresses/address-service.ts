@@ -5,6 +5,7 @@
  *    mesh ── gossip, reachable peers ──> allocator <── attach, control API
  *    workload registry ── exits ─────────────┘
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import { Allocator } from '../../ipam/allocator.js';
 import {
@@ -16,6 +17,7 @@ import {
 import { IpamClient } from '../../ipam/io/ipam-client.js';
 import { IpamRunner } from '../../ipam/io/ipam-runner.js';
 import { readClocks } from '../../ipam/io/stall-detection.js';
+import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
 import { errorCode, RequestError } from '../../lib/core/errors.js';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
@@ -108,6 +110,8 @@ export class AddressService {
     };
     const { universe, defaultSubnet, init, reclaimAfterMs } = config;
     const uid = random.uint64() || 1n;
+    // Protocol 2 exchanges no certificates, so neither side could verify the other's signatures.
+    const isLegacyOnly = members !== null && !mesh.speaksProtocol3;
     const allocator = new Allocator(
       {
         localPeer,
@@ -122,10 +126,11 @@ export class AddressService {
       {
         random,
         mesh: view,
-        keys: members,
+        keys: isLegacyOnly ? null : members,
         membership: members && createIpamMembershipView(members, mesh),
         hasWorkloadExited: (ident) => workloads.registry.isResting(ident),
       },
+      { ...DEFAULT_IPAM_TUNING, isLegacyOnly },
     );
     this.runner = new IpamRunner({ allocator, store: this.#store, clock, log, readClocks });
     this.client = new IpamClient({
