@@ -45,11 +45,11 @@ export const MAX_PING_BYTES = 65_000;
  *
  * Returns once every host has replied or is known to be unreachable, so that the next report is up
  * to date. That takes one round trip in a healthy network, and at most five seconds. With
- * `delivery=true`, it also checks that frames pass from bridge to bridge, for up to ten seconds.
+ * `delivery=true`, it also checks that frames pass from bridge to bridge, for up to 22 seconds.
  */
 export const LIVENESS_ENDPOINT = defineGetEndpoint<LivenessReply, 'delivery'>('/liveness', {
   query: ['delivery'],
-  timeoutMs: 15_000,
+  timeoutMs: 27_000,
 });
 
 /** The most delivery checks that a router runs at a time, and the most that it answers. */

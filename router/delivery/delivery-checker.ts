@@ -42,6 +42,8 @@ const SUSPECT_MS = 1_500;
 const FAIL_MS = 8_000;
 const REPLY_TIMEOUT_MS = 1_000;
 const MAX_UNANSWERED = 3;
+/** The time within which a check ends on the slowest path whose replies are not late. */
+export const MAX_CHECK_MS = (FAIL_MS / MAX_ROUND_MS + 1) * (REPLY_TIMEOUT_MS + PAUSE_MS.max);
 /** The limit on each host's requests. */
 const REQUEST_RATE = { capacity: 128, refillMs: 20 } as const;
 /** The port is watched for at least this long, because closing its sockets blocks the thread. */

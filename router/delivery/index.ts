@@ -10,7 +10,7 @@ import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { Mesh } from '../../mesh/mesh.js';
 import type { RouterContext } from '../context.js';
 import type { DataPlaneFeature } from '../data-plane/index.js';
-import { DeliveryChecker } from './delivery-checker.js';
+import { DeliveryChecker, MAX_CHECK_MS } from './delivery-checker.js';
 import type { Bridge } from './probe-exchange.js';
 import { ProbeSockets } from './probe-sockets.js';
 
@@ -19,8 +19,6 @@ import { ProbeSockets } from './probe-sockets.js';
  * several UDP ports, of which only some may fail.
  */
 const PROBES = { oneFlow: 0b11, allFlows: 0xff };
-/** How long a command waits. This is enough for a check to fail. */
-const MAX_WAIT_MS = 10_000;
 
 export interface DeliveryCheck {
   /** Checks other hosts now, and resolves to those that remain unchecked. */
@@ -119,7 +117,7 @@ export function startDeliveryCheck(
       onIdle = resolve;
     });
     run((nowMs) => checker.checkNow(listPeers(), nowMs));
-    await waitAtMost(idle, MAX_WAIT_MS);
+    await waitAtMost(idle, MAX_CHECK_MS);
     return listPeers().filter((peer) => !checker.isChecked(peer, startedMs));
   });
   return { check, isChecked: (peer, sinceMs) => checker.isChecked(peer, sinceMs) };

@@ -112,7 +112,10 @@ e2e("traffic leaves the kernel fast path if VXLAN's inner TCP is lost", [], asyn
   const { h1, h2 } = await startHosts(lab, { args: ['--mtu=1376'] }, 'fastdp', 1400);
   await assertDelivers(h1);
   addFilter(h2, 'ip', 'prerouting', 'udp dport 6784 @th,224,16 0x0800 @th,312,8 6 drop');
-  assert.match((await h1.weave('status')).stdout, /^FAULT/m);
+  const { stdout, stderr } = await h1.weave('status');
+  // A periodic check of either host may move the traffic before the command has its result.
+  const hasMoved = (await h1.connections()).some(({ Attrs }) => Attrs?.name === 'sleeve');
+  assert.ok(/^FAULT/m.test(stdout) || (hasMoved && stderr === ''), stdout + stderr);
   await h1.waitOverlay(h2, 'sleeve');
   await h2.waitOverlay(h1, 'sleeve');
   await waitFor('the end of the fault', 5_000, async () => (await faultOf(h1)) === undefined);

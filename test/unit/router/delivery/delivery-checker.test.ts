@@ -7,11 +7,11 @@ import {
   buildIcmpTooBig,
   MAX_ICMP_ERROR_FRAME_BYTES,
 } from '../../../../fastdp/packet/icmp-errors.js';
-import { MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.js';
+import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.js';
 import { DecodeError } from '../../../../lib/core/errors.js';
 import type { PeerName } from '../../../../lib/core/peer-name.js';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/overlay-transport.js';
-import { DeliveryChecker } from '../../../../router/delivery/delivery-checker.js';
+import { DeliveryChecker, MAX_CHECK_MS } from '../../../../router/delivery/delivery-checker.js';
 import {
   buildProbe,
   type CapturedProbe,
@@ -273,6 +273,16 @@ test('a narrow path raises no alarm, because the probes shrink to its MTU', () =
   assert.ok(network.host(A).checker.isChecked(B, 0));
   assert.deepEqual(network.failures, [null, null]);
   assert.equal(network.frames.at(-1)?.length, 214);
+});
+
+test('on a slow path, a check fails while the command still waits for it', () => {
+  assert.ok(MAX_CHECK_MS < (LIVENESS_ENDPOINT.timeoutMs ?? 0));
+  for (const delayMs of [1, 300, 490]) {
+    const network = Object.assign(new Network(), { delayMs, loses: () => true });
+    network.checkNow();
+    network.run(MAX_CHECK_MS);
+    assert.equal(network.host(A).alarms, 1, `${delayMs} ms each way`);
+  }
 });
 
 test('loss, delay, short outages, stalls and restarts raise no alarm', () => {
