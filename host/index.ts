@@ -19,9 +19,9 @@ import { createHostDeps } from './linux/host-deps.js';
 import type { HostConfig } from './options.js';
 import type { StoredHostState } from './state.js';
 
+export { loadBootRules } from './boot/load-boot-rules.js';
 export { readBridgeMac } from './bridge/bridge.js';
 export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/port-security-rules.js';
-
 export { createHostDeps } from './linux/host-deps.js';
 export {
   DEFAULT_TAP_NAME,

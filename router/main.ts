@@ -162,6 +162,8 @@ class Daemon {
     const processEnv = originalArgsAndEnv.env;
     checkStateFiles(config.dbPrefix, log);
     this.#exitReason.recordStarting();
+    const { loadBootRules } = await import('../host/index.js');
+    await loadBootRules(config, log);
     const kubernetes = await prepareKubernetes(config, {
       env,
       processEnv,

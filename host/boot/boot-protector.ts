@@ -1,6 +1,7 @@
 /**
- * Saves the rules of boot-rules.ts, which deploy/weave-exit-block.service loads before the network
- * starts, and deletes their table once the router's own protection is in force.
+ * Saves the rules of boot-rules.ts, and deletes their table once the router's own protection is in
+ * force. deploy/weave-exit-block.service loads them before the network starts, or else
+ * load-boot-rules.ts as the router starts.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { StateFileName } from '../../lib/api/host-resource-names.js';
@@ -62,8 +63,7 @@ export class BootProtector {
 
   /** Call this once the host's firewall and routes have been set up. */
   start(): void {
-    // Nothing loads the file on a Kubernetes node, where the router runs in a container.
-    if (this.#phase !== 'starting' || this.#context.config.kubernetes !== null) return;
+    if (this.#phase !== 'starting') return;
     this.#phase = 'running';
     this.#script = readTextOrNull(this.#path);
     this.#isInherited = this.#script !== null;

@@ -12,6 +12,7 @@ import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { stage, TABLES } from '../firewall/layout.js';
 import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.js';
 import { drop, ipKeyword, matchOverlaySubnets } from '../firewall/rule-syntax.js';
+import { NODE_VETH } from '../linux/interface-names.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
 
 export const [BOOT_TABLE] = TABLES.boot;
@@ -42,7 +43,7 @@ export function buildBootTable(input: BootRulesInput): NftTableSpec {
   const networks = protections.flatMap(({ networks = [] }) => networks);
   const destinations = matchOverlaySubnets('daddr', networks, otherAddresses).sort();
   const filter = (...verdicts: string[]): string[] => [
-    `oifname { "lo", "${bridge}" } accept`,
+    `oifname { "lo", "${bridge}", "${NODE_VETH.entry}" } accept`,
     ...destinations.flatMap((to) => ['jump underlay', ...verdicts].map((end) => `${to} ${end}`)),
   ];
   // A socket that kept retrying would keep its underlay source address, and so its route.

@@ -285,6 +285,35 @@ e2e('a node that moves to another cluster discards its old network state', [], a
   await waitFor('the new cluster in the state file', LIMIT_MS, () => stored().includes('second'));
 });
 
+e2e('after a boot, a node refuses packets for pods while its router waits', [], async (lab, t) => {
+  const [h1, uplink] = switchedHosts(lab, 2, { underlay: '4' }).hosts as [Host, Host];
+  const api = KubernetesApi.start({ netns: h1.netns });
+  t.after(() => api.down());
+  api.put('nodes', { metadata: { name: 'node-a' } });
+  const node = new KubeNode(h1, 'node-a', api.url);
+  const former = node.start({});
+  const rules = join(h1.folder, 'dbboot-rules');
+  await waitFor('the saved rules', LIMIT_MS, () => readFileSync(rules, 'utf8').includes('10.44.'));
+  former.kill('SIGTERM');
+  await former.ended;
+  const shell = (script: string) => lab.exec(h1.netns, ['sh', '-c', script]);
+  await shell(`nft flush ruleset; for link in weave vethwe-tap vethwe-node-tx; do ip link del $link; done
+    while ip rule del protocol 87; do :; done; ip route replace default via ${uplink.address}`);
+  lab.ip(uplink.netns, ['addr add 10.44.9.9/32 dev lo']);
+  const leaks = async (): Promise<boolean> => (await shell('ping -c1 -W1 10.44.9.9')).code === 0;
+  await waitFor('the leak', LIMIT_MS, leaks);
+
+  api.down();
+  const pod = node.start({ LABEL: 'booted' });
+  await waitFor('the wait', LIMIT_MS, () => logOf(pod).includes('waiting for the API server'));
+  assert.equal(await leaks(), false, SAFETY_VIOLATION);
+  api.up();
+  await waitFor('the end of the boot rules', LIMIT_MS, async () => {
+    return networksIn(pod) === 1 && !(await shell('nft list tables')).stdout.includes('weave-boot');
+  });
+  assert.equal(await leaks(), false, SAFETY_VIOLATION);
+});
+
 e2e('a pod that cannot start gives advice that works on a node', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   writeFileSync(join(h1.folder, 'dbstate.json'), '{"schema":1000}');

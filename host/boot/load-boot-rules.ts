@@ -1,0 +1,26 @@
+/** Loads the saved boot rules on a host where no systemd unit has done so, such as a node. */
+import { StateFileName } from '../../lib/api/host-resource-names.js';
+import type { SharedConfig } from '../../lib/api/router-context.js';
+import { errorText } from '../../lib/core/errors.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import type { Logger } from '../../lib/core/log.js';
+import { readLink } from '../linux/ip-configurator.js';
+import { createNetnsManager } from '../linux/netns-manager.js';
+import { nftTool } from '../linux/nft-tool.js';
+import { BOOT_TABLE } from './boot-rules.js';
+
+/**
+ * Call this before the router waits for anything, such as an API server. It does nothing if a
+ * router has run since the boot, which its bridge shows. A failure is logged.
+ */
+export async function loadBootRules(config: SharedConfig, log: Logger): Promise<void> {
+  try {
+    const script = readTextOrNull(`${config.dbPrefix}${StateFileName.bootRules}`);
+    if (!script) return;
+    const { host } = createNetnsManager(config.procPath);
+    if (readLink(host, config.bridge) === null && nftTool.fingerprint(host, [BOOT_TABLE]) === '')
+      await nftTool.apply(host, script);
+  } catch (error) {
+    log.warn('failed to load the saved boot rules', { error: errorText(error) });
+  }
+}
