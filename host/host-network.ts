@@ -7,10 +7,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import {
-  ALLOW_RULES_NFT_TABLE,
-  OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../lib/api/host-resource-names.js';
+import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.js';
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
@@ -43,7 +40,7 @@ import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.js';
 import { HostFirewall } from './host-firewall.js';
 import { JobQueue } from './job-queue.js';
 import type { HostNetworkContext } from './linux/host-deps.js';
-import { isVmBridgePort, isWeaveBridgePort } from './linux/interface-names.js';
+import { isVmBridgePort, isWeaveBridgePort, leadsToWorkload } from './linux/interface-names.js';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
 import type { AttachedWorkload, LinkState } from './linux/link-state.js';
 import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.js';
@@ -534,11 +531,6 @@ function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[
   const lanPorts = elsewhere.filter(({ master }) => lans.has(master)).map(({ index }) => index);
   return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
-
-const leadsToWorkload = (link: LinkState): boolean =>
-  link.master !== null &&
-  isVmBridgePort(link) &&
-  !link.name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
 
 /**
  * Returns the interfaces on which frames from local workloads arrive: their ports on the Weave

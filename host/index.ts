@@ -12,6 +12,7 @@ import type { PeerName } from '../lib/core/peer-name.js';
 import { readBridgeMac } from './bridge/bridge.js';
 import type { HostContext } from './context.js';
 import { ALL_TABLES } from './firewall/layout.js';
+import { installStoppedGuard, removeStoppedGuard } from './firewall/stopped-guard.js';
 import { findUnknownTables } from './firewall/unknown-tables.js';
 import { HostNetwork } from './host-network.js';
 import { createFirewallProbeRoutes } from './http-routes.js';
@@ -98,6 +99,29 @@ export function startHostRepairs(
   scheduler.every(60_000, 'unknown nftables tables', scanTables, true);
   // Look again for each report, so that the warning ends as soon as the table is deleted.
   health.watch(() => (hasUnknownTables ? scanTables() : null));
+}
+
+/**
+ * Removes the previous run's guard for a stopped router as soon as this run's tables are in force,
+ * and installs it again as the first step of a stop. Call this once every feature has its tables.
+ * @param leavesHostAlone Returns whether no router takes over, and the host is not being reset.
+ */
+export function guardWhileStopped(
+  { config, env, scope, host, hostDeps }: HostContext,
+  leavesHostAlone: () => boolean,
+): void {
+  const { flushGuard } = host.nftTables;
+  let isRemoved = false;
+  const remove = (): void => {
+    if (isRemoved || !flushGuard.isInEffect) return;
+    removeStoppedGuard(hostDeps);
+    isRemoved = true;
+  };
+  const stopTrying = env.scheduler.every(500, "the stopped router's flush guard", remove, true);
+  scope.add('stopped guard', () => {
+    stopTrying();
+    if (leavesHostAlone()) installStoppedGuard(config.bridge, flushGuard, hostDeps);
+  });
 }
 
 /** @public scripts/reference/metrics.ts finds this function by its name. */

@@ -48,6 +48,7 @@ import {
 } from './firewall/forwarding-rules.js';
 import { ALL_TABLES } from './firewall/layout.js';
 import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
+import { listStoppedGuardLinks, removeStoppedGuard } from './firewall/stopped-guard.js';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
 import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.js';
@@ -204,6 +205,11 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
       remove: () => {
         for (const { index } of guarded()) offloadGuard.detach(index);
       },
+    },
+    {
+      description: 'flush checks',
+      find: () => listStoppedGuardLinks(deps).map(({ name }) => name),
+      remove: () => removeStoppedGuard(deps),
     },
     {
       description: 'routes',

@@ -20,7 +20,7 @@ import { startMembership, startRejoining } from '../features/membership/index.js
 import { startMulticast } from '../features/multicast/index.js';
 import { loadPublications, startPublications } from '../features/publications/index.js';
 import type { HostContext, MeshContext } from '../host/context.js';
-import { removeStaleTables, startHostRepairs } from '../host/index.js';
+import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.js';
 import type { ResetReply } from '../lib/api/router-client.js';
 import type { RunningSettings } from '../lib/api/settings-endpoint.js';
 import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
@@ -174,6 +174,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await docker?.servePlugin();
   // Every feature has started its tables by now.
   await oldRouter?.release(() => host.nftTables.flushGuard.isInEffect);
+  guardWhileStopped(context, () => !context.linger.isHandingOver && lifecycle.phase === 'ready');
   startRenumbering(context, { docker, cni });
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);

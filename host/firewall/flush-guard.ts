@@ -68,7 +68,7 @@ type GuardedFamily = (typeof FAMILIES)[number];
  * The table also has a chain of this name without the trailing space, which only accepts. In a
  * saved ruleset both have the same name, so they merge, and the bit is never set.
  */
-const VOUCH_CHAIN = 'vouch ';
+export const VOUCH_CHAIN = 'vouch ';
 
 /** The guard runs after the filters, so that it also catches packets in flight during the flush. */
 const HOOKS = {
@@ -334,7 +334,7 @@ function recreateTable(family: GuardedFamily, table: string, isOwned: boolean): 
 }
 
 /** Returns a transaction that creates a canary table whose `VOUCH_CHAIN` is still empty. */
-function recreateCanaryTable(
+export function recreateCanaryTable(
   family: GuardedFamily,
   table: string,
   staleTables: readonly string[],

@@ -13,6 +13,7 @@ import {
   DOCKER_PORT_NFT_TABLE,
   EXIT_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
+  GUARD_NFT_TABLE,
   NFT_TABLE,
   NPC_NFT_TABLE,
   PUBLICATION_NFT_TABLE,
@@ -43,6 +44,8 @@ export const TABLES = {
     ...inFamilies(CANARY_NFT_TABLE, 'inet', 'bridge'),
     ...inFamilies(`${CANARY_NFT_TABLE}2`, 'inet', 'bridge'),
   ],
+  /** stopped-guard.ts */
+  stoppedGuard: inFamilies(`${GUARD_NFT_TABLE}-stopped`, 'bridge'),
   /** probe-packet.ts. They remain if the router is killed during `weave trace`. */
   probes: inFamilies(FIREWALL_PROBE_NFT_TABLE, 'ip', 'ip6', 'inet', 'bridge'),
   /** host/boot */
@@ -83,16 +86,19 @@ const STAGES = {
   // (0: br_netfilter runs ip.prerouting, and can translate addresses; the bridge then learns)
   'bridge.input.docker-networks': -245,
   'bridge.input.host-arp': 0,
+  'bridge.input.stopped-guard': 906,
   'bridge.forward.docker-ports': -246,
   // (0: br_netfilter runs ip.forward)
   'bridge.forward.network-policies': 10,
   'bridge.output.docker-ports': -246,
   'bridge.output.docker-networks': -245,
+  'bridge.output.stopped-guard': 906,
   'bridge.postrouting.closed-ports': -250,
   // Access rules come before Docker's networks, so that `weave doctor` can test them alone.
   'bridge.postrouting.access': -240,
   'bridge.postrouting.docker-networks': -235,
   // The flush guard follows here too, with the priority of `ip.postrouting.flush-guard`.
+  'bridge.postrouting.stopped-guard': 906,
 
   'ip.prerouting.before-defrag': -450,
   'ip.prerouting.docker-ports': -440,
@@ -273,3 +279,5 @@ export const PRIORITY_TAGS = {
  * The canary of a killed router leaves it set, so a later hook must ignore it in comparisons.
  */
 export const CANARY_BIT = 0x2000_0000;
+/** stopped-guard.ts: another such bit, which later hooks must ignore too. */
+export const STOPPED_CANARY_BIT = 0x0800_0000;

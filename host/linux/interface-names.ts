@@ -52,6 +52,15 @@ export const isVmBridgePort = ({ kind }: { readonly kind: string }): boolean =>
   kind === 'tun' || kind === 'veth';
 export const isWorkloadBridgePort = (name: string): boolean =>
   isWeaveBridgePort(name) && !name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
+/** Returns whether a link is a bridge port with a container, a pod or a VM behind it. */
+export const leadsToWorkload = (link: {
+  readonly name: string;
+  readonly kind: string;
+  readonly master: string | null;
+}): boolean =>
+  link.master !== null &&
+  isVmBridgePort(link) &&
+  !link.name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX);
 /** The veth pair that connects Weave Net 2's bridge to its packet capture or kernel datapath. */
 export const LEGACY_BRIDGE_VETH_NAME = 'vethwe-bridge';
 export const LEGACY_PCAP_VETH_NAME = 'vethwe-pcap';

@@ -27,6 +27,7 @@ import {
   CANARY_BIT,
   CONNECTION_FLAGS,
   PRIORITY_TAGS,
+  STOPPED_CANARY_BIT,
   stage,
   TABLES,
 } from '../../../host/firewall/layout.js';
@@ -111,8 +112,8 @@ export interface AllowRuleCompilerInput {
 }
 
 const { verified: VERIFIED, reply: REPLY } = PRIORITY_TAGS;
-/** The priority without the flush guard's bit, which stays set after a router has been killed. */
-const PRIORITY = `meta priority & ${(~CANARY_BIT >>> 16).toString(16)}:ffff ==`;
+/** The priority without the canaries' bits, which can be set while no router runs. */
+const PRIORITY = `meta priority & ${(~(CANARY_BIT | STOPPED_CANARY_BIT) >>> 16).toString(16)}:ffff ==`;
 const { label: VERIFIED_LABEL, mark: VERIFIED_MARK } = CONNECTION_FLAGS.verified;
 /** Every reply sets this label, to find out whether its connection needs the mark instead. */
 const PROBE_LABEL = CONNECTION_FLAGS.holdsLabels.label;

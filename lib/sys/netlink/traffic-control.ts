@@ -81,9 +81,12 @@ export function attachProgram(
   else attachFilter(device, direction, program);
 }
 
-/** Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX. */
+/**
+ * Attaches an eBPF program as a classic tc filter, even if the kernel supports TCX.
+ * @throws {SysError} `EINVAL` at the egress of an interface that has an `ingress` qdisc.
+ */
 export function attachFilter(device: number, direction: TcDirection, program: LoadedProgram): void {
-  addClsact(device);
+  addClsact(device, direction);
   const flags = CHANGE | NLM_F_CREATE;
   const writer = message(
     RTM_NEWTFILTER,
@@ -204,13 +207,14 @@ export function redirectIngress(device: number, target: number): void {
         .attribute(TCA_U32.selector, selector)
         .nest(TCA_U32.actions, (actions) => actions.nest(1, writeAction)),
     );
-  addClsact(device);
+  addClsact(device, 'in');
   sendRequest(writer, 'add redirect filter');
 }
 
 /** Adds the clsact qdisc, which provides the ingress and egress hooks, unless it already exists. */
-function addClsact(device: number): void {
-  const flags = CHANGE | NLM_F_CREATE | NLM_F_EXCL;
+function addClsact(device: number, direction: TcDirection): void {
+  // An `ingress` qdisc would run an egress filter at ingress. Without EXCL, the kernel rejects it.
+  const flags = CHANGE | NLM_F_CREATE | (direction === 'in' ? NLM_F_EXCL : 0);
   const writer = message(RTM_NEWQDISC, flags, device, CLSACT_HANDLE, CLSACT_PARENT);
   try {
     sendRequest(writer.attributeText(TCA_KIND, 'clsact'), 'add clsact');

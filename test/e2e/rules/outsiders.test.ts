@@ -254,6 +254,11 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
     await shell('nft list ruleset > current');
     // At boot, none of the interfaces exists.
     await shell('unshare --net nft -f current');
+    const assertNoLeaks = (all: readonly Target[]): void =>
+      assert.deepEqual(
+        all.flatMap(([server, address]) => (server.heard.has('leak') ? address : [])),
+        [],
+      );
     const flood = setInterval(() => {
       for (const [, address] of targets) outsider.send(address, IPP, 'leak');
       for (const client of [near, far, host])
@@ -288,11 +293,23 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
       successor.kill('SIGCONT');
       await old?.ended;
       await expectOpen(near, far.ipv4);
-      const leaks = [...targets, ...guarded].filter(([server]) => server.heard.has('leak'));
-      assert.deepEqual(
-        leaks.map(([, address]) => address),
-        [],
-      );
+      assertNoLeaks([...targets, ...guarded]);
+      // A stopped router's rules stay in force, and a flush then cuts the workloads off.
+      await expectOpen(host, near.ipv4);
+      await h1.stopRouter();
+      await expectOpen(host, near.ipv4);
+      await expectOpen(db, near.ipv4);
+      for (const script of ['nft flush ruleset', 'nft -f outdated']) {
+        await shell(script);
+        await expectClosed(near, [...guarded, [host, host.ipv4]]);
+        await expectOpen(outsider, h1.address);
+      }
+      await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD });
+      await expectOpen(near, far.ipv4);
+      await shell('nft flush ruleset');
+      await expectOpen(near, far.ipv4);
+      // A stopped router guards its workloads, but not the host's own overlay address.
+      assertNoLeaks([...targets, ...guarded].filter(([server]) => server !== host));
     } finally {
       clearInterval(flood);
       h1.router?.kill('SIGCONT');
