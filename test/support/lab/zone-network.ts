@@ -234,7 +234,8 @@ export async function createZoneNetwork(lab: Lab) {
     },
 
     async removeFirewall(): Promise<void> {
-      await h1.stopRouter();
+      // A router that stops cleanly leaves a guard, which would cut off its workloads.
+      await h1.stopRouter('SIGKILL');
       lab.nft(h1.netns, `flush ruleset\n${engineRules}`);
     },
   };
