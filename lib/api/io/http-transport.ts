@@ -4,6 +4,7 @@
  */
 
 import { request as httpRequest } from 'node:http';
+import { connect } from 'node:net';
 import { errorCode } from '../../core/errors.js';
 import { CHANGED_HEADER } from '../../core/http/json-endpoint.js';
 import { type ApiAddress, formatApiAddress } from '../router-address.js';
@@ -21,14 +22,19 @@ import {
 } from '../transport.js';
 import { isTcpListenerTrusted } from './tcp-listener-trust.js';
 
+/** A loopback port refuses a connection immediately, unless a firewall drops the attempt. */
+const REFUSAL_WAIT_MS = 20;
+
 /** Creates a transport that tries each endpoint in order until one accepts the connection. */
 export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApiTransport {
   return {
     send: async (request) => {
       let worst: RequestFailureReason = 'refused';
       for (const endpoint of endpoints) {
-        if (endpoint.kind === 'tcp' && endpoint.isDefault && !isTcpListenerTrusted(endpoint.port))
-          continue;
+        if (endpoint.kind === 'tcp' && endpoint.isDefault) {
+          // Reading the socket tables takes milliseconds, which adds up while `weave launch` polls.
+          if ((await isRefused(endpoint)) || !isTcpListenerTrusted(endpoint.port)) continue;
+        }
         let isConnected = false;
         const onConnect = (): void => {
           isConnected = true;
@@ -49,6 +55,18 @@ export function createHttpTransport(endpoints: readonly ApiAddress[]): RouterApi
       throw new RouterUnreachableError(worst, endpoints.map(formatApiAddress));
     },
   };
+}
+
+/** Reports whether a port refuses connections. Nothing is sent to a program that listens there. */
+function isRefused({ host, port }: { host: string; port: number }): Promise<boolean> {
+  return new Promise((resolve) => {
+    const end = (error?: Error): void => {
+      socket.destroy();
+      resolve(error !== undefined && errorCode(error) === 'ECONNREFUSED');
+    };
+    const socket = connect({ host, port, timeout: REFUSAL_WAIT_MS }, end);
+    socket.once('timeout', end).once('error', end);
+  });
 }
 
 function timedOut(): Error {
