@@ -273,13 +273,11 @@ async function traceProbe(
     return { end: last?.packet ?? null, droppedBy, isRouted: first?.isRouted === true };
   };
   const bytes = device === null ? packet : buildProbeFrame(destinationMac, sourceMac, packet);
-  const steps = await packetTracer.trace(
-    netns.host,
-    { bytes, device, egress: egressDevice },
-    (soFar) => {
+  const steps = await packetTracer.use(netns.host, (tracer) =>
+    tracer.trace({ bytes, device, egress: egressDevice }, (soFar) => {
       const { end, droppedBy } = endOf(soFar);
       return end !== null || droppedBy !== null;
-    },
+    }),
   );
   return endOf(steps);
 }

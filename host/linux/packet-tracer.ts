@@ -1,6 +1,8 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
+import { setImmediate } from 'node:timers/promises';
 import type { NftTraceEvent } from '../../lib/core/nftables-types.js';
-import { injectIngressFrame, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
+import type { BpfProgram } from '../../lib/sys/bpf/bpf.js';
+import { loadIngressInjector, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
 import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.js';
 import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
 
@@ -21,31 +23,66 @@ interface InjectedPacket {
   readonly egress?: string | undefined;
 }
 
-export const kernelPacketTracer = {
+/** Traces packets one after the other. They share its socket and eBPF programs until `close`. */
+class PacketTracer {
+  readonly #netns: NetnsHandle;
+  readonly #reader: NftablesTraceReader;
+  readonly #injectorsByDevice = new Map<string, BpfProgram>();
+
+  /** @throws {SysError} If the socket cannot be opened. */
+  constructor(netns: NetnsHandle) {
+    this.#netns = netns;
+    this.#reader = runInsideNetns(netns, () => new NftablesTraceReader());
+  }
+
   /**
    * Injects a packet, and returns the trace events of all packets traced in the meantime.
    * @param isComplete Returns whether enough events have been collected.
    * @throws {SysError} If the packet cannot be injected.
    */
   async trace(
-    netns: NetnsHandle,
     { bytes, device, egress }: InjectedPacket,
     isComplete: (steps: readonly NftTraceEvent[]) => boolean,
   ): Promise<readonly NftTraceEvent[]> {
-    const trace = runInsideNetns(netns, () => new NftablesTraceReader());
+    // Hundreds of probes in a row would otherwise block the event loop for a second.
+    await setImmediate();
+    const reader = this.#reader;
+    // Discard the events of earlier packets.
+    reader.read();
+    runInsideNetns(this.#netns, () => {
+      if (device === null) sendRawIpPacket(bytes, egress);
+      else this.#injectorOf(device).testRun(bytes);
+    });
+    const steps = reader.read();
+    for (let waits = 0; waits < MAX_TRACE_WAITS && !isComplete(steps); waits++) {
+      await reader.wait(TRACE_WAIT_MS);
+      steps.push(...reader.read());
+    }
+    return steps;
+  }
+
+  #injectorOf(device: string): BpfProgram {
+    const injector = this.#injectorsByDevice.get(device) ?? loadIngressInjector(device);
+    this.#injectorsByDevice.set(device, injector);
+    return injector;
+  }
+
+  close(): void {
+    for (const injector of this.#injectorsByDevice.values()) injector.close();
+    this.#reader.close();
+  }
+}
+
+export const kernelPacketTracer = {
+  /** Calls `work` with a tracer for the namespace, and then closes the tracer. */
+  async use<T>(netns: NetnsHandle, work: (tracer: Tracer) => Promise<T>): Promise<T> {
+    const tracer = new PacketTracer(netns);
     try {
-      runInsideNetns(netns, () => {
-        if (device === null) sendRawIpPacket(bytes, egress);
-        else injectIngressFrame(device, bytes);
-      });
-      const steps = trace.read();
-      for (let waits = 0; waits < MAX_TRACE_WAITS && !isComplete(steps); waits++) {
-        await trace.wait(TRACE_WAIT_MS);
-        steps.push(...trace.read());
-      }
-      return steps;
+      return await work(tracer);
     } finally {
-      trace.close();
+      tracer.close();
     }
   },
 };
+
+export type Tracer = Pick<PacketTracer, 'trace'>;

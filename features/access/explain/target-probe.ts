@@ -20,6 +20,7 @@ import {
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../../host/firewall/probe-packet.js';
+import type { Tracer } from '../../../host/linux/packet-tracer.js';
 import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.js';
 import {
   DOCKER_NFT_TABLE,
@@ -179,7 +180,7 @@ export async function runTargetProbes(
       master === config.bridge && carrier && name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX),
   );
   const deadlineMs = env.clock.nowMs() + TIME_LIMIT_MS;
-  const send = async (probe: TargetProbe, at: number) => {
+  const send = async (tracer: Tracer, probe: TargetProbe, at: number) => {
     const device = probe.portIndex === null ? bridge : uplink;
     if (device === undefined || env.clock.nowMs() > deadlineMs) return 'unknown';
     const flow = { ...probe, fromPort: sourcePortOf(probe, at), toPort: probe.port };
@@ -189,17 +190,17 @@ export async function runTargetProbes(
       buildFirewallProbePacket({ ...flow, protocol: 'tcp' }, PROBE_PACKET_IP_IDS.ruleTarget),
     );
     const isOver = (steps: readonly NftTraceEvent[]) => readOutcome(steps) !== 'unknown';
-    return readOutcome(
-      await packetTracer.trace(netns.host, { bytes, device: device.name }, isOver),
-    );
+    return readOutcome(await tracer.trace({ bytes, device: device.name }, isOver));
   };
   try {
     await nft.apply(netns.host, renderProbeTables(probes));
     const results: RuleTargetProbeResult[] = [];
-    for (const [at, probe] of probes.entries()) {
-      const { target, from, to, port } = probe;
-      results.push({ target, from, to, port, outcome: await send(probe, at) });
-    }
+    await packetTracer.use(netns.host, async (tracer) => {
+      for (const [at, probe] of probes.entries()) {
+        const { target, from, to, port } = probe;
+        results.push({ target, from, to, port, outcome: await send(tracer, probe, at) });
+      }
+    });
     return results;
   } catch (error) {
     const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;

@@ -24,11 +24,11 @@ const IPPROTO_RAW = 255;
 const SO_BINDTOIFINDEX = 62;
 
 /**
- * Injects a frame into an interface's receive path by running a one-off eBPF program. Source:
- * bpf-helpers(7), bpf_clone_redirect.
+ * Loads an eBPF program whose `testRun` injects a frame into an interface's receive path. The
+ * caller must close it. Source: bpf-helpers(7), bpf_clone_redirect.
  * @throws {SysError} If the interface does not exist or eBPF programs cannot be loaded.
  */
-export function injectIngressFrame(interfaceName: string, frame: Uint8Array): void {
+export function loadIngressInjector(interfaceName: string): BpfProgram {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
   const code = new BpfAssembler()
@@ -36,7 +36,12 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
     .set(3, BPF_F_INGRESS)
     .call(CLONE_REDIRECT)
     .set(0, 0);
-  const program = BpfProgram.load('weave_receive', code.exit().assemble());
+  return BpfProgram.load('weave_receive', code.exit().assemble());
+}
+
+/** Injects a single frame; see `loadIngressInjector`. */
+export function injectIngressFrame(interfaceName: string, frame: Uint8Array): void {
+  const program = loadIngressInjector(interfaceName);
   try {
     program.testRun(frame);
   } finally {
