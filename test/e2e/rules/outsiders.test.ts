@@ -297,14 +297,17 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('outsiders', setUp, {
       // A stopped router's rules stay in force, and a flush then cuts the workloads off.
       await expectOpen(host, near.ipv4);
       await h1.stopRouter();
-      await expectOpen(host, near.ipv4);
-      await expectOpen(db, near.ipv4);
-      for (const script of ['nft flush ruleset', 'nft -f outdated']) {
-        await shell(script);
-        await expectClosed(near, [...guarded, [host, host.ipv4]]);
-        await expectOpen(outsider, h1.address);
+      try {
+        await expectOpen(host, near.ipv4);
+        await expectOpen(db, near.ipv4);
+        for (const script of ['nft flush ruleset', 'nft -f outdated']) {
+          await shell(script);
+          await expectClosed(near, [...guarded, [host, host.ipv4]]);
+          await expectOpen(outsider, h1.address);
+        }
+      } finally {
+        await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD });
       }
-      await h1.startRouter({ args: NAMED_ARGS, password: PASSWORD });
       await expectOpen(near, far.ipv4);
       await shell('nft flush ruleset');
       await expectOpen(near, far.ipv4);
