@@ -39,7 +39,7 @@ import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.js';
 import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.js';
 import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.js';
 import type { PublicationList } from './publication-list.js';
-import { compileHostRouting } from './reply-routes.js';
+import { compileHostRouting, isExitBlocked } from './reply-routes.js';
 import { buildServerChains, compileBootProtection } from './server-rules.js';
 import { buildTargetChains, buildTargetSets } from './target-rules.js';
 import { WorkloadRouter, type WorkloadTargets } from './workload-router.js';
@@ -260,6 +260,7 @@ export class PublicationService {
       received: family === 6 && address === null ? [] : toHost.filter(hasFamily),
       guardedPorts: toHost.map(({ target }) => target.ports),
       proxies: listeners.filter(({ proxy }) => proxy !== null),
+      isExitBlocked: family === 4 && toHost.length > 0 && isExitBlocked(hostDeps.netns.host),
       servers: servers.map((end) => ({
         host: end.host,
         address: bridge?.up ? this.#findOnLink(end, family) : null,

@@ -1,6 +1,7 @@
 /** Builds the policy routes that lead replies to a publication's server, on a host or in a container. */
 import { MARKS } from '../../host/firewall/layout.js';
 import { PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
+import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
@@ -8,7 +9,10 @@ import {
   POLICY_ROUTING,
   type PolicyRoutingSpec,
 } from '../../host/linux/policy-routing.js';
-import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import {
+  EXIT_ROUTING_TABLE,
+  PUBLICATION_ROUTING_TABLES,
+} from '../../lib/api/host-resource-names.js';
 import { type Cidr, type Family, networkOf, parseCidr, toHostCidr } from '../../lib/core/ip.js';
 import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
 import { type FamilyPlan, listNonClientNetworks, type Served } from './family-plan.js';
@@ -19,6 +23,12 @@ const { priority: BY_MARK } = POLICY_ROUTING.publications;
 const BY_ADDRESS = POLICY_ROUTING.containers.priority - 1;
 /** These rules follow the main table (32766). */
 const LAST_RESORT = 32_768;
+
+/** Returns whether this host has the routing table of an exit node, but no route through it. */
+export function isExitBlocked(netns: NetnsHandle): boolean {
+  const routes = withNetlink(netns, (netlink) => netlink.routes(4, EXIT_ROUTING_TABLE));
+  return routes.length > 0 && routes.every(({ gateway }) => gateway === null);
+}
 
 /** Returns one routing table for each server of this host. */
 export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingSpec {
@@ -31,21 +41,24 @@ export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingS
         mark: MARKS.firstPublicationServer + index,
       }),
     ),
-    ...(plan.family === 6 ? listFirstLookupRules(plan) : []),
+    ...(plan.family === 6 || plan.isExitBlocked ? listFirstLookupRules(plan) : []),
   ]);
   return toSpec(plans, receiving, rules, ({ bridge }) => bridge.index);
 }
 
 /**
  * The kernel looks up a reply's route before nftables can mark the reply, and that lookup fails on
- * a line without IPv6.
+ * a line without IPv6, and while an exit node's routes block the Internet.
  */
 function listFirstLookupRules(plan: FamilyPlan): RoutingRule[] {
   const { address } = plan;
   if (address === null) return [];
+  // A UDP socket that is bound to all addresses has no source address yet.
+  const [priority, unbound] =
+    plan.family === 4 ? [BY_ADDRESS, NO_SOURCE] : [LAST_RESORT, ANY_ADDRESS[6]];
   return plan.received.flatMap((each) => [
     createPortRule(plan, each, BY_ADDRESS, toHostCidr(address)),
-    ...(isUdp(each) ? [createPortRule(plan, each, LAST_RESORT, ANY_ADDRESS[6])] : []),
+    ...(isUdp(each) ? [createPortRule(plan, each, priority, unbound)] : []),
   ]);
 }
 

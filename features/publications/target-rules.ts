@@ -82,6 +82,11 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
   // Other IPv6 traffic has sources of its own, such as link-local addresses and Docker's networks.
   const denied = family === 4 ? [''] : listPorts(plan).map(matchConnections);
   const udp = renderUdpRules(plan);
+  // The routes that replies need while an exit node is blocked must not carry new connections.
+  const outbound = (plan.isExitBlocked ? listPorts(plan) : []).map(
+    (ports) =>
+      `meta iif 0 oifname "${bridge.name}" ct direction original ${ports.protocol} sport ${formatPortRange(ports)} ${ip} daddr != ${toSet(listNonClientNetworks(family, trusted))} ${drop('exit-leak')}`,
+  );
   return {
     input: {
       hook: stage('ip.input.publications'),
@@ -120,6 +125,7 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
       hook: stage('ip.postrouting.publication-leaks'),
       rules: [
         `${IS_MARKED} ct direction reply oifname != "${bridge.name}" ${drop('exit-leak')}`,
+        ...outbound,
         ...countDelivered('container'),
         `${IS_MARKED} meta mark set 0`,
       ],
