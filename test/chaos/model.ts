@@ -133,7 +133,7 @@ export interface Model {
   workloads: Workload[];
   routes: Route[];
   tokens: Token[];
-  /** Whether the hand-over token that the first `weave launch` printed is still valid. */
+  /** Whether the hand-over token that the first `weave launch` printed is valid. Any join ends it. */
   hasFounderToken: boolean;
   /** Every publication so far, including those that have ended. */
   readonly seenPublications: Publication[];
@@ -314,6 +314,7 @@ function punchHoles(model: Model): void {
 /** Records what follows from a step, and spreads the newest rules among connected hosts. */
 export function gossip(model: Model): void {
   punchHoles(model);
+  model.hasFounderToken &&= members(model).length === 1;
   for (const host of model.hosts) host.hasRejoined ||= mayHaveExpired(model, host);
   for (const { name } of members(model)) model.seenNames.add(name);
   for (const name of model.workloads.flatMap(({ names }) => names)) model.seenNames.add(name);
