@@ -3,6 +3,7 @@ import { IMAGE } from '../../support/lab/docker.js';
 import type { Random } from '../random.js';
 
 export const HOSTS = ['host1', 'host2', 'host3'] as const;
+export const [ADMIN] = HOSTS;
 export type HostName = (typeof HOSTS)[number];
 
 /** The network that every router creates. */
@@ -33,8 +34,8 @@ export interface Network {
 export interface Service {
   readonly project: string;
   readonly name: string;
-  /** The host of each replica. */
-  readonly hosts: readonly HostName[];
+  /** The host of each replica. A new placement changes it. */
+  hosts: readonly HostName[];
   /** The aliases on each network, by the network's name. */
   readonly networks: Readonly<Record<string, readonly string[]>>;
   readonly containerName?: string | undefined;
@@ -52,6 +53,8 @@ export interface Service {
 export interface Application {
   readonly hosts: readonly HostName[];
   readonly projects: readonly string[];
+  /** The projects that `weave compose` places. The others have a Compose file for each host. */
+  readonly placedProjects: readonly string[];
   readonly networks: readonly Network[];
   readonly services: readonly Service[];
 }
@@ -117,7 +120,45 @@ export function generateApplication(random: Random): Application {
     services.push({ project, name: 'sidecar', hosts, networks: {}, sharesWith: name });
   }
   const isUsed = ({ name }: Network): boolean => services.some((each) => name in each.networks);
-  return { hosts, projects, networks: networks.filter(isUsed), services };
+  const application = { hosts, projects, networks: networks.filter(isUsed), services };
+  const placedProjects = projects.filter(
+    (each) => canPlace(application, each) && random.chance(0.7),
+  );
+  return { ...application, placedProjects };
+}
+
+const countReplicas = ({ hosts }: Service, host: HostName | undefined): number =>
+  hosts.filter((own) => own === host).length;
+
+/**
+ * Returns whether one Compose file describes a project on every host. A placement says nothing
+ * about the number of replicas, and the routers choose the subnets of its networks.
+ */
+const canPlace = (
+  { networks, services }: Pick<Application, 'networks' | 'services'>,
+  project: string,
+): boolean =>
+  networks.every((network) => network.project !== project || network.subnet === null) &&
+  services
+    .filter((service) => service.project === project)
+    .every(
+      (service) => new Set(service.hosts.map((host) => countReplicas(service, host))).size === 1,
+    );
+
+/** Returns the arguments of `weave compose` that place a project, and move all of its networks. */
+export function formatPlacement(
+  { hosts, networks, services }: Application,
+  project: string,
+): string {
+  const own = services.filter((service) => service.project === project);
+  const places = [...new Set([ADMIN, ...hosts])].map((host) => {
+    const names = own.filter((service) => service.hosts.includes(host)).map(({ name }) => name);
+    return `${host}=${names}`;
+  });
+  const keys = networks
+    .filter((network) => network.project === project)
+    .map(({ name }) => name.replace(`${project}_`, ''));
+  return [...places, ...keys].join(' ');
 }
 
 function generateNetworks(random: Random, projects: readonly string[]): Network[] {
@@ -186,14 +227,15 @@ function addLinks(random: Random, services: readonly Service[]): void {
  * @param host The host on Weave Net, or null for the engine that runs everything on bridges.
  */
 export function toComposeFile(
-  { networks, services }: Application,
+  { networks, placedProjects, services }: Application,
   project: string,
   host: HostName | null,
 ): object {
+  const isPlaced = placedProjects.includes(project);
   const keyOf = (network: string): string => network.replace(`${project}_`, '');
   const describeNetwork = ({ project: owner, isInternal, subnet }: Network): object => {
     if (owner === null) return { external: true };
-    const driver = host === null ? undefined : 'weavemesh';
+    const driver = host === null || isPlaced ? undefined : 'weavemesh';
     const config = subnet === null ? undefined : [{ subnet }];
     return { driver, ipam: { driver, config }, internal: isInternal };
   };
@@ -208,7 +250,10 @@ export function toComposeFile(
       command: ['sleep', '1000000'],
       stop_signal: 'SIGKILL',
       restart: 'unless-stopped',
-      scale: service.hosts.filter((own) => own === (host ?? own)).length,
+      scale:
+        host === null
+          ? service.hosts.length
+          : countReplicas(service, isPlaced ? service.hosts[0] : host),
       container_name: service.containerName,
       hostname: service.hostname,
       links: link && [`${link.target}:${link.alias}`],
@@ -236,8 +281,9 @@ export function toComposeFile(
 }
 
 /** Describes an application with one line for each network and service. */
-export function formatApplication({ networks, services }: Application): string {
+export function formatApplication({ networks, placedProjects, services }: Application): string {
   return [
+    ...placedProjects.map((project) => `project ${project} is placed`),
     ...networks.map(({ name, isInternal, subnet }) =>
       [`network ${name}`, isInternal && 'internal', subnet].filter(Boolean).join(', '),
     ),

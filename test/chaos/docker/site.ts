@@ -5,8 +5,11 @@ import { withNetns } from '../../../lib/sys/netns.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
 import { send } from '../../support/traffic/netns-sockets.js';
 import { waitFor } from '../../support/wait.js';
+import { parseJsonOutput } from '../problem-codes.js';
 import {
+  ADMIN,
   type Application,
+  formatPlacement,
   type HostName,
   type Replica,
   replicasOf,
@@ -103,10 +106,12 @@ export class Site {
   /** Creates the external networks and starts all projects, on all machines concurrently. */
   async deploy(): Promise<void> {
     const { hosts, projects, networks, services } = this.#application;
-    for (const host of hosts) {
+    // The admin needs the files too, even if it runs nothing.
+    for (const host of new Set([ADMIN, ...hosts])) {
       for (const project of projects) {
         const file = toComposeFile(this.#application, project, this.#hasBridges ? null : host);
         const folder = this.machineOf(host).host.pathOf(`/root/${project}`);
+        rmSync(folder, { recursive: true, force: true });
         mkdirSync(folder, { recursive: true });
         writeFileSync(`${folder}/compose.yaml`, JSON.stringify(file, null, 2));
       }
@@ -123,7 +128,23 @@ export class Site {
     for (const words of commands) {
       await finishAll(this.#allMachines.map(({ host }) => host.ok(words.join(' '))));
     }
+    for (const project of this.#application.placedProjects) await this.place(project);
     await this.up(services);
+  }
+
+  /** Signs a project's placement, applies it on each host, and runs the commands that this prints. */
+  async place(project: string): Promise<void> {
+    if (this.#hasBridges) return;
+    const inProject = ({ host }: Machine, command: string) =>
+      host.ok(`cd /root/${project}; ${command}`);
+    const placement = formatPlacement(this.#application, project);
+    await inProject(this.machineOf(ADMIN), `weave compose ${placement}`);
+    const networks = placement.replace(/\S+=\S* ?/g, '');
+    for (const machine of this.#allMachines) {
+      const output = await inProject(machine, `weave --output json compose ${networks}`);
+      const { next } = parseJsonOutput(output) as { next: string };
+      if (next !== '') await inProject(machine, next);
+    }
   }
 
   /** Starts services on the machines to which they belong. */
@@ -168,7 +189,11 @@ export class Site {
   async remove(): Promise<void> {
     this.prober.serve([]);
     const names = this.#application.networks.map(({ name }) => name);
-    const removals = this.#allMachines.map(async (machine) => {
+    const machines = new Set([this.machineOf(ADMIN), ...this.#allMachines]);
+    for (const project of this.#hasBridges ? [] : this.#application.placedProjects) {
+      for (const { host } of machines) await host.ok(`weave compose --remove -p ${project}`);
+    }
+    const removals = [...machines].map(async (machine) => {
       const containers = await askEngine<{ Id: string }[]>(machine, '/containers/json?all=true');
       const networks = await askEngine<{ Name: string }[]>(machine, '/networks');
       const socketPath = machine.host.pathOf('/run/docker.sock');

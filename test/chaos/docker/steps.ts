@@ -67,6 +67,15 @@ class Plan {
 const isOnOneHost = ({ service, host }: Replica): boolean =>
   service.hosts.every((other) => other === host);
 
+/** Returns whether a service has one container, which needs no other one on its host. */
+const canMove = (service: Service, services: readonly Service[]): boolean =>
+  service.hosts.length === 1 &&
+  !(service.link ?? service.sharesWith) &&
+  services.every(
+    ({ project, link, sharesWith }) =>
+      project !== service.project || ![link?.target, sharesWith].includes(service.name),
+  );
+
 const withDocker = (replica: Replica, command: string, suffix = ''): Action => ({
   title: `${replica.key} on ${replica.host}: docker ${command} … ${suffix}`.trim(),
   change: (site) => site.docker(replica, command, suffix),
@@ -94,6 +103,29 @@ export const OPERATIONS: Readonly<Record<string, (plan: Plan) => Action | undefi
     const services = plan.application.services.filter((each) => each.project === project);
     for (const service of services) plan.reset(service);
     return { title: project, change: (site) => site.down(project).then(() => site.up(services)) };
+  },
+  /** Moves a service of a placed project to another host. */
+  place(plan) {
+    const { application, random } = plan;
+    const services = application.services.filter(({ project }) =>
+      application.placedProjects.includes(project),
+    );
+    const service = random.pick(services.filter((each) => canMove(each, services)));
+    if (service === undefined) return;
+    const { project } = service;
+    const host = random.pick(application.hosts.filter((each) => !service.hosts.includes(each)));
+    service.hosts = [host];
+    const siblings = services.filter((each) => each.project === project);
+    for (const sibling of siblings) plan.reset(sibling);
+    return {
+      title: `${project}/${service.name} on ${host}`,
+      async change(site) {
+        service.hosts = [host];
+        await site.place(project);
+        // Only Weave Net has to replace containers, so do that on both sides.
+        await site.up(siblings, '--force-recreate');
+      },
+    };
   },
   stop(plan) {
     const replica = plan.pick(({ key }) => !plan.stopped.has(key));
@@ -162,6 +194,7 @@ export const OPERATIONS: Readonly<Record<string, (plan: Plan) => Action | undefi
 const WEIGHTED_OPERATIONS = [
   ...Object.keys(OPERATIONS),
   ...['start', 'start', 'start', 'connect', 'connect', 'disconnect', 'toggle-health', 'stop'],
+  ...['place', 'place'],
 ];
 
 /** @param first Operations to begin with, where they are possible. */
@@ -172,6 +205,7 @@ export function generateSteps(
   first: readonly string[] = [],
 ): Step[] {
   const plan = new Plan(application, random);
+  const initialHosts = application.services.map(({ hosts }) => hosts);
   const script = [...first];
   const steps: Step[] = [];
   while (script.length > 0 || steps.length < count) {
@@ -181,5 +215,8 @@ export function generateSteps(
     const reconnection: Timer[] = action.disrupt ? ['redial', 'pathProbe', 'reconcile'] : [];
     steps.push({ ...action, operation, timers: [...reconnection, 'gossip'] });
   }
+  // Planning has moved services, which the steps do again when they run.
+  for (const [index, service] of application.services.entries())
+    service.hosts = initialHosts[index] ?? [];
   return steps;
 }

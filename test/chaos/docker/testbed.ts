@@ -22,6 +22,7 @@ import { finishAll, type Machine, netnsOf } from './site.js';
 export const OUTSIDE_ADDRESS = '192.0.2.100';
 /** Returns the IPv6 address of the machine with this IPv4 address. */
 export const toIpv6 = (address: string): string => address.replace('192.0.2.', NEAR.ipv6);
+const CLI_PLUGINS = '/root/.docker/cli-plugins';
 const ROUTER_API_PORT = 6784;
 /** How long a killed router stays down, so that the closed paths are probed without it. */
 const DOWNTIME_MS = 1500;
@@ -66,6 +67,9 @@ export class Testbed {
       await host.ok('rm -f /etc/resolv.conf /usr/local/bin/docker-compose');
       writeFileSync(host.pathOf('/etc/resolv.conf'), `nameserver ${OUTSIDE_ADDRESS}\n`);
       symlinkSync(`${composeFolder}/docker-compose`, host.pathOf('/usr/local/bin/docker-compose'));
+      await host.ok(
+        `mkdir -p ${CLI_PLUGINS}; ln -sf ${composeFolder}/docker-compose ${CLI_PLUGINS}/`,
+      );
       packImage(host.pathOf('/tmp'));
       await host.startDocker({ engine: engines[index] as EngineName });
       await host.ok(`docker import /tmp/image.tar ${IMAGE}`);
