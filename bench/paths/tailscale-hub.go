@@ -39,7 +39,7 @@ func main() {
 	}
 	region := &tailcfg.DERPRegion{RegionID: 1, RegionCode: "hub", Nodes: []*tailcfg.DERPNode{node}}
 	log.Fatal(http.ListenAndServe(":80", &testcontrol.Server{
-		DERPMap:         &tailcfg.DERPMap{Regions: map[int]*tailcfg.DERPRegion{1: region}},
+		DERPMap:         &tailcfg.DERPMap{Regions: map[tailcfg.DERPRegionID]*tailcfg.DERPRegion{1: region}},
 		ExplicitBaseURL: "http://" + address,
 		AllOnline:       true,
 		PeerRelayGrants: true,
