@@ -207,8 +207,8 @@ export class DataPlane {
       counters,
     });
     this.#datagramBuilder = datagramBuilder;
-    datagramBuilder.onTcpDatagram = (connId, datagram) =>
-      void this.#events.push({ type: 'datagram', connId, datagram });
+    datagramBuilder.onTcpDatagram = (connId, datagram, flow) =>
+      void this.#events.push({ type: 'datagram', connId, datagram, flow });
     this.#links = new LinkSupervisor(lane, {
       pathSecret: options.pathSecret,
       ciphers,
@@ -276,7 +276,9 @@ export class DataPlane {
       secretbox,
       counters,
       reassembler: this.#reassembler,
-      wantsPieces: tap.writeGsoFrame !== undefined,
+      tap,
+      resequencerBuffer: datagramPort.resequencerBuffer,
+      onLinkActions: (link) => this.#links.markDirty(link),
     });
     datagramPort.onSendFailure = (failure) => this.#handleSendFailure(failure);
   }
@@ -537,8 +539,7 @@ export class DataPlane {
     datagram.nowMs = nowMs;
     datagram.ecn = ecn;
     datagram.waitedMs = waitedMs;
-    const link = this.#inbound.handleDatagram(datagram);
-    if (link !== null) this.#links.markDirty(link);
+    this.#inbound.handleDatagram(datagram);
   }
 
   /** Processes a datagram from a connection's TCP session. The datagram starts at offset 0. */
@@ -571,6 +572,7 @@ export class DataPlane {
     this.#macs.handleTimeout(nowMs);
     this.#pairKeys.handleTimeout(nowMs);
     this.#reassembler.handleTimeout(nowMs);
+    this.#inbound.resequencer.handleTimeout(nowMs);
     this.#bpfMacMirror?.handleTimeout(nowMs);
     this.#floodUnansweredArp(nowMs);
     this.#links.handleTimeout(nowMs, this.#bpfMacMirror === null);
@@ -583,6 +585,7 @@ export class DataPlane {
       this.#links.nextTimeoutMs(),
       this.#macs.nextTimeoutMs(),
       this.#pairKeys.nextTimeoutMs(),
+      this.#inbound.resequencer.nextTimeoutMs(),
       this.#arpConverter?.nextTimeoutMs() ?? Infinity,
       this.#bpfMacMirror?.nextTimeoutMs() ?? Infinity,
     );

@@ -33,6 +33,8 @@ export interface DatagramPort {
   readonly scratch?: Uint8Array;
   /** Memory for joining received pieces, REASSEMBLY_BYTES long. It is optional like `scratch`. */
   readonly reassemblyBuffer?: Uint8Array;
+  /** Memory for datagrams that arrive early, RESEQUENCER_BYTES long. It is optional too. */
+  readonly resequencerBuffer?: Uint8Array;
   /**
    * Reserves up to 65,507 bytes of the send buffer (`sendBuffer`) and returns their offset. Flushes
    * first if the buffer is full. The reservation lasts until `commit` or the next `reserve`.
@@ -68,4 +70,9 @@ export interface TapPort {
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean;
   /** Writes a TCP GSO frame with a partial checksum. Undefined if the device lacks the offload. */
   readonly writeGsoFrame?: ((frame: GsoFrame) => boolean) | undefined;
+  /**
+   * Lets the port coalesce the frames in `buffer`, which must not change until the next call. Null
+   * selects the receive buffer again.
+   */
+  coalesceFrom?(buffer: Uint8Array | null): void;
 }

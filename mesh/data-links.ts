@@ -70,7 +70,9 @@ export class DataLinks {
    * the number of sessions.
    */
   readonly #heldConnections = new Map<number, EstablishedAction>();
-  readonly #tcpFallbackQueues = new TcpFallbackQueues();
+  readonly #tcpFallbackQueues = new TcpFallbackQueues(() =>
+    this.#deps.countEvent('tcp-datagrams-dropped'),
+  );
   readonly #isWritable = (connId: number): boolean =>
     this.#deps.sessions.table.get(connId)?.isWriteBlocked === false;
 
@@ -194,8 +196,7 @@ export class DataLinks {
         sessions.send(session, CONTROL_TAG.overlayControl, action.payload, nowMs);
         break;
       case 'datagram':
-        if (!this.#tcpFallbackQueues.add(action.connId, action.datagram, nowMs))
-          this.#deps.countEvent('tcp-datagrams-dropped');
+        this.#tcpFallbackQueues.add(action.connId, action.flow, action.datagram, nowMs);
         break;
       case 'established':
         if (dataHoldReason() === null) this.#establish(session, action, nowMs);

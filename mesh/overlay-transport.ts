@@ -184,8 +184,16 @@ export type TransportEvent =
    * UDP. The event is repeated when that changes.
    */
   | { readonly type: 'established'; readonly connId: number; readonly udpFault?: string }
-  /** A datagram to send over the TCP connection. The mesh drops it if the queue is long. */
-  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
+  /**
+   * A datagram to send over the TCP connection. The mesh keeps a queue for each `flow`, and drops
+   * datagrams from a long one. A connection must use only a small number of flows.
+   */
+  | {
+      readonly type: 'datagram';
+      readonly connId: number;
+      readonly datagram: Uint8Array;
+      readonly flow: number;
+    }
   /**
    * The overlay transport is not working but keeps retrying. Other transports should be used in the
    * meantime.

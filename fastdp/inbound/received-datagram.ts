@@ -16,6 +16,8 @@ export class ReceivedDatagram {
   bytes = 0;
   /** The size of each piece except the last. Equals `bytes` if there is only one piece. */
   pieceBytes = 0;
+  /** The number of pieces, or 0 if the datagram arrived uncut. */
+  pieceCount = 0;
   from = NOWHERE;
   nowMs = 0;
   /** The ECN codepoint of the outer IP header. */

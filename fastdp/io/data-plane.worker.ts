@@ -8,6 +8,7 @@
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
+import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.js';
 import { createForwardingLogger } from '../../lib/core/log.js';
 import { requestShortTimeSlice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
 import {
@@ -68,11 +69,14 @@ function report(message: DataPlaneThreadMessage): void {
   const event = message.type === 'event' ? message.event : null;
   if (event?.type !== 'datagram' || tcpOutbound.tryAdd(event.datagram))
     start.messagePort.postMessage(message);
+  if (event?.type === 'datagram') noteBufferGarbage(event.datagram.length);
 }
 
 function nextCommand(): DataPlaneCommand | undefined {
   const command = receiveMessageOnPort(start.messagePort)?.message as DataPlaneCommand | undefined;
-  if (command?.type === 'datagram') tcpInbound.remove(command.datagram);
+  if (command?.type !== 'datagram') return command;
+  tcpInbound.remove(command.datagram);
+  noteBufferGarbage(command.datagram.length);
   return command;
 }
 

@@ -50,6 +50,7 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
   /** Whether frames are queued. It stays set until the queue is empty, to keep them in order. */
   #isQueueing = false;
   #arrivedAtMs = 0;
+  #receiveBuffer: Uint8Array = new Uint8Array(0);
 
   /** Creates a writer that keeps its queue in `memory`. */
   constructor(
@@ -74,7 +75,13 @@ export class TapWriter implements TapPort, CoalescedFrameSink {
    * caller must not overwrite the buffer until it has called `flush`.
    */
   setStableBuffer(buffer: Uint8Array): void {
-    this.#coalescer?.setStableBuffer(buffer);
+    this.#receiveBuffer = buffer;
+    this.coalesceFrom(null);
+  }
+
+  coalesceFrom(buffer: Uint8Array | null): void {
+    this.flush();
+    this.#coalescer?.setStableBuffer(buffer ?? this.#receiveBuffer);
   }
 
   /**

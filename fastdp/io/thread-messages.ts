@@ -63,7 +63,8 @@ export interface DataPlaneThreadOptions {
 export type DataPlaneCommand =
   | { readonly type: 'prepare'; readonly peering: TransportConnectionParams }
   | { readonly type: 'confirm'; readonly connId: number }
-  | Extract<TransportEvent, { type: 'control' | 'datagram' | 'traffic' }>
+  | Extract<TransportEvent, { type: 'control' | 'traffic' }>
+  | { readonly type: 'datagram'; readonly connId: number; readonly datagram: Uint8Array }
   | {
       readonly type: 'renew-key';
       readonly connId: number;

@@ -8,6 +8,7 @@ import { SendBatch, type SendCounters } from '../../lib/sys/udp/send-batch.js';
 import { getPathMtu, type UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import type { DatagramPort, SendFailure } from '../datagram-and-tap-ports.js';
 import { REASSEMBLY_BYTES } from '../inbound/piece-reassembler.js';
+import { RESEQUENCER_BYTES } from '../inbound/resequencer.js';
 import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.js';
 import { TAP_QUEUE_BYTES } from './tap-queue.js';
 
@@ -39,6 +40,7 @@ export class UdpPort implements DatagramPort {
   readonly sendBuffer: Uint8Array;
   readonly scratch: Uint8Array;
   readonly reassemblyBuffer: Uint8Array;
+  readonly resequencerBuffer: Uint8Array;
   /** Whether the ECN field of the outer IP header is used. */
   carriesEcn = true;
   onSendFailure: (failure: SendFailure) => void = () => {};
@@ -59,7 +61,8 @@ export class UdpPort implements DatagramPort {
       2 * TAP_QUEUE_BYTES +
       DATAGRAM_BUILDER_POOL_BYTES +
       RECEIVE_BYTES +
-      REASSEMBLY_BYTES,
+      REASSEMBLY_BYTES +
+      RESEQUENCER_BYTES,
   );
   readonly #ipv4Batches: SendBatchPair | null;
   readonly #ipv6Batches: SendBatchPair | null;
@@ -93,6 +96,7 @@ export class UdpPort implements DatagramPort {
     this.captureMemory = take(TAP_QUEUE_BYTES);
     this.deliveryMemory = take(TAP_QUEUE_BYTES);
     this.reassemblyBuffer = take(REASSEMBLY_BYTES).bytes;
+    this.resequencerBuffer = take(RESEQUENCER_BYTES).bytes;
     this.scratch = take(DATAGRAM_BUILDER_POOL_BYTES).bytes;
     this.receiveMemory = take(RECEIVE_BYTES);
     this.families = pairs.map(({ family }) => family);

@@ -21,7 +21,9 @@ import {
 } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/nacl-replay-window.js';
 import { SecretboxKeys } from '../keys/secretbox-keys.js';
+import { SHARED_FLOW, TcpFlowLabeller } from '../outbound/tcp-flow-labeller.js';
 import { DATAGRAM_LAYOUTS, readU48 } from '../packet/datagram-layout.js';
+import { DatagramSequence } from './datagram-sequence.js';
 import { EcnValidator } from './ecn-validator.js';
 import { LinkLifecycle } from './link-lifecycle.js';
 import { PieceNegotiator } from './piece-negotiator.js';
@@ -83,6 +85,9 @@ export class Link {
    */
   nextDfSequence = 0;
   nextNonDfSequence = 0;
+  /** The order of the received datagrams. NaCl numbers those with the DF bit in a second sequence. */
+  readonly sequences = [new DatagramSequence(), new DatagramSequence()] as const;
+  #flowLabeller: TcpFlowLabeller | null = null;
   #framesAtLastActivityCheck = 0;
   /**
    * Whether the link is active. A link is active from the call to `confirm` until it fails or is
@@ -182,6 +187,13 @@ export class Link {
     const { pieces, lifecycle } = this;
     if (pieces?.areUnderstood !== true) return false;
     return lifecycle.isOverTcp || (pieces.maySend && lifecycle.isMtuKnown);
+  }
+
+  /** Returns the label by which a frame is queued over TCP. Over UDP, all frames share one. */
+  labelFlow(buffer: Uint8Array, offset: number, frameBytes: number): number {
+    if (!this.lifecycle.isOverTcp) return SHARED_FLOW;
+    this.#flowLabeller ??= new TcpFlowLabeller();
+    return this.#flowLabeller.label(buffer, offset, frameBytes);
   }
 
   /** Whether frames have been exchanged since the last call to `takeActivity`. */

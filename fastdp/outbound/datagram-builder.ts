@@ -40,6 +40,7 @@ import {
 import { TCP } from '../packet/transport-protocol.js';
 import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.js';
 import type { SendTarget } from './send-target.js';
+import { SHARED_FLOW } from './tcp-flow-labeller.js';
 import { transmit } from './transmit-datagram.js';
 
 const BUILDER_COUNT = 16;
@@ -72,6 +73,8 @@ interface PendingDatagram {
   recordBytes: number;
   link: Link | null;
   dontFragment: boolean;
+  /** The label that all the frames share. See `Link.labelFlow`. */
+  flow: number;
   /** The ECN codepoint that all the frames share, or `notEct` if they differ. */
   ecn: number;
 }
@@ -84,7 +87,7 @@ export interface OutboundDatagramBuilderDeps {
 
 export class OutboundDatagramBuilder {
   /** Receives a copy of each datagram that must be sent over the connection's TCP session. */
-  onTcpDatagram: (connId: number, datagram: Uint8Array) => void = () => {};
+  onTcpDatagram: (connId: number, datagram: Uint8Array, flow: number) => void = () => {};
   readonly #localPeer: PeerName;
   readonly #datagramPort: DatagramPort;
   readonly #secretbox: Secretbox;
@@ -127,6 +130,7 @@ export class OutboundDatagramBuilder {
         recordBytes: 0,
         link: null,
         dontFragment: false,
+        flow: SHARED_FLOW,
         ecn: 0,
       });
     }
@@ -148,7 +152,8 @@ export class OutboundDatagramBuilder {
     if (recordBytes > hardLimit) return DropReason.exceedsDatagram;
     const gatherLimit =
       (link.lifecycle.isMtuKnown ? maxPayload : CAUTIOUS_PAYLOAD_BYTES) - link.overheadBytes;
-    let builder = this.#findPending(link, df);
+    const flow = link.labelFlow(buffer, offset, frameBytes);
+    let builder = this.#findPending(link, df, flow);
     if (builder !== null && builder.recordBytes + recordBytes > gatherLimit) {
       this.#seal(builder);
       builder = null;
@@ -167,11 +172,12 @@ export class OutboundDatagramBuilder {
           frameBytes,
         );
         this.#copier.copy(buffer, offset, this.#datagramPort.sendBuffer, frameAt, frameBytes);
-        this.#sealAndTransmit(link, df, ecn, at, recordBytes);
+        this.#sealAndTransmit(link, df, ecn, flow, at, recordBytes);
         noteSize(link, recordBytes);
         return DropReason.none;
       }
       builder = this.#beginDatagram(link, df);
+      builder.flow = flow;
       builder.ecn = ecn;
     } else if (builder.ecn !== ecn) builder.ecn = Ecn.notEct;
     const records = builder.records;
@@ -202,14 +208,15 @@ export class OutboundDatagramBuilder {
     const sharesDatagrams =
       link.lifecycle.isOverTcp || 2 * fullBytes <= maxPayload - link.overheadBytes;
     if (fullBytes > hardLimit || (sharesDatagrams && !isWhole)) return false;
-    const waiting = this.#findPending(link, df);
-    if (waiting !== null) this.#seal(waiting);
+    const flow = link.labelFlow(frame.buffer, frame.offset, headerBytes + frame.payloadBytes);
+    this.#sealPending(link, df);
     link.traffic.framesSent += segmentCount;
     link.traffic.bytesSent += frame.segmentedBytes;
     noteSize(link, fullBytes);
     const ecn = outerEcn(link, frame.buffer, frame.offset, headerBytes);
     if (isWhole) {
-      for (let next = 0; next < segmentCount;) next += this.#sendWhole(link, df, ecn, frame, next);
+      for (let next = 0; next < segmentCount;)
+        next += this.#sendWhole(link, df, ecn, flow, frame, next);
       return true;
     }
     const datagramBytes = link.overheadBytes + fullBytes;
@@ -229,7 +236,14 @@ export class OutboundDatagramBuilder {
    * Seals the segments from index `first` as one GSO frame, and sends it in pieces or over TCP.
    * Returns the number of segments, which is limited by the largest datagram.
    */
-  #sendWhole(link: Link, df: boolean, ecn: number, frame: GsoFrame, first: number): number {
+  #sendWhole(
+    link: Link,
+    df: boolean,
+    ecn: number,
+    flow: number,
+    frame: GsoFrame,
+    first: number,
+  ): number {
     const { sendBuffer } = this.#datagramPort;
     const { headerBytes, segmentBytes } = frame;
     const fixedBytes = GSO_RECORDS_BYTES + headerBytes;
@@ -257,7 +271,7 @@ export class OutboundDatagramBuilder {
       at + headerBytes,
       payload,
     );
-    this.#transmitWhole(link, df, ecn, datagram, fixedBytes + payload);
+    this.#transmitWhole(link, df, ecn, flow, datagram, fixedBytes + payload);
     return Math.ceil(payload / segmentBytes);
   }
 
@@ -268,8 +282,8 @@ export class OutboundDatagramBuilder {
   sendWholeSealed(target: SendTarget, df: boolean, { buffer, offset, bytes }: FrameBytes): void {
     const link = target.link as Link;
     const { sendBuffer } = this.#datagramPort;
-    const waiting = this.#findPending(link, df);
-    if (waiting !== null) this.#seal(waiting);
+    const flow = link.labelFlow(buffer, offset, bytes);
+    this.#sealPending(link, df);
     link.traffic.framesSent += 1;
     link.traffic.bytesSent += bytes;
     const recordBytes = ENCAPSULATION_HEADER_BYTES + bytes;
@@ -282,7 +296,7 @@ export class OutboundDatagramBuilder {
       bytes,
     );
     this.#copier.copy(buffer, offset, sendBuffer, at, bytes);
-    this.#transmitWhole(link, df, Ecn.notEct, datagram, recordBytes);
+    this.#transmitWhole(link, df, Ecn.notEct, flow, datagram, recordBytes);
     noteSize(link, recordBytes);
   }
 
@@ -294,12 +308,19 @@ export class OutboundDatagramBuilder {
   }
 
   /** Encrypts the datagram that `#reserveWhole` placed at `at`. Sends it in pieces or over TCP. */
-  #transmitWhole(link: Link, df: boolean, ecn: number, at: number, recordBytes: number): void {
+  #transmitWhole(
+    link: Link,
+    df: boolean,
+    ecn: number,
+    flow: number,
+    at: number,
+    recordBytes: number,
+  ): void {
     const { isOverTcp, maxPayloadBytes: pieceBytes } = link.lifecycle;
     const bytes = link.overheadBytes + recordBytes;
     this.#sealInPlace(link, df, at, recordBytes);
     if (isOverTcp) {
-      this.#sendOverTcp(link, at, bytes);
+      this.#sendOverTcp(link, flow, at, bytes);
       return;
     }
     const port = this.#datagramPort;
@@ -409,7 +430,7 @@ export class OutboundDatagramBuilder {
         if (payload !== undefined) sendBuffer.set(payload, frameAt + 22);
       }
       this.#sealInPlace(link, df, at, recordBytes);
-      if (way === TCP_PATH) this.#sendOverTcp(link, at, bytes);
+      if (way === TCP_PATH) this.#sendOverTcp(link, SHARED_FLOW, at, bytes);
     }
     if (way === TCP_PATH) return;
     transmit(this.#datagramPort, link, segmentCount * bytes, bytes, df, ecn, way);
@@ -429,10 +450,20 @@ export class OutboundDatagramBuilder {
     }
   }
 
-  #findPending(link: Link, df: boolean): PendingDatagram | null {
+  /** Seals the datagrams whose frames must stay ahead of one that bypasses the builders. */
+  #sealPending(link: Link, df: boolean): void {
+    for (let i = 0; i < this.#pendingCount;) {
+      const builder = this.#pendingDatagrams[i] as PendingDatagram;
+      if (builder.link === link && builder.dontFragment === df) this.#seal(builder);
+      else i++;
+    }
+  }
+
+  #findPending(link: Link, df: boolean, flow: number): PendingDatagram | null {
     for (let i = 0; i < this.#pendingCount; i++) {
       const builder = this.#pendingDatagrams[i] as PendingDatagram;
-      if (builder.link === link && builder.dontFragment === df) return builder;
+      if (builder.link === link && builder.dontFragment === df && builder.flow === flow)
+        return builder;
     }
     return null;
   }
@@ -448,7 +479,7 @@ export class OutboundDatagramBuilder {
   }
 
   #seal(builder: PendingDatagram): void {
-    const { dontFragment: df, ecn, recordBytes, records } = builder;
+    const { dontFragment: df, ecn, flow, recordBytes, records } = builder;
     const link = builder.link as Link;
     // Release the builder before sending, so that its frames are dropped if sending throws.
     // Otherwise they would be retried forever.
@@ -461,7 +492,7 @@ export class OutboundDatagramBuilder {
       at + link.headerBytes,
       recordBytes,
     );
-    this.#sealAndTransmit(link, df, ecn, at, recordBytes);
+    this.#sealAndTransmit(link, df, ecn, flow, at, recordBytes);
     noteSize(link, recordBytes);
   }
 
@@ -485,17 +516,25 @@ export class OutboundDatagramBuilder {
    * Encrypts the datagram at offset `at` in the send buffer and queues it for sending. The caller
    * must already have written its frames.
    */
-  #sealAndTransmit(link: Link, df: boolean, ecn: number, at: number, recordBytes: number): void {
+  #sealAndTransmit(
+    link: Link,
+    df: boolean,
+    ecn: number,
+    flow: number,
+    at: number,
+    recordBytes: number,
+  ): void {
     this.#sealInPlace(link, df, at, recordBytes);
     const datagramBytes = link.overheadBytes + recordBytes;
-    if (link.lifecycle.isOverTcp) this.#sendOverTcp(link, at, datagramBytes);
+    if (link.lifecycle.isOverTcp) this.#sendOverTcp(link, flow, at, datagramBytes);
     else transmit(this.#datagramPort, link, datagramBytes, datagramBytes, df, ecn);
   }
 
-  #sendOverTcp(link: Link, at: number, bytes: number): void {
+  #sendOverTcp(link: Link, flow: number, at: number, bytes: number): void {
     this.onTcpDatagram(
       link.connId,
       new Uint8Array(this.#datagramPort.sendBuffer.subarray(at, at + bytes)),
+      flow,
     );
   }
 

@@ -20,6 +20,8 @@ import type { TcpTransport } from './tcp-transport.js';
 const MAX_SLEEP_MS = 60_000;
 /** How long to keep sending gossip before yielding to the event loop. */
 const SEND_SLICE_MS = 10;
+/** A write of this size also yields, so that new datagrams of other flows can pass a transfer. */
+const LARGE_WRITE_BYTES = 32 * 1024;
 /** How long a clean shutdown waits for sockets to close. */
 const STOP_GRACE_MS = 2_000;
 
@@ -315,7 +317,8 @@ export class MeshRunner {
     switch (action.type) {
       case 'write':
         if (!tcp.write(action.connId, action.bytes)) mesh.handleBlocked(action.connId);
-        else if (performance.now() >= this.#yieldAtMs) this.#pauseSending(action.connId);
+        else if (action.bytes.length >= LARGE_WRITE_BYTES || performance.now() >= this.#yieldAtMs)
+          this.#pauseSending(action.connId);
         break;
       case 'close':
         if (!this.#joinClients.has(action.connId)) tcp.close(action.connId, action.graceful);

@@ -5,6 +5,7 @@
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../lib/core/errors.js';
+import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.js';
 import {
   fdOf,
   IPPROTO_TCP,
@@ -22,6 +23,11 @@ import {
  * still reading.
  */
 const SLICE_BYTES = 64 * 1024;
+/** The unsent data that the kernel may hold for a session that carries datagrams. */
+const MAX_UNSENT_BYTES = 16 * 1024;
+/** The number of buffers that a message fills on its way to the socket, and on its way from it. */
+const COPIES_PER_WRITE = 5;
+const COPIES_PER_READ = 2;
 /** How long to process data from one socket before yielding to the event loop. */
 const TIME_SLICE_MS = 5;
 /**
@@ -92,7 +98,6 @@ export class TcpSession {
     this.#events = events;
     trySetIntSocketOption(fdOf(this.#socket), IPPROTO_TCP, TCP_USER_TIMEOUT, USER_TIMEOUT_MS);
     this.#socket.on('data', (chunk: Uint8Array) => this.#read(chunk));
-    this.#socket.on('drain', () => this.#handleDrain());
     this.#socket.on('error', (error) => {
       this.#error ??= error;
     });
@@ -115,6 +120,7 @@ export class TcpSession {
     }
     this.#queuedBytes += bytes.length;
     this.#writeQueuedData();
+    noteBufferGarbage(COPIES_PER_WRITE * bytes.length);
     if (this.#queuedBytes > MAX_WRITE_QUEUE_BYTES) {
       this.#closeWithError(
         'write-queue-full',
@@ -161,10 +167,10 @@ export class TcpSession {
 
   /**
    * Limits the unsent data in the kernel. By default, the kernel accepts megabytes of datagrams,
-   * behind which gossip would have to wait.
+   * behind which gossip and other flows would have to wait.
    */
   limitUnsent(): void {
-    limitUnsentBytes(fdOf(this.#socket), SLICE_BYTES);
+    limitUnsentBytes(fdOf(this.#socket), MAX_UNSENT_BYTES);
   }
 
   /**
@@ -172,6 +178,7 @@ export class TcpSession {
    * thousands of messages.
    */
   #read(chunk: Uint8Array): void {
+    noteBufferGarbage(COPIES_PER_READ * chunk.length);
     const endMs = performance.now() + TIME_SLICE_MS;
     for (let at = 0; at < chunk.length && !this.#isClosing;) {
       this.#events.onBytes(chunk.subarray(at, at + PIECE_BYTES));
@@ -184,21 +191,24 @@ export class TcpSession {
     }
   }
 
-  #handleDrain(): void {
+  readonly #handleWritten = (error?: Error | null): void => {
+    if (error || !this.#isSocketFull || this.#socket.writableLength > 0) return;
     this.#isSocketFull = false;
     this.#setStallTimer();
     this.#writeQueuedData();
     if (this.#isClosing) {
       if (this.#writeQueue.length === 0) this.#socket.end();
     } else if (!this.isWriteBlocked) this.#events.onWritable();
-  }
+  };
 
   #writeQueuedData(): void {
     while (!this.#isSocketFull && !this.#socket.destroyed) {
       const slice = this.#writeQueue.shift();
       if (slice === undefined) break;
       this.#queuedBytes -= slice.length;
-      this.#isSocketFull = !this.#socket.write(slice);
+      this.#socket.write(slice, this.#handleWritten);
+      // Do not fill the stream's own buffer, where nothing could overtake the data any more.
+      this.#isSocketFull = this.#socket.writableLength > 0;
     }
     if (this.#stallTimer === undefined) this.#setStallTimer();
   }

@@ -10,7 +10,7 @@
  * of the kernel's GRO.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { foldChecksum, onesComplementSum } from '../../packet/checksum.js';
+import { DataViewCache, foldChecksum, onesComplementSum } from '../../packet/checksum.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.js';
 import {
   findTransportProtocol,
@@ -64,6 +64,7 @@ export interface CoalescedFrameSink {
 export class SegmentCoalescer {
   readonly #sink: CoalescedFrameSink;
   readonly #coalescesUdp: boolean;
+  readonly #views = new DataViewCache();
   readonly #header = new Uint8Array(VNET_HEADER_BYTES + MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
   readonly #payloadOffsets = new Int32Array(MAX_COALESCED_SEGMENTS);
@@ -117,7 +118,7 @@ export class SegmentCoalescer {
    */
   setStableBuffer(buffer: Uint8Array): void {
     this.#buffer = buffer;
-    this.#view = new DataView(buffer.buffer, buffer.byteOffset, buffer.byteLength);
+    this.#view = this.#views.viewOf(buffer);
   }
 
   /** Writes a frame, or queues it for coalescing. Returns false if an immediate write failed. */

@@ -394,7 +394,9 @@ function open(
   cipher.setAAD(context, { plaintextLength: end });
   cipher.setAuthTag(sealed.subarray(end));
   try {
-    return concatBytes(cipher.update(sealed.subarray(0, end)), cipher.final());
+    const { buffer, byteOffset, length } = cipher.update(sealed.subarray(0, end));
+    cipher.final();
+    return new Uint8Array(buffer, byteOffset, length);
   } catch {
     return null;
   }

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TcpBacklog } from '../../../fastdp/io/tcp-backlog.js';
+import { SHARED_FLOW } from '../../../fastdp/outbound/tcp-flow-labeller.js';
 import { MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { type DataPlanePair, exchangeArp, pair, udp } from '../../sim/world/two-planes.js';
 
@@ -120,4 +121,27 @@ test('the inter-thread queue for TCP fallback drops datagrams while it is full',
   assert.equal(receiver.drops, 5_000 - 4_096);
   receiver.remove(empty);
   assert.deepEqual([sender.tryAdd(empty), sender.tryAdd(empty)], [true, false]);
+});
+
+test('over TCP, a flow with large frames is queued apart, and small flows share datagrams', () => {
+  const { network, a } = connect(1);
+  const frameOf = (port: number, bytes: number): Uint8Array => {
+    const frame = udp(bytes, true);
+    frame[35] = port;
+    return frame;
+  };
+  /** Returns the label of each datagram that one batch of frames results in. */
+  const labelsOf = (...frames: Uint8Array[]): number[] => {
+    for (const frame of frames) a.plane.handleFrame(frame, 0, frame.length, network.nowMs);
+    a.plane.flush(network.nowMs);
+    const labels = [];
+    for (let event = a.plane.pollEvent(); event !== null; event = a.plane.pollEvent())
+      if (event.type === 'datagram') labels.push(event.flow);
+    return labels;
+  };
+  assert.deepEqual(labelsOf(frameOf(1, 100), frameOf(2, 100), frameOf(3, 100)), [SHARED_FLOW]);
+  const [bulk, ...others] = labelsOf(frameOf(1, 1_300), frameOf(2, 100), frameOf(1, 1_300));
+  assert.notEqual(bulk, SHARED_FLOW);
+  assert.deepEqual(others, [SHARED_FLOW]);
+  assert.deepEqual(labelsOf(frameOf(1, 100)), [bulk], 'a small frame could overtake its own flow');
 });
