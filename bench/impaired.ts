@@ -12,6 +12,7 @@ import { measureTcp, startTcpServer } from './measure/tcp.js';
 import type { BenchOptions } from './options.js';
 import { finiteValues, median } from './report/statistics.js';
 import { alignColumns, formatValue } from './report/table.js';
+import { REORDERING_LIMITS } from './report/targets.js';
 import { atLeast, type PerformanceTarget } from './report/verdict.js';
 import { BenchNetwork } from './setting.js';
 import type { SystemUnderTest } from './system.js';
@@ -154,7 +155,5 @@ export function evaluateImpairedTargets(samples: readonly ImpairedSample[]): Per
       );
       return (megabits[name] ?? Number.NaN) / (rival?.megabits[name] ?? Number.NaN);
     });
-  return [
-    atLeast(`AES, ${name} / wireguard-go`, { goal: 2, floor: 0.25 }, median(finiteValues(ratios))),
-  ];
+  return [atLeast(`AES, ${name} / wireguard-go`, REORDERING_LIMITS, median(finiteValues(ratios)))];
 }

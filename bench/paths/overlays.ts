@@ -11,6 +11,7 @@ import { projectRoot } from '../../test/support/vectors.js';
 import { waitFor } from '../../test/support/wait.js';
 import { waitForTcpListener } from '../measure/tcp.js';
 import type { RunningSystemUnderTest, SystemUnderTest } from '../system.js';
+import { createRouterKind } from '../systems/ours.js';
 import type { Counters, PathNetwork } from './network.js';
 
 const START_DEADLINE_MS = 10_000;
@@ -20,13 +21,19 @@ export interface RunningOverlay extends RunningSystemUnderTest {
   readonly readDrops?: () => Promise<Counters>;
 }
 
-export async function startWeave(network: PathNetwork, cipher: string): Promise<RunningOverlay> {
+/** @param dist The build to run, if it is not this checkout's. */
+export async function startWeave(
+  network: PathNetwork,
+  cipher: string,
+  dist?: string,
+): Promise<RunningOverlay> {
   const { hosts, server, sender, receiver } = network;
   const endpointOf = (host: Host) => ({
     netns: host.netns,
     address: `10.32.0.${hosts.indexOf(host) + 1}`,
   });
   for (const host of hosts) {
+    if (dist !== undefined) host.kind = createRouterKind([join(dist, 'router/main.js')]);
     await host.startRouter({
       password: PASSWORD,
       args: ['--cipher', cipher],

@@ -2,10 +2,10 @@
 import { IDLE_CPU_UTILISATION_THRESHOLD } from '../measure/quiet.js';
 import { finiteValues, median } from '../report/statistics.js';
 import { alignColumns, formatValue } from '../report/table.js';
+import { PATH_LIMITS } from '../report/targets.js';
 import { atLeast, atMost, type PerformanceTarget } from '../report/verdict.js';
 import { type Counters, PATHS } from './network.js';
 
-const SYSTEMS = ['Weave Net', 'Tailscale'] as const;
 const COLUMNS = [
   { key: 'megabits', title: 'Mbit/s', digits: 0 },
   { key: 'overlaySecondsPerGb', title: 'CPU s/GB', digits: 1 },
@@ -16,19 +16,10 @@ const COLUMNS = [
 ] as const;
 type Metric = (typeof COLUMNS)[number]['key'];
 
-/** The floors for the ratios of our results to Tailscale's, by path. */
-const FLOORS: Readonly<Record<string, { throughput: number; cpu: number }>> = {
-  direct: { throughput: 1.4, cpu: 0.65 },
-  relayed: { throughput: 1.4, cpu: 0.7 },
-  'no-udp': { throughput: 2.5, cpu: 0.5 },
-  line: { throughput: 0.9, cpu: 0.7 },
-  modem: { throughput: 0.9, cpu: 0.9 },
-};
-const THROUGHPUT_GOALS: Readonly<Record<string, number>> = { direct: 2.5, relayed: 1.6 };
-
 export interface PathSample extends Readonly<Record<Metric, number | null>> {
   readonly path: string;
-  readonly system: (typeof SYSTEMS)[number];
+  /** `Weave Net`, `Tailscale`, or the commit that `--against` names. */
+  readonly system: string;
   readonly round: number;
   /** The route that the data was seen to take. */
   readonly route: string;
@@ -39,13 +30,13 @@ export interface PathSample extends Readonly<Record<Metric, number | null>> {
 
 type Samples = readonly PathSample[];
 
-const select = (samples: Samples, path: string, system: PathSample['system']): Samples =>
+const select = (samples: Samples, path: string, system: string): Samples =>
   samples.filter((sample) => sample.path === path && sample.system === system);
 
 export function computePathMedian(
   samples: Samples,
   path: string,
-  system: PathSample['system'],
+  system: string,
   key: Metric,
 ): number | null {
   return median(finiteValues(select(samples, path, system).map((sample) => sample[key])));
@@ -61,23 +52,20 @@ function ratioToTailscale(samples: Samples, path: string, key: Metric): number |
 }
 
 export function evaluatePathTargets(samples: Samples): PerformanceTarget[] {
-  return Object.entries(FLOORS).flatMap(([path, { throughput, cpu }]) => [
-    atLeast(
-      `${path}, throughput / Tailscale`,
-      { goal: THROUGHPUT_GOALS[path] ?? Math.max(1, throughput), floor: throughput },
-      ratioToTailscale(samples, path, 'megabits'),
-    ),
-    atMost(
-      `${path}, CPU per GB / Tailscale`,
-      { goal: 0.5, floor: cpu },
-      ratioToTailscale(samples, path, 'overlaySecondsPerGb'),
-    ),
-  ]);
+  return Object.entries(PATH_LIMITS).flatMap(([path, { throughput, cpu, ping }]) => {
+    const ratio = (key: Metric) => ratioToTailscale(samples, path, key);
+    return [
+      atLeast(`${path}, throughput / Tailscale`, throughput, ratio('megabits')),
+      atMost(`${path}, CPU per GB / Tailscale`, cpu, ratio('overlaySecondsPerGb')),
+      ...(ping ? [atMost(`${path}, ping p50 / Tailscale`, ping, ratio('pingP50Ms'))] : []),
+    ];
+  });
 }
 
 export function formatPathMedians(samples: Samples): string {
+  const systems = [...new Set(samples.map(({ system }) => system))];
   const rows = PATHS.flatMap(({ id, title }) =>
-    SYSTEMS.map((system) => [
+    systems.map((system) => [
       `${title}, ${system}`,
       ...COLUMNS.map(({ key, digits }) =>
         formatValue(computePathMedian(samples, id, system, key), digits),

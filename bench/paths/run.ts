@@ -3,7 +3,8 @@
  * copy of a path, so that neither can use the other as its underlay, and the two take turns.
  * Only a run of all paths writes result files.
  *
- *   npm run bench -- paths [--rounds N] [--cipher NAME] [--out DIRECTORY] [--check] [PATH...]
+ *   npm run bench -- paths [--rounds N] [--cipher NAME] [--against COMMIT] [--out DIRECTORY]
+ *                          [--check] [PATH...]
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,6 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
 import { projectRoot } from '../../test/support/vectors.js';
 import { waitFor } from '../../test/support/wait.js';
+import { buildCommit } from '../against.js';
 import { describeMachine, formatMachineSummary } from '../machine.js';
 import { waitReachable } from '../measure/latency.js';
 import { summarisePings } from '../measure/parse.js';
@@ -20,7 +22,7 @@ import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from '../newest.
 import { formatCompetitorRelease, formatTargets } from '../report/table.js';
 import { hasRegression } from '../report/verdict.js';
 import { classifyRoute, PATHS, type Path, PathNetwork, subtractCounters } from './network.js';
-import { startTailscale, startWeave, TAILSCALE } from './overlays.js';
+import { type RunningOverlay, startTailscale, startWeave, TAILSCALE } from './overlays.js';
 import {
   evaluatePathTargets,
   formatPathMedians,
@@ -36,12 +38,14 @@ const ROUTE_DEADLINE_MS = 20_000;
 const IDLE_DEADLINE_MS = 3_000;
 
 /** Starts an overlay on a new copy of the path, and warms it up until it takes the right route. */
-async function prepare(path: Path, system: PathSample['system'], cipher: string) {
+async function prepare(
+  path: Path,
+  system: string,
+  start: (network: PathNetwork) => Promise<RunningOverlay>,
+) {
   const network = await PathNetwork.create(path);
   const { lab } = network;
-  const overlay = await (system === 'Tailscale'
-    ? startTailscale(network)
-    : startWeave(network, cipher));
+  const overlay = await start(network);
   await waitReachable(lab, overlay);
   await startTcpServer(lab, overlay);
 
@@ -98,11 +102,12 @@ const { values, positionals } = parseProgramOptions({
   options: {
     rounds: { type: 'string', default: '3' },
     cipher: { type: 'string', default: 'aes-256-gcm' },
+    against: { type: 'string' },
     out: { type: 'string', default: join(projectRoot, 'bench/results') },
     check: { type: 'boolean', default: false },
   },
 });
-const { cipher } = values;
+const { cipher, against } = values;
 const selected = PATHS.filter(({ id }) => positionals.length === 0 || positionals.includes(id));
 if (selected.length < positionals.length || !(Number(values.rounds) >= 1))
   fail(
@@ -118,12 +123,18 @@ const release = buildNewestCompetitorRelease(TAILSCALE);
 if (release.origin !== 'source') fail(`Cannot build Tailscale: ${release.fallbackReason}`);
 addBuiltProgramsToPath();
 
+const otherBuild = against === undefined ? null : { name: against, dist: buildCommit(against) };
+
 const samples: PathSample[] = [];
 for (const path of selected) {
   const overlays = [
-    await prepare(path, 'Weave Net', cipher),
-    await prepare(path, 'Tailscale', cipher),
+    await prepare(path, 'Weave Net', (network) => startWeave(network, cipher)),
+    await prepare(path, 'Tailscale', startTailscale),
   ];
+  if (otherBuild !== null) {
+    const { name, dist } = otherBuild;
+    overlays.push(await prepare(path, name, (network) => startWeave(network, cipher, dist)));
+  }
   for (let round = 1; round <= Number(values.rounds); round++) {
     for (const { measure } of overlays) {
       const sample = await measure(round);

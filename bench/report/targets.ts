@@ -5,10 +5,28 @@
  */
 import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
 import { finiteValues, median } from './statistics.js';
-import { atLeast, atMost, below, type PerformanceTarget } from './verdict.js';
+import { atLeast, atMost, below, type Limits, type PerformanceTarget } from './verdict.js';
 
 /** The userspace overlays that Weave Net is compared with. */
 const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
+
+/** The limits for the ratios of our results to Tailscale's, by path. */
+export const PATH_LIMITS: Readonly<
+  Record<string, { throughput: Limits; cpu: Limits; ping?: Limits }>
+> = {
+  direct: { throughput: { goal: 2.5, floor: 1.4 }, cpu: { goal: 0.5, floor: 0.65 } },
+  relayed: { throughput: { goal: 1.6, floor: 1.4 }, cpu: { goal: 0.5, floor: 0.7 } },
+  'no-udp': {
+    throughput: { goal: 2.5, floor: 2.5 },
+    cpu: { goal: 0.5, floor: 0.5 },
+    ping: { goal: 1, floor: 4 },
+  },
+  line: { throughput: { goal: 1, floor: 0.9 }, cpu: { goal: 0.5, floor: 0.7 } },
+  modem: { throughput: { goal: 1, floor: 0.9 }, cpu: { goal: 0.5, floor: 0.9 } },
+};
+
+/** The limits for CUBIC's throughput with 1% reordering, relative to wireguard-go's. */
+export const REORDERING_LIMITS: Limits = { goal: 2, floor: 2 };
 
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
 export interface MicrobenchmarkResults {
@@ -137,6 +155,11 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
       'kernel, TCP 1 stream / VXLAN',
       { goal: 0.85, floor: 0.65 },
       tcpTo('ours-kernel', 'vxlan'),
+    ),
+    atLeast(
+      'kernel, 64-byte frame rate / VXLAN',
+      { goal: 0.85, floor: 0.55 },
+      ratioToVxlan(samples, 'ours-kernel', 'smallFps'),
     ),
     atMost(
       'kernel, flood ping mean / VXLAN',

@@ -125,6 +125,13 @@ async function loopDelayP99Ms(hosts: readonly Host[]): Promise<number | null> {
   return worst;
 }
 
+/** Returns a router that Node.js runs with these arguments, which end with the program. */
+export const createRouterKind = (nodeArguments: readonly string[]): RouterKind => ({
+  ...ownRouter,
+  argv: (...args) =>
+    ownRouter.argv(...args).flatMap((word) => (word === WEAVER ? nodeArguments : word)),
+});
+
 async function startVariant(
   network: BenchNetwork,
   variant: Variant,
@@ -134,11 +141,7 @@ async function startVariant(
   const preload = variant.isGuarded
     ? ['--import', join(import.meta.dirname, '../guard-preload.js')]
     : [];
-  const kind: RouterKind = {
-    ...ownRouter,
-    argv: (...args) =>
-      ownRouter.argv(...args).flatMap((word) => (word === WEAVER ? [...preload, program] : word)),
-  };
+  const kind = createRouterKind([...preload, program]);
   const hosts = network.hosts.map(
     ({ index, netns, address, ipv6 }) =>
       new Host(network.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address], kind),

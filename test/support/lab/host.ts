@@ -128,7 +128,7 @@ export class Host {
   /** Directory for the router's working files and database. It persists across router restarts. */
   readonly folder: string;
   readonly socketPath: string;
-  readonly kind: RouterKind;
+  kind: RouterKind;
   router: BackgroundProcess | null = null;
   givesGateway = false;
   /** Additional environment variables for the CLI. */

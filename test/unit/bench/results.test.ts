@@ -58,8 +58,8 @@ test('benchmark medians exclude failed measurements', () => {
 
 /** Samples in which the machine is twice as fast in round 2. This must not affect the ratios. */
 const drifting: BenchSample[] = [1, 2].flatMap((round) => [
-  sample('vxlan', round, { tcp1Mbps: 15_000 * round, floodMeanMs: 0.02 }),
-  sample('ours-kernel', round, { tcp1Mbps: 14_000 * round, floodMeanMs: 0.04 }),
+  sample('vxlan', round, { tcp1Mbps: 15_000 * round, smallFps: 100_000, floodMeanMs: 0.02 }),
+  sample('ours-kernel', round, { tcp1Mbps: 14_000 * round, smallFps: 80_000, floodMeanMs: 0.04 }),
   sample('ours-kernel-ipv6', round, { tcp1Mbps: 13_500 * round }),
   sample('tinc', round, { tcp1Mbps: 1000 * round, smallFps: 50_000, floodMeanMs: 0.1 }),
   sample('openvpn', round, {
@@ -118,6 +118,7 @@ test('each speed and memory target is compared with its own measurement', () => 
     'regressed', // 2500 / 1200
     'missed', // 9000 / 15000
     'reached', // 14000 / 15000
+    'missed', // 80000 / 100000
     'regressed', // 0.04 / 0.02
     'reached', // 2600 / 1200
     'reached', // 2600 / 1000
@@ -192,7 +193,7 @@ test('the reordering goal compares with wireguard-go in the same round', () => {
   const ours = [impaired('ours-aes', 1, 100), impaired('ours-aes', 2, 500)];
   assert.deepEqual(verdictsOf(evaluateImpairedTargets(ours)), ['not measured']);
   const [target] = evaluateImpairedTargets([...ours, impaired('wireguard-go', 2, 1000)]);
-  assert.deepEqual([target?.value, target?.verdict], [0.5, 'missed']);
+  assert.deepEqual([target?.value, target?.verdict], [0.5, 'regressed']);
 });
 
 test('the limits for a large network grow with its size above 1,000 members', () => {
