@@ -13,6 +13,7 @@ import { buildCommit } from './against.js';
 import { describeMachine, formatMachineSummary } from './machine.js';
 import { median } from './report/statistics.js';
 import { alignColumns, formatTargets, formatValue } from './report/table.js';
+import { INTERFACE_LIMITS } from './report/targets.js';
 import { atMost, hasRegression, type PerformanceTarget } from './report/verdict.js';
 
 const { values: options } = parseProgramOptions({
@@ -202,11 +203,11 @@ function evaluateTargets(small: Times): PerformanceTarget[] {
   const ms = (name: string): number => small.get(name) as number;
   const ratio = (name: string): number => ms(name) / ms(baselineOf(name));
   return [
-    atMost("docker run / Docker's bridge", { goal: 1.2, floor: 1.8 }, ratio('docker run')),
-    atMost("join - the router's start, ms", { goal: 1000, floor: 1600 }, ms(JOIN) - ms(START)),
+    atMost("docker run / Docker's bridge", INTERFACE_LIMITS.dockerRun, ratio('docker run')),
+    atMost("join - the router's start, ms", INTERFACE_LIMITS.joinMs, ms(JOIN) - ms(START)),
     atMost(
       'CPU time of --version / empty Node',
-      { goal: 2, floor: 2.5 },
+      INTERFACE_LIMITS.versionCpu,
       ratio(cpuTimeOf(VERSION)),
     ),
   ];

@@ -159,13 +159,13 @@ async function runRounds(
   return samples;
 }
 
-/** Measures the systems on impaired links. A complete benchmark run has time for only one round. */
+/** Measures the systems on impaired links. Rounds that would exceed the time budget are skipped. */
 async function runImpairedRounds(
   systems: readonly SystemUnderTest[],
   options: BenchOptions,
 ): Promise<ImpairedSample[]> {
   const samples: ImpairedSample[] = [];
-  const rounds = options.impairedOnly ? options.rounds : 1;
+  const { rounds } = options;
   for (let round = 1; round <= rounds; round++) {
     const beganMs = performance.now();
     for (const system of systems) {

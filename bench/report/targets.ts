@@ -28,6 +28,13 @@ export const PATH_LIMITS: Readonly<
 /** The limits for CUBIC's throughput with 1% reordering, relative to wireguard-go's. */
 export const REORDERING_LIMITS: Limits = { goal: 2, floor: 2 };
 
+/** The limits on a small network: two ratios to a baseline, and a join without the router's start. */
+export const INTERFACE_LIMITS = {
+  dockerRun: { goal: 1.2, floor: 1.8 },
+  versionCpu: { goal: 2, floor: 2.5 },
+  joinMs: { goal: 1000, floor: 1600 },
+} satisfies Record<string, Limits>;
+
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
 export interface MicrobenchmarkResults {
   readonly heapMbPerMillionFrames: number | null;
