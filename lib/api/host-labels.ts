@@ -55,8 +55,8 @@ export function createMemberLabeler(
 }
 
 /**
- * Formats this host's role (admin or worker) for display. If a password change has demoted the host
- * to a worker, the text also explains how to make it an admin again.
+ * Formats this host's role (admin or worker) for display. If a hand-over or a password change has
+ * demoted the host, the text also explains how to make it an admin again.
  */
 export function formatLocalRole(members: MembershipReport): string {
   if (members.demotedBy === null || members.status !== 'member') return members.role;
@@ -65,7 +65,7 @@ export function formatLocalRole(members: MembershipReport): string {
     return 'worker, because it has lost the password that it generated';
   }
   const admin = createMemberLabeler(members)(members.demotedBy);
-  return `worker since ${admin} changed the password; to make this host an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
+  return `worker since ${admin} took the network over or changed its password; only if this host must be an admin again, run 'weave join-token --admin' on an admin and the printed command here`;
 }
 
 /**

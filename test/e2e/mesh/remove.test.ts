@@ -132,7 +132,7 @@ e2e('a removed admin cannot rejoin using a backup of its state', [], async (lab)
   for (const host of [h1, h2]) await waitNeighbours(host, [h1, h2], DROP_DEADLINE_MS);
   assert.match(await h2.weaveOk('status', 'members'), /host3\) .* revoked +removed by host1$/m);
   const status = await h2.weaveOk('status');
-  assert.match(status, /Role: worker since host1 changed the password/);
+  assert.match(status, /Role: worker since host1 took the network over or changed its password/);
   // The only warning is about the former password, which is still in the password file.
   assert.doesNotMatch(status, /(Fault|Warning): (?!the password in \S+ is not the current)/);
   await waitForOutput(

@@ -94,7 +94,7 @@ test('weave status tells a former admin how to become one again, without a warni
   const status = renderStatus(rig.report());
   assert.match(
     status,
-    /Role: worker since host2 changed the password; .*'weave join-token --admin'/,
+    /Role: worker since host2 took the network over or changed its password; .*'weave join-token --admin'/,
   );
   assert.doesNotMatch(status, /Fault|Warning/);
 });
