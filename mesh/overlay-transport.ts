@@ -367,3 +367,6 @@ export interface OverlayTransport {
    */
   onEvent: (event: TransportEvent) => void;
 }
+
+/** The most that the mesh queues of the `datagram` events of one connection. */
+export const MAX_SESSION_QUEUE_BYTES = 2 * 1024 * 1024;

@@ -5,11 +5,11 @@
  * itself. A full queue drops datagrams, which signals congestion to the sending workloads.
  * Source: spec/protocol.md 9.8.
  */
+import { MAX_SESSION_QUEUE_BYTES } from './overlay-transport.js';
 
 /** The handshake feature that a router advertises if it accepts datagrams over TCP. */
 export const TCP_FALLBACK_FEATURE_KEY = 'TcpFallback';
 
-export const MAX_SESSION_QUEUE_BYTES = 2 * 1024 * 1024;
 export const MAX_TOTAL_QUEUE_BYTES = 32 * 1024 * 1024;
 /**
  * A queue is treated as full once its oldest datagram has waited this long. This limits the

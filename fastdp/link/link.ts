@@ -21,13 +21,13 @@ import {
 } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/nacl-replay-window.js';
 import { SecretboxKeys } from '../keys/secretbox-keys.js';
-import { SHARED_FLOW, TcpFlowLabeller } from '../outbound/tcp-flow-labeller.js';
 import { DATAGRAM_LAYOUTS, readU48 } from '../packet/datagram-layout.js';
 import { DatagramSequence } from './datagram-sequence.js';
 import { EcnValidator } from './ecn-validator.js';
 import { LinkLifecycle } from './link-lifecycle.js';
 import { PieceNegotiator } from './piece-negotiator.js';
 import { RttProber } from './rtt-prober.js';
+import { SHARED_FLOW, TcpFlowLabeller } from './tcp-flow-labeller.js';
 
 /**
  * Byte offset in the 24-byte NaCl nonce at which the datagram's 64-bit sequence number is stored.
@@ -85,7 +85,7 @@ export class Link {
    */
   nextDfSequence = 0;
   nextNonDfSequence = 0;
-  /** The order of the received datagrams. NaCl numbers those with the DF bit in a second sequence. */
+  /** The order of the received datagrams. NaCl has a second sequence for those with DF. */
   readonly sequences = [new DatagramSequence(), new DatagramSequence()] as const;
   #flowLabeller: TcpFlowLabeller | null = null;
   #framesAtLastActivityCheck = 0;

@@ -18,6 +18,7 @@ import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import type { PieceNegotiator } from '../link/piece-negotiator.js';
 import { TCP_PATH } from '../link/tcp-fallback.js';
+import { SHARED_FLOW } from '../link/tcp-flow-labeller.js';
 import { BufferCopier } from '../packet/buffer-copier.js';
 import {
   ENCAPSULATION_HEADER_BYTES,
@@ -40,7 +41,6 @@ import {
 import { TCP } from '../packet/transport-protocol.js';
 import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.js';
 import type { SendTarget } from './send-target.js';
-import { SHARED_FLOW } from './tcp-flow-labeller.js';
 import { transmit } from './transmit-datagram.js';
 
 const BUILDER_COUNT = 16;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TcpBacklog } from '../../../fastdp/io/tcp-backlog.js';
-import { SHARED_FLOW } from '../../../fastdp/outbound/tcp-flow-labeller.js';
+import { SHARED_FLOW } from '../../../fastdp/link/tcp-flow-labeller.js';
 import { MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { type DataPlanePair, exchangeArp, pair, udp } from '../../sim/world/two-planes.js';
 
