@@ -14,8 +14,8 @@ const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go']
 export const PATH_LIMITS: Readonly<
   Record<string, { throughput: Limits; cpu: Limits; ping?: Limits }>
 > = {
-  direct: { throughput: { goal: 2.5, floor: 1.4 }, cpu: { goal: 0.5, floor: 0.65 } },
-  relayed: { throughput: { goal: 1.6, floor: 1.4 }, cpu: { goal: 0.5, floor: 0.7 } },
+  direct: { throughput: { goal: 2.5, floor: 1.5 }, cpu: { goal: 0.5, floor: 0.65 } },
+  relayed: { throughput: { goal: 1.6, floor: 1.6 }, cpu: { goal: 0.5, floor: 0.7 } },
   'no-udp': {
     throughput: { goal: 2.5, floor: 2.5 },
     cpu: { goal: 0.5, floor: 0.5 },
@@ -31,8 +31,8 @@ export const REORDERING_LIMITS: Limits = { goal: 2, floor: 2 };
 /** The limits on a small network: two ratios to a baseline, and a join without the router's start. */
 export const INTERFACE_LIMITS = {
   dockerRun: { goal: 1.2, floor: 1.8 },
-  versionCpu: { goal: 2, floor: 2.5 },
-  joinMs: { goal: 1000, floor: 1600 },
+  versionCpu: { goal: 2, floor: 2.25 },
+  joinMs: { goal: 1000, floor: 1200 },
 } satisfies Record<string, Limits>;
 
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
@@ -127,7 +127,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
   const tcpTo = (system: string, other: string) =>
     computeRatioBetweenSystems(samples, system, 'tcp1Mbps', other);
   return [
-    atLeast('AES, TCP 1 stream / VXLAN', { goal: 0.42, floor: 0.2 }, tcpTo('ours-aes', 'vxlan')),
+    atLeast('AES, TCP 1 stream / VXLAN', { goal: 0.42, floor: 0.25 }, tcpTo('ours-aes', 'vxlan')),
     atLeast(
       'AES, TCP 1 stream / best competitor',
       { goal: 4.5, floor: 1.4 },
@@ -165,7 +165,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     atLeast(
       'kernel, 64-byte frame rate / VXLAN',
-      { goal: 0.85, floor: 0.55 },
+      { goal: 0.85, floor: 0.6 },
       ratioToVxlan(samples, 'ours-kernel', 'smallFps'),
     ),
     atMost(
@@ -175,7 +175,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     atLeast(
       'NaCl, TCP 1 stream / wireguard-go',
-      { goal: 2, floor: 0.7 },
+      { goal: 2, floor: 1.3 },
       tcpTo('ours-nacl', 'wireguard-go'),
     ),
     atLeast('NaCl, TCP 1 stream / tinc', { goal: 2.5, floor: 2.5 }, tcpTo('ours-nacl', 'tinc')),
@@ -203,7 +203,7 @@ export function evaluateSpeedTargets(samples: readonly BenchSample[]): Performan
     ),
     below(
       'resident memory, 1 peer, MB',
-      { goal: 80, floor: 130 },
+      { goal: 80, floor: 125 },
       worstWeaveResult(samples, 'residentIdleMb'),
     ),
   ];
