@@ -1,4 +1,4 @@
-# docker build -f deploy/kubernetes/Dockerfile -t weave-net:3.0.0-rc.4 .
+# docker build -f deploy/kubernetes/Dockerfile -t weave-net:3.0.0-rc.5 .
 FROM node:26-bookworm-slim AS build
 WORKDIR /src
 COPY package.json package-lock.json .npmrc tsconfig.json ./

@@ -42,7 +42,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       initContainers:
         - name: uninstall
-          image: weave-net:3.0.0-rc.4
+          image: weave-net:3.0.0-rc.5
           args: [uninstall]
           env:
             - name: HOSTNAME
@@ -60,7 +60,7 @@ spec:
       containers:
         # Starts when the uninstall is complete, so a ready pod means a clean node.
         - name: done
-          image: weave-net:3.0.0-rc.4
+          image: weave-net:3.0.0-rc.5
           command: [sleep, infinity]
       volumes:
         - name: state

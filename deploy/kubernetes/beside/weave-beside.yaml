@@ -197,7 +197,7 @@ spec:
         - { effect: NoExecute, operator: Exists }
       containers:
         - name: weave
-          image: weave-net:3.0.0-rc.4
+          image: weave-net:3.0.0-rc.5
           env:
             - name: HOSTNAME
               valueFrom:

@@ -13,7 +13,7 @@ image:
   # If set, this replaces the registry host in `repository`, or is added in front of it.
   registry: ""
   repository: weave-net
-  tag: 3.0.0-rc.4
+  tag: 3.0.0-rc.5
   # A digest such as sha256:HEX. It takes precedence over the tag.
   digest: ""
   # Always, IfNotPresent or Never. Leave empty to use the Kubernetes default.
