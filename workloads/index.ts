@@ -105,7 +105,7 @@ export async function startWorkloads(
 
   // Names. `weave reset` stops this scope early.
   const tracking = scope.createChild('workload names and tracking');
-  const naming = { ...base, scope: tracking, containers, localContainers };
+  const naming = { ...base, scope: tracking, ipam, containers, localContainers };
   const names =
     dns &&
     nameModule &&

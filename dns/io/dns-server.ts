@@ -62,6 +62,8 @@ export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   /** The name table from which queries are answered. */
   readonly nameTable: DnsNameTable;
   readonly overlayNetworks: () => readonly Cidr[];
+  /** Returns whether an address is one that a host has given to a workload, or is this host's. */
+  readonly isKnownClient?: (client: string) => boolean;
   /** Returns whether a client may resolve only the overlay's own names. */
   readonly isOverlayOnly?: (client: string) => boolean;
   readonly clock: Clock;
@@ -122,7 +124,11 @@ export class DnsServer {
   readonly #counters = new DnsCounters();
   readonly #clientAllowlist: DnsClientAllowlist;
   readonly #queryLimiter: DnsQueryLimiter;
-  readonly #queue = new FairQueue();
+  /**
+   * A workload can send from hundreds of addresses, and would get a share for each. Unknown clients
+   * therefore have their own queue, in which they delay only each other.
+   */
+  readonly #queues = { known: new FairQueue(), unknown: new FairQueue() };
   readonly #upstreams: UpstreamResolvers;
   readonly #forwarder: DnsForwarder;
   readonly #zoneForIpv4Clients: LocalDnsZone;
@@ -256,7 +262,9 @@ export class DnsServer {
    */
   async admitQuery(message: Buffer, client: DnsQueryClient): Promise<boolean> {
     const isTooLarge = message.length > MAX_QUERY_BYTES;
-    if (!isTooLarge && (await this.#queue.waitForTurn(client.address))) return true;
+    const isKnown = client.container !== undefined || this.#deps.isKnownClient?.(client.address);
+    const queue = isKnown ? this.#queues.known : this.#queues.unknown;
+    if (!isTooLarge && (await queue.waitForTurn(client.address))) return true;
     this.#drop(isTooLarge ? 'too-large' : 'flood', client);
     return false;
   }

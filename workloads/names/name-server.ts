@@ -7,6 +7,7 @@ import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
 import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
 import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
+import { toReverseLookupName } from '../../dns/record-data.js';
 import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { errorFields, RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
@@ -15,11 +16,13 @@ import {
   cidrCovers,
   formatCidr,
   type Ip,
+  isIpv6,
   joinHostPort,
   parseCidr,
   parseIp,
 } from '../../lib/core/ip.js';
 import { isLoopback } from '../../lib/core/listen-address.js';
+import type { AddressService } from '../addresses/address-service.js';
 import {
   type ContainerDirectory,
   preferring,
@@ -33,6 +36,7 @@ import type { DnsConfig } from './options.js';
 /** The context of the name service's components, which exist only if DNS is enabled. */
 export interface NameContext extends RegistryContext {
   readonly dns: DnsConfig;
+  readonly ipam: AddressService | null;
   readonly nameRegistry: DnsNameRegistry;
   readonly containers: ContainerDirectory;
   readonly localContainers: LocalContainerTracker;
@@ -62,7 +66,8 @@ export class NameServer {
         nameTable: nameRegistry.table,
         selectReplicas: (entries) =>
           this.selectReplicas(preferring(entries, ({ data }) => !this.#isAvoided(data as Ip))),
-        isOverlayOnly: (client) => this.#isOverlayOnly(parseIp(client.replace(/%.*/, ''))),
+        isKnownClient: (client) => this.#isKnownClient(parseClient(client)),
+        isOverlayOnly: (client) => this.#isOverlayOnly(parseClient(client)),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
         onListenAddressesChanged: (addresses) => void this.#redirectClients(addresses),
@@ -99,6 +104,14 @@ export class NameServer {
   /** Sets the clients whose queries for names outside the overlay are refused. */
   restrictForwarding(isOverlayOnly: (client: Ip) => boolean): void {
     this.#isOverlayOnly = isOverlayOnly;
+  }
+
+  #isKnownClient(address: Ip): boolean {
+    const { ipam, nameRegistry } = this.#context;
+    if (ipam?.client.findOwner(address) || isLoopback({ kind: 'tcp', host: address, port: 0 }))
+      return true;
+    const name = toReverseLookupName({ type: isIpv6(address) ? 'AAAA' : 'A', data: address });
+    return [...nameRegistry.table.lookUpReverse(name)].length > 0;
   }
 
   /** The addresses and the port on which the server is listening. */
@@ -284,6 +297,9 @@ export class NameServer {
     }
   }
 }
+
+/** A socket reports a link-local client with its zone, and an IPv4 client as `::ffff:a.b.c.d`. */
+const parseClient = (client: string): Ip => parseIp(client.replace(/^::ffff:(?=\d+\.)|%.*/, ''));
 
 /** Returns whether the configured listen address is a single address rather than a wildcard. */
 const isSpecificAddress = (host: string | null): host is string =>

@@ -16,11 +16,6 @@ const SLICE_MS = 5;
  * would pay for a stall of the whole process.
  */
 const MAX_CHARGE_MS = 50;
-/**
- * The time after its last turn at which a source's debt is cancelled. With hundreds of busy sources,
- * a round takes so long that a single stall would otherwise cost a client many seconds.
- */
-const MAX_DEBT_AGE_MS = 1_000;
 /** Beyond this many waiting requests, the source with the most loses its oldest one. */
 const MAX_WAITING = 2048;
 
@@ -28,8 +23,6 @@ interface Flow {
   readonly waiting: ((isAdmitted: boolean) => void)[];
   /** The CPU time that the source may still use in this round. It is negative after an overrun. */
   creditMs: number;
-  /** The time at which the source's last turn ended. */
-  servedAtMs: number;
 }
 
 export class FairQueue {
@@ -43,7 +36,7 @@ export class FairQueue {
    * for I/O.
    */
   waitForTurn(source: string): Promise<boolean> {
-    const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0, servedAtMs: -Infinity };
+    const flow = this.#flows.get(source) ?? { waiting: [], creditMs: 0 };
     if (this.#flows.size === 0) this.#scheduleSlice();
     this.#flows.set(source, flow);
     const turn = new Promise<boolean>((resolve) => flow.waiting.push(resolve));
@@ -71,9 +64,7 @@ export class FairQueue {
     const endMs = performance.now() + SLICE_MS;
     // The loop also visits the flows that it moves to the end of the map.
     for (const [source, flow] of this.#flows) {
-      const nowMs = performance.now();
-      if (nowMs >= endMs) return void setTimeout(() => this.#scheduleSlice(), SLICE_MS);
-      if (nowMs - flow.servedAtMs >= MAX_DEBT_AGE_MS) flow.creditMs = 0;
+      if (performance.now() >= endMs) return void setTimeout(() => this.#scheduleSlice(), SLICE_MS);
       flow.creditMs += QUANTUM_MS;
       while (flow.creditMs > 0 && flow.waiting.length > 0) {
         const startedMs = performance.now();
@@ -81,8 +72,7 @@ export class FairQueue {
         flow.waiting.shift()?.(true);
         // From within a promise callback, the next tick comes after all other promise callbacks.
         await Promise.resolve().then(() => new Promise((resolve) => process.nextTick(resolve)));
-        flow.servedAtMs = performance.now();
-        flow.creditMs -= Math.min(flow.servedAtMs - startedMs, MAX_CHARGE_MS);
+        flow.creditMs -= Math.min(performance.now() - startedMs, MAX_CHARGE_MS);
       }
       this.#flows.delete(source);
       if (flow.waiting.length > 0 || flow.creditMs < 0) this.#flows.set(source, flow);

@@ -50,13 +50,6 @@ test('a source does not pay for a stall of the whole process', async (t) => {
   assert.ok((next as number) < 60_100, `${next}`);
 });
 
-test('a stall costs a source about a second, however many others are busy', async (t) => {
-  const { request, requests } = createRig(t);
-  const others = Array.from({ length: 150 }, (_, index) => requests(13, `${index}`, 1));
-  const [, next] = await Promise.all([request('stalled', 30), request('stalled', 0), ...others]);
-  assert.ok((next as number) < 1_400, `${next}`);
-});
-
 test('the backlog is limited, and only the sources with the most requests lose any', async (t) => {
   const { requests } = createRig(t);
   const counts = [50, 5000, 5000, 50];
